@@ -57,7 +57,7 @@ interface System extends AsyncDisposable {
 }
 
 function clientOf(port: number, stack: AsyncDisposableStack) {
-  const sender = stack.adopt(new HttpSender(port), (one) => one.close());
+  const sender = stack.adopt(new HttpSender(port), (opened) => opened.close());
   return async (method: string, path: string, body: string): Promise<string> => {
     const { status, text } = await sender.ask(method, `/v1/${path}`, body);
     // Weaviate reports the errors of rows and queries with status 200.

@@ -45,7 +45,7 @@ async function leader(count: number): Promise<string> {
   const agreed = async (): Promise<string | undefined> => {
     const running = (await store.members()).filter(({ isRunning }) => isRunning);
     if (running.length !== count) return undefined;
-    return running.find(({ member }) => running.every((one) => one.leader === member))?.name;
+    return running.find(({ member }) => running.every((peer) => peer.leader === member))?.name;
   };
   return await eventually('there is a leader', agreed, { everyMs: 25 });
 }
@@ -134,6 +134,6 @@ try {
   for (const variant of chosen(['idle', 'kills', 'decisions']))
     await variants[variant as keyof typeof variants]();
 } finally {
-  for (const one of processes.values()) one.kill();
+  for (const child of processes.values()) child.kill();
 }
 finish();

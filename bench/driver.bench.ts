@@ -73,12 +73,12 @@ async function compare(name: string, times: number, ours: Run, theirs: Run): Pro
 }
 
 title('processor time of the public ways of pg');
-const oursSmall: Run = () => sendSmall(grouped, (one) => runPrepared(grouped, one));
+const oursSmall: Run = () => sendSmall(grouped, (statement) => runPrepared(grouped, statement));
 await compare('a Sync for each statement', 500, oursSmall, () =>
-  sendSmall(ungrouped, (one) => runPrepared(ungrouped, one)),
+  sendSmall(ungrouped, (statement) => runPrepared(ungrouped, statement)),
 );
 await compare('named statements', 500, oursSmall, () =>
-  sendSmall(grouped, (one) => grouped.query({ ...one })),
+  sendSmall(grouped, (statement) => grouped.query({ ...statement })),
 );
 await compare(
   'a batch as a parameter',

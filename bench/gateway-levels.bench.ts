@@ -243,25 +243,26 @@ for (let round = 0; round <= rounds; round += 1)
   for (const clients of clientCounts)
     for (const way of ways) {
       if (!(clientsOf[way] ?? clientCounts).includes(clients)) continue;
-      const one = await load(clients, (client, id) => write(way, client, id));
+      const measurement = await load(clients, (client, id) => write(way, client, id));
       // These writes cause a new graph. Its build would take two thirds of the rate from whichever way comes next.
       await awaitGraphs(servers.nodes, 'docs');
       turn = makeVectors();
       // The first round is only a warm-up.
       if (round === 0) continue;
-      const cpu = Object.entries(one.cpuUs).map(([part, us]) => `${part} ${whole(us)}`);
+      const cpu = Object.entries(measurement.cpuUs).map(([part, us]) => `${part} ${whole(us)}`);
       say(
-        `  round ${round}, ${clients} clients, ${way}: ${whole(one.rate)}/s, p50 ${one.p50.toFixed(1)} ms, ` +
-          `p99 ${one.p99.toFixed(1)} ms, ${one.transactions.toFixed(2)} transactions; ` +
-          `us of processor a write: ${whole(sumOf(one.cpuUs))} = ${cpu.join(', ')}`,
+        `  round ${round}, ${clients} clients, ${way}: ${whole(measurement.rate)}/s, ` +
+          `p50 ${measurement.p50.toFixed(1)} ms, ` +
+          `p99 ${measurement.p99.toFixed(1)} ms, ${measurement.transactions.toFixed(2)} transactions; ` +
+          `us of processor a write: ${whole(sumOf(measurement.cpuUs))} = ${cpu.join(', ')}`,
       );
-      found.set(`${way} ${clients}`, [...(found.get(`${way} ${clients}`) ?? []), one]);
+      found.set(`${way} ${clients}`, [...(found.get(`${way} ${clients}`) ?? []), measurement]);
     }
 await Promise.all(direct.map((client) => client.end()));
 
 const of = (way: Way, clients: number, what: 'rate' | 'p50' | 'p99'): number | null => {
   const measured = found.get(`${way} ${clients}`);
-  return measured === undefined ? null : median(measured.map((one) => one[what]));
+  return measured === undefined ? null : median(measured.map((measurement) => measurement[what]));
 };
 
 interface Comparison {
@@ -325,7 +326,7 @@ if (quorum !== undefined) {
     name: `quorum, ${baseClients} clients, processor time`,
     value: `${ms.toFixed(2)} ms a write`,
   });
-  const transactions = median(quorum.map((one) => one.transactions));
+  const transactions = median(quorum.map((measurement) => measurement.transactions));
   show({
     name: `quorum, ${baseClients} clients, writing transactions`,
     value: `${transactions.toFixed(2)} a write`,

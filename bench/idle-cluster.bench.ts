@@ -148,9 +148,12 @@ async function measure(cluster: StartedCluster): Promise<number> {
     tell(shares(before, after, 'sessions'), 0.02);
     found.push({ percent, commitsPerS: (after.commits - before.commits) * perSecond });
   }
-  const percent = median(found.map((one) => one.percent));
+  const percent = median(found.map((measurement) => measurement.percent));
   if (full)
-    await measureVerification(cluster, { percent, commitsPerS: median(found.map((one) => one.commitsPerS)) });
+    await measureVerification(cluster, {
+      percent,
+      commitsPerS: median(found.map((measurement) => measurement.commitsPerS)),
+    });
   return percent;
 }
 

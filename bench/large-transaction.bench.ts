@@ -109,30 +109,31 @@ async function run(log: 'wal' | 'kafka'): Promise<void> {
     });
     say(`  round ${round + 1}, native: ${whole(baseline.rowsPerSecond)} rows/s`);
     native.push(baseline.rowsPerSecond);
-    const one = await measure(pair, {
+    const measured = await measure(pair, {
       kind: log,
       table: `large_ours_${round}`,
       kafkaBrokers: broker?.brokers,
     });
     say(
-      `  round ${round + 1}, ${log}: ${whole(one.rowsPerSecond)} rows/s, resident ${mib(one.highest)} (idle ` +
-        `${mib(one.idle)})`,
+      `  round ${round + 1}, ${log}: ${whole(measured.rowsPerSecond)} rows/s, ` +
+        `resident ${mib(measured.highest)} (idle ` +
+        `${mib(measured.idle)})`,
     );
-    ours.push(one);
+    ours.push(measured);
   }
-  const highest = Math.max(...ours.flatMap((one) => one.highest));
+  const highest = Math.max(...ours.flatMap((measurement) => measurement.highest));
   show({ name: 'native logical replication, binary', value: `${whole(median(native))} rows/s` });
   show({
     name: `pgquorum through ${log}`,
-    value: `${whole(median(ours.map((one) => one.rowsPerSecond)))} rows/s`,
-    ratio: median(ours.map((one, round) => one.rowsPerSecond / native[round]!)),
+    value: `${whole(median(ours.map((measurement) => measurement.rowsPerSecond)))} rows/s`,
+    ratio: median(ours.map((measurement, round) => measurement.rowsPerSecond / native[round]!)),
     against: 'native',
     limit: limits[log],
   });
   show({
     name: 'highest resident memory of a replicator',
     value: `${whole(highest)} MiB`,
-    ratio: highest / Math.max(...ours.flatMap((one) => one.idle)),
+    ratio: highest / Math.max(...ours.flatMap((measurement) => measurement.idle)),
     against: 'an idle replicator',
     limit: { atMost: 4 },
   });

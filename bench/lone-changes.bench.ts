@@ -105,7 +105,7 @@ for (let round = 0; round < rounds; round += 1) {
     found[path].push(cost);
   }
 }
-const of = (path: Path, what: keyof Cost) => median(found[path].map((one) => one[what]));
+const of = (path: Path, what: keyof Cost) => median(found[path].map((cost) => cost[what]));
 const both = (path: Path) => of(path, 'applier') + of(path, 'server');
 const ratio = both('fast') / both('slow');
 show({ name: 'processor time in the applier', value: `${whole(of('fast', 'applier'))} us a change` });

@@ -60,10 +60,10 @@ async function run(log: LogKind): Promise<void> {
       found[side].push(drained);
     }
   }
-  const native = median(found.native.map((one) => one.rowsPerSecond));
-  const ours = median(found.ours.map((one) => one.rowsPerSecond));
+  const native = median(found.native.map((measurement) => measurement.rowsPerSecond));
+  const ours = median(found.ours.map((measurement) => measurement.rowsPerSecond));
   const ratio = median(
-    found.ours.map((one, round) => one.rowsPerSecond / found.native[round]!.rowsPerSecond),
+    found.ours.map((measurement, round) => measurement.rowsPerSecond / found.native[round]!.rowsPerSecond),
   );
   show({ name: 'native logical replication, binary', value: `${whole(native)} rows/s` });
   show({
@@ -81,7 +81,7 @@ async function run(log: LogKind): Promise<void> {
     ratio: bound / native,
     against: 'native',
   });
-  const memory = Math.max(...found.ours.flatMap((one) => one.memory));
+  const memory = Math.max(...found.ours.flatMap((measurement) => measurement.memory));
   show({
     name: 'highest resident memory of a replicator',
     value: `${whole(memory)} MiB`,

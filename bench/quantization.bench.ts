@@ -46,8 +46,8 @@ function vectorsOf(dimension: number): { rows: number[][]; questions: number[][]
   const parts = dimension / embeddingDimension;
   const step = Math.floor(texts.length / questionsTotal);
   const isAsked = (at: number): boolean => at % step < parts && at < step * questionsTotal;
-  const from = (some: typeof texts, first: number): number[] =>
-    some.slice(first, first + parts).flatMap(({ embedding }) => embedding);
+  const from = (pool: typeof texts, first: number): number[] =>
+    pool.slice(first, first + parts).flatMap(({ embedding }) => embedding);
   const others = texts.filter((_, at) => !isAsked(at));
   return {
     rows: Array.from({ length: others.length - parts + 1 }, (_, at) => from(others, at)),

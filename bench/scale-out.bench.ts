@@ -37,7 +37,7 @@ const labels = {
 type Figures = Record<keyof typeof labels, number>;
 
 const vectors = Array.from({ length: 64 }, () => Float32Array.from({ length: dimension }, Math.random));
-const sum = (values: readonly number[]): number => values.reduce((all, one) => all + one, 0);
+const sum = (values: readonly number[]): number => values.reduce((all, value) => all + value, 0);
 
 const factsSql = `select (xact_commit + xact_rollback)::float8 as transactions,
     (select count(*)::int from pg_replication_slots) as slots,

@@ -160,7 +160,7 @@ async function measure<W extends string>(
 /** Returns the fastest way with sufficient recall. If there is none, returns the way with the highest recall. */
 function best<W extends string>(measured: Readonly<Record<W, Measured>>, recall: number): W {
   const all = Object.entries(measured) as [W, Measured][];
-  const enough = all.filter(([, one]) => one.recall >= recall - recallMargin);
+  const enough = all.filter(([, measurement]) => measurement.recall >= recall - recallMargin);
   return (
     enough.length > 0
       ? enough.toSorted(([, a], [, b]) => a.p50 - b.p50)
@@ -184,7 +184,10 @@ async function compare(name: string, questions: readonly Question[], isIndexed: 
   const { gateway: ours } = await measure({ gateway: askGateway }, firstOnes, truth);
   const candidates = await measure(
     Object.fromEntries(
-      byHand.map((one) => [one.name, (question: Question) => askBySql(one, question, isIndexed)]),
+      byHand.map((candidate) => [
+        candidate.name,
+        (question: Question) => askBySql(candidate, question, isIndexed),
+      ]),
     ),
     firstOnes,
     truth,
@@ -195,7 +198,7 @@ async function compare(name: string, questions: readonly Question[], isIndexed: 
       .join('; ')}`,
   );
   const chosen = best(candidates, ours.recall);
-  const hand = byHand.find((one) => one.name === chosen)!;
+  const hand = byHand.find((candidate) => candidate.name === chosen)!;
   const { text } = statementOf(hand, questions[0]!, isIndexed);
   await using bare = await BareServer.start(servers, { search: text }, hand.options);
   const ways: Record<string, Ask> = {
@@ -271,19 +274,19 @@ async function compareIndexes(): Promise<void> {
   await settle(servers.nodes);
   const { quantization } = (await readIndexState(database, name))!;
   say(`async has chosen the quantization ${quantization}`);
-  for (const one of cases) {
-    const questions = Array.from({ length: searches * rounds }, () => questionOf(one, rows));
+  for (const searchCase of cases) {
+    const questions = Array.from({ length: searches * rounds }, () => questionOf(searchCase, rows));
     const truth: string[][] = [];
     for (const question of questions) truth.push(await askBySql(exact, question, true));
     const indexOf = (kind: string, collection: string): Searched => ({
       name: kind,
       isBinary: kind === 'async' && quantization === 'binary',
-      limit: kind === 'async' ? limits.async[one.name] : undefined,
+      limit: kind === 'async' ? limits.async[searchCase.name] : undefined,
       truth,
       ask: (at, effort) => askGateway(questions[at]!, collection, effort),
     });
     const isFiltered = questions[0]!.condition !== null;
-    await compareSearches(one.name, [indexOf('hnsw', 'docs'), indexOf('async', name)], { isFiltered });
+    await compareSearches(searchCase.name, [indexOf('hnsw', 'docs'), indexOf('async', name)], { isFiltered });
   }
 }
 
@@ -296,10 +299,11 @@ for (const variant of chosen(['async', 'hnsw', 'few', 'plain'], ['few', 'plain']
     await compareIndexes();
     continue;
   }
-  for (const one of variant === 'few' ? fewCases : cases) {
-    const questions = Array.from({ length: searches * rounds }, () => questionOf(one, rows));
-    if (variant === 'few') await compareFew(one.name, questions);
-    else if (isIndexed || questions[0]!.condition !== null) await compare(one.name, questions, isIndexed);
+  for (const searchCase of variant === 'few' ? fewCases : cases) {
+    const questions = Array.from({ length: searches * rounds }, () => questionOf(searchCase, rows));
+    if (variant === 'few') await compareFew(searchCase.name, questions);
+    else if (isIndexed || questions[0]!.condition !== null)
+      await compare(searchCase.name, questions, isIndexed);
   }
 }
 for (const { client } of byHand) await client.end();

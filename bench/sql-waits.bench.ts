@@ -107,7 +107,7 @@ async function run(pair: Pair, links: readonly Regions[]): Promise<void> {
       const name = `16 clients: pgquorum, ${way === 'ours' ? 'with the call' : way}`;
       show({ name, value: `${whole(rate(way))} commits/s`, ratio, against: 'native', limit });
     }
-    for (const one of links) one.shape({ roundTripMs });
+    for (const link of links) link.shape({ roundTripMs });
     const ms = await inTurns(pair, clients.slice(0, 1), ['native', 'ours'], 'ms');
     const trips = (way: Way): string => `${(ms(way) / roundTripMs).toFixed(2)} round trips`;
     show({ name: `${roundTripMs} ms apart: native`, value: trips('native') });

@@ -210,18 +210,18 @@ interface Comparison {
 }
 
 async function compare(
-  some: readonly Collection[],
+  contenders: readonly Collection[],
   { cases = [1, ...filterParts], tunes = true, limits = {} }: Comparison = {},
 ): Promise<void> {
   for (const part of cases) {
     const about = part === 1 ? 'no filter' : `${100 / part} % pass`;
     const indexes: Searched[] = [];
-    for (const collection of some) {
+    for (const collection of contenders) {
       const { kind, name, vectors } = collection;
       indexes.push({
         name: kind,
         isBinary: ((await readIndexState(database, name))?.quantization ?? kind) === 'binary',
-        limit: kind === 'async' && some[0]!.kind === 'hnsw' ? limits[about] : undefined,
+        limit: kind === 'async' && contenders[0]!.kind === 'hnsw' ? limits[about] : undefined,
         truth: Array.from({ length: searches }, (_, question) =>
           embeddings.nearest(question, vectors, (row) => row % part === question % part),
         ),
@@ -234,22 +234,24 @@ async function compare(
 
 /** Runs `work` for each collection in turns. Returns the mean processor time of the backend for each. */
 async function inTurns(
-  some: readonly Collection[],
+  contenders: readonly Collection[],
   turns: number,
   work: (collection: Collection, turn: number) => Promise<unknown>,
 ): Promise<number[]> {
-  const sums = some.map(() => 0);
+  const sums = contenders.map(() => 0);
   // The first turns are only a warm-up, in which the backend makes its plans.
   const warmUp = Math.min(6, turns);
   for (let turn = 0; turn < warmUp + turns; turn += 1)
-    for (const [at, collection] of turn % 2 === 0 ? some.entries() : [...some.entries()].toReversed()) {
+    for (const [at, collection] of turn % 2 === 0
+      ? contenders.entries()
+      : [...contenders.entries()].toReversed()) {
       const ms = await cpuMsOf(() => work(collection, turn), backendCpuMs);
       if (turn >= warmUp) sums[at]! += ms / turns;
     }
   return sums;
 }
 
-async function measureWrites(some: readonly Collection[]): Promise<void> {
+async function measureWrites(contenders: readonly Collection[]): Promise<void> {
   title(
     `processor time that an insert into ${whole(rows)} rows waits for, with its version and its metadata index`,
   );
@@ -257,8 +259,8 @@ async function measureWrites(some: readonly Collection[]): Promise<void> {
     ['single rows', 1, 3 * searches],
     ['batches of 100', 100, 3],
   ] as const) {
-    const took = await inTurns(some, turns, (collection) => insert(collection, count));
-    for (const [at, { kind }] of some.entries()) showFor(kind, name, took[at]! / count, 'ms a row');
+    const took = await inTurns(contenders, turns, (collection) => insert(collection, count));
+    for (const [at, { kind }] of contenders.entries()) showFor(kind, name, took[at]! / count, 'ms a row');
   }
 }
 
@@ -308,7 +310,7 @@ async function showLoad(
 }
 
 /** Holds what pg_dump holds: a snapshot, and a lock on each table. The indexer knows pg_dump by its name. */
-async function measureDump(some: readonly Collection[]): Promise<void> {
+async function measureDump(contenders: readonly Collection[]): Promise<void> {
   title(`${loadMs / 1000} s of writes into ${whole(rows)} rows, under the snapshot and the locks of pg_dump`);
   await withClient(node.superUrl, async (dump) => {
     await dump.query(`set application_name = pg_dump; set idle_in_transaction_session_timeout = 0`);
@@ -317,7 +319,7 @@ async function measureDump(some: readonly Collection[]): Promise<void> {
       `select format('%I.%I', schemaname, tablename) as name from pg_tables where schemaname in ('public', 'pgquorum')`,
     );
     await dump.query(`lock table ${tables.map(({ name }) => name).join(', ')} in access share mode`);
-    for (const collection of some) {
+    for (const collection of contenders) {
       await using _indexer = collection.kind === 'async' ? startIndexers(servers.nodes) : null;
       await showLoad(collection, { writes: { atLeast: 7 }, search: { atMost: 7 } });
       const isLinked = async (): Promise<boolean> =>
@@ -325,15 +327,15 @@ async function measureDump(some: readonly Collection[]): Promise<void> {
       await until(isLinked, { everyMs: 500, withinMs: 6 * loadMs });
     }
     title('searches after these writes, while the snapshot is still held');
-    for (const collection of some) await sayState(collection);
-    await compare(some, { cases: [1, 10], tunes: false });
+    for (const collection of contenders) await sayState(collection);
+    await compare(contenders, { cases: [1, 10], tunes: false });
     await dump.query('commit');
   });
 }
 
-async function measureLoad(some: readonly Collection[]): Promise<void> {
+async function measureLoad(contenders: readonly Collection[]): Promise<void> {
   title(`a load that never ends into ${whole(rows)} rows or more, while a client searches`);
-  for (const collection of some) {
+  for (const collection of contenders) {
     await using _indexer = collection.kind === 'async' ? startIndexers(servers.nodes) : null;
     // Until its tail is full, `async` only puts the work off.
     const isFull = async (): Promise<boolean> => {
@@ -383,12 +385,12 @@ async function measurePatches(): Promise<void> {
 }
 
 /** The indexer rests during the writes, so that `async` is first measured with all its outdated entries. */
-async function measureChurn(some: readonly Collection[]): Promise<void> {
+async function measureChurn(contenders: readonly Collection[]): Promise<void> {
   const about = `half of ${whole(churnRows)} rows were rewritten, then a vacuum`;
   title(`churn${churnRows < rows ? ', in fewer rows because of its cost with hnsw' : ''}: ${about}`);
-  const rebuilt = some.find(({ kind }) => kind === 'async');
+  const rebuilt = contenders.find(({ kind }) => kind === 'async');
   if (rebuilt !== undefined) await buildGraphs(servers.nodes, rebuilt.name);
-  for (const collection of some) {
+  for (const collection of contenders) {
     const { kind, name, vectors } = collection;
     // Each filter passes as many rewritten rows as others.
     const ids = [...vectors.keys()].filter((id) => Math.floor(id / 100) % 2 === 0);
@@ -406,20 +408,20 @@ async function measureChurn(some: readonly Collection[]): Promise<void> {
     showFor(kind, 'size of the index', await indexMiB(collection), 'MiB');
     await sayState(collection);
   }
-  await compare(some);
+  await compare(contenders);
   if (rebuilt === undefined) return;
   title(`${about}, and the rebuild of async`);
   const ms = await cpuMsOf(() => buildGraphs(servers.nodes, rebuilt.name));
   showFor('async', 'processor time of the rebuild', ms / 1000, 's');
   showFor('async', 'size of the index', await indexMiB(rebuilt), 'MiB');
   await sayState(rebuilt);
-  await compare(some.filter(({ kind }) => kind !== 'binary'));
+  await compare(contenders.filter(({ kind }) => kind !== 'binary'));
 }
 
 if (parts.includes('search')) {
-  const some = await collectionsOf(kinds, rows);
+  const contenders = await collectionsOf(kinds, rows);
   title(`searches for 10 of ${whole(rows)} rows through the gateway, medians`);
-  await compare(some, { limits: { 'no filter': { atMost: 2.1 }, '10 % pass': { atMost: 1.9 } } });
+  await compare(contenders, { limits: { 'no filter': { atMost: 2.1 }, '10 % pass': { atMost: 1.9 } } });
 }
 if (parts.includes('write')) await measureWrites(await collectionsOf(kinds, rows));
 if (parts.includes('dump')) await measureDump(await collectionsOf(kinds, rows));

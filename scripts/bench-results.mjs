@@ -15,7 +15,9 @@ export function resultOf(bench) {
 
 /** Returns the first figure with this name whose title contains `title`. */
 export function figureOf({ bench, name, title = '' }) {
-  const figure = resultOf(bench).figures.find((one) => one.name === name && one.title.includes(title));
+  const figure = resultOf(bench).figures.find(
+    (candidate) => candidate.name === name && candidate.title.includes(title),
+  );
   if (figure === undefined) throw new Error(`bench/results/${bench}.json has no figure "${name}"`);
   return figure;
 }

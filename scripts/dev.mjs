@@ -103,8 +103,8 @@ async function soak(args) {
   const options = { minutes: { type: 'string', default: '60' }, seed: { type: 'string', default: seed } };
   const { values, positionals } = parseArgs({ args, options, strict: false });
   const isNumber = (text) => /^\d+$/.test(text);
-  const given = [...Object.keys(values), ...positionals];
-  if (given.length > 2 || !Object.values(values).every(isNumber) || Number(values.minutes) === 0) {
+  const argumentNames = [...Object.keys(values), ...positionals];
+  if (argumentNames.length > 2 || !Object.values(values).every(isNumber) || Number(values.minutes) === 0) {
     process.stderr.write('usage: npm run soak -- [--minutes 60] [--seed <number>]\n');
     return 2;
   }

@@ -59,7 +59,9 @@ symlinkSync(join(projectRoot, 'node_modules'), join(copy, 'node_modules'));
 
 process.stderr.write('running the tests without mistakes\n');
 const unchanged = await runTests(chosen);
-process.stderr.write(`${chosen.filter((one) => unchanged(one).failures.length > 0).length} of them failed\n`);
+process.stderr.write(
+  `${chosen.filter((mistake) => unchanged(mistake).failures.length > 0).length} of them failed\n`,
+);
 const outcomes = [];
 for (const mistake of chosen) {
   const beganMs = performance.now();
@@ -106,7 +108,7 @@ async function build() {
 }
 
 /** Runs only the tests of these mistakes. Returns a function that gives the result for one of them. */
-async function runTests(some, env = {}) {
+async function runTests(selected, env = {}) {
   const patternOf = ({ test }) =>
     `(^| )${test.replaceAll(/[.*+?^${}()|[\]\\]/g, '\\$&').replaceAll(/%[si]/g, '.+')}$`;
   const results = join(work, 'results.json');
@@ -120,9 +122,9 @@ async function runTests(some, env = {}) {
       `--cacheDirectory=${join(work, 'cache')}`,
       '--json',
       `--outputFile=${results}`,
-      `--testNamePattern=${some.map(patternOf).join('|')}`,
+      `--testNamePattern=${selected.map(patternOf).join('|')}`,
       '--runTestsByPath',
-      ...new Set(some.map(({ testFile }) => testFile)),
+      ...new Set(selected.map(({ testFile }) => testFile)),
     ],
     // No mistake needs Kafka, and some of the files would fetch it.
     { PGQUORUM_TEST_SKIP: 'kafka', ...env },
@@ -136,7 +138,7 @@ async function runTests(some, env = {}) {
     const messages =
       ran.length === 0
         ? [`the test has not run: ${file?.message ?? output}`]
-        : ran.flatMap((one) => one.failureMessages);
+        : ran.flatMap((result) => result.failureMessages);
     return { failures: messages.map(oneLine), durationMs: Math.max(...ran.map(({ duration }) => duration)) };
   };
 }

@@ -201,7 +201,7 @@ async function seenBySql(id) {
   const deadline = Date.now() + 10_000;
   const missing = new Set(cluster().nodes.map((node) => node.name));
   while (missing.size > 0 && Date.now() < deadline) {
-    for (const node of cluster().nodes.filter((one) => missing.has(one.name))) {
+    for (const node of cluster().nodes.filter((candidate) => missing.has(candidate.name))) {
       const client = new pg.Client({ connectionString: node.url });
       await client.connect();
       const { rows } = await client.query(

@@ -99,17 +99,17 @@ export async function compareSearches(
   const measured = await measure([...defaults, ...tuned]);
   const base = measured[0]!;
   const compared = ({ ms }: Measured) => ({ ratio: ms / base.ms, against: base.index.name });
-  for (const one of measured.slice(0, indexes.length)) {
-    const { name: kind, limit } = one.index;
+  for (const measurement of measured.slice(0, indexes.length)) {
+    const { name: kind, limit } = measurement.index;
     show({
       name: `${name}: ${kind}`,
-      value: valueOf(one),
-      ...(one === base ? {} : { ...compared(one), limit }),
+      value: valueOf(measurement),
+      ...(measurement === base ? {} : { ...compared(measurement), limit }),
     });
-    if (limit !== undefined) showRecall(`${name}: ${kind}, recall`, one.recall, { atLeast: 0.97 });
+    if (limit !== undefined) showRecall(`${name}: ${kind}, recall`, measurement.recall, { atLeast: 0.97 });
   }
   for (const index of tunes ? indexes.slice(1) : []) {
-    const own = measured.filter((one) => one.index === index);
+    const own = measured.filter((measurement) => measurement.index === index);
     const [fastest] = own.filter(({ recall }) => recall >= enough).toSorted((a, b) => a.ms - b.ms);
     const best = fastest ?? own.toSorted((a, b) => b.recall - a.recall)[0]!;
     const { efSearch, candidates } = best.effort;

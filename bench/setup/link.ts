@@ -122,7 +122,7 @@ export async function drain(link: Link, pair: Pair, rows: number): Promise<Drain
     }
     if (now - began > drainMsMax)
       throw new Error(
-        `only ${here} of ${rows} rows arrived:\n${link.processes.map((one) => one.complaints).join('\n')}`,
+        `only ${here} of ${rows} rows arrived:\n${link.processes.map((child) => child.complaints).join('\n')}`,
       );
     const done = first === undefined ? 0 : (here - first.rows) / (now - first.at);
     await delay(done > 0 ? Math.min(pollMsMax, Math.max(pollMs, (rows - here) / done / 4)) : pollMs);

@@ -17,7 +17,7 @@ export async function pollingPercent(nodes: readonly { readonly url: string }[])
   const clients: pg.Client[] = [];
   const pids = [process.pid];
   for (const { url } of nodes) {
-    const client = stack.adopt(new pg.Client({ connectionString: url }), (one) => one.end());
+    const client = stack.adopt(new pg.Client({ connectionString: url }), (opened) => opened.end());
     await client.connect();
     clients.push(client);
     pids.push((await client.query<{ pid: number }>('select pg_backend_pid() as pid')).rows[0]!.pid);

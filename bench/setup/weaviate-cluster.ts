@@ -38,7 +38,7 @@ function settingsOf(place: number, folder: string): Record<string, string> {
     ...(place === 0 ? {} : { CLUSTER_JOIN: `127.0.0.1:${portsOf(0).gossip}` }),
     RAFT_PORT: String(raft),
     RAFT_INTERNAL_RPC_PORT: String(raft + 1),
-    RAFT_JOIN: places.map((one) => `${nameOf(one)}:${portsOf(one).raft}`).join(),
+    RAFT_JOIN: places.map((peer) => `${nameOf(peer)}:${portsOf(peer).raft}`).join(),
     RAFT_BOOTSTRAP_EXPECT: String(places.length),
   };
 }

@@ -261,12 +261,12 @@ export class PgquorumVectorStore extends VectorStore {
   async #create(dimension: number | undefined): Promise<void> {
     const { client, collection, create, textSearch: language } = this.#options;
     const field = this.#textField;
-    const given = typeof create === 'object' ? create : {};
+    const overrides = typeof create === 'object' ? create : {};
     const definition = {
       dimension,
       ...(language !== undefined && { textSearch: { field, language } }),
-      ...given,
-      ...(!this.#hasModel && { embedder: { field, ...given.embedder } }),
+      ...overrides,
+      ...(!this.#hasModel && { embedder: { field, ...overrides.embedder } }),
     };
     await client.collections.put(collection, definition).catch((cause: unknown) => {
       if (!hasCode(cause, 'collection_exists')) throw cause;

@@ -76,11 +76,11 @@ export const protoFileOf = (service: string): string => `pgquorum/v1/${service.t
 export const patternOf = ({ path }: Operation): string => path.replaceAll(/\{(\w+)\}/g, ':$1');
 
 const byPattern = Map.groupBy(allOperations, patternOf);
-const byMethod = new Map(allOperations.map((one) => [`${protoPackage}.${one.rpc}`, one]));
+const byMethod = new Map(allOperations.map((operation) => [`${protoPackage}.${operation.rpc}`, operation]));
 
 export function operationOfRoute(method: string, pattern: string): Operation | undefined {
   const wanted = method === 'HEAD' ? 'get' : method.toLowerCase();
-  return byPattern.get(pattern)?.find((one) => one.method === wanted);
+  return byPattern.get(pattern)?.find((operation) => operation.method === wanted);
 }
 
 /** `path` is `<full service name>/<method>`. */

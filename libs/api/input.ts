@@ -89,7 +89,7 @@ const checkedParts = new WeakMap<z.ZodObject, z.ZodObject>();
 function checkedPart(schema: z.ZodObject): z.ZodObject {
   if (!checkedParts.has(schema)) {
     const passed = Object.entries(schema.shape).filter(
-      ([, one]) => unchecked.has(one) && !formOf(one).isOptional,
+      ([, fieldSchema]) => unchecked.has(fieldSchema) && !formOf(fieldSchema).isOptional,
     );
     const mask = Object.fromEntries(passed.map(([name]) => [name, true as const]));
     checkedParts.set(schema, passed.length === 0 ? schema : schema.omit(mask as never));
@@ -106,10 +106,11 @@ function parsed(schema: z.ZodObject | undefined, value: unknown): Fields {
   );
   // A number that was kept as raw JSON text is wrapped in an object. Refuse it where a record is expected, because zod
   // would accept that object as a record.
-  for (const [name, one] of checked) {
+  for (const [name, fieldValue] of checked) {
     const form = formOf(schema.shape[name]);
-    if (isRawNumber(one) && form.core instanceof z.ZodRecord) throw invalid(`${name}: must be an object`);
-    if (!isJson(form) && valuesIn(one, fieldValuesMax) > fieldValuesMax)
+    if (isRawNumber(fieldValue) && form.core instanceof z.ZodRecord)
+      throw invalid(`${name}: must be an object`);
+    if (!isJson(form) && valuesIn(fieldValue, fieldValuesMax) > fieldValuesMax)
       throw invalid(`${name}: has more than ${fieldValuesMax} values`);
   }
   return { ...parseWith(checkedPart(schema), Object.fromEntries(checked)), ...Object.fromEntries(passed) };

@@ -23,8 +23,8 @@ export interface EmbeddingMessage {
 export function readEmbedding(message: EmbeddingMessage | null | undefined): unknown {
   if (message === null || message === undefined) return null;
   const { f32le, values = [], sparse, bits } = message;
-  const given = { f32le, values: values.length > 0 ? values : undefined, sparse, bits };
-  const named = Object.entries(given).flatMap(([name, value]) => (value === undefined ? [] : [name]));
+  const forms = { f32le, values: values.length > 0 ? values : undefined, sparse, bits };
+  const named = Object.entries(forms).flatMap(([name, value]) => (value === undefined ? [] : [name]));
   if (named.length > 1) throw invalid(`embedding: both ${named[0]} and ${named[1]} are set`);
   if (sparse !== undefined) {
     const { indices = [], values: elements = [], dimension } = sparse;
@@ -115,7 +115,9 @@ export function readPatch(message: PatchMessage): object {
     ...(operations.length === 0
       ? {}
       : {
-          crdt: Object.fromEntries(operations.map(([field, one]) => [field, readOperation(field, one)])),
+          crdt: Object.fromEntries(
+            operations.map(([field, operation]) => [field, readOperation(field, operation)]),
+          ),
         }),
   };
 }

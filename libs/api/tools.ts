@@ -24,7 +24,7 @@ export const makeTools = (): Tool[] =>
       name: tool.name,
       description: [summary, tool.usage ?? []].flat().join(' '),
       isReadOnly:
-        method === 'get' || (typeof needs !== 'string' && needs.every((one) => one.endsWith(':read'))),
+        method === 'get' || (typeof needs !== 'string' && needs.every((right) => right.endsWith(':read'))),
       inputSchema: inlined(z.toJSONSchema(input, { io: 'input', unrepresentable: 'any' })),
     };
   });
@@ -41,15 +41,15 @@ function inlined({ $defs, $schema: _, ...schema }: Json): Tool['inputSchema'] {
 }
 
 /** Sorts the arguments into path, query and body. The route checks their values. */
-export function requestOf({ operation, inputSchema }: Tool, given: Json): { url: string; payload?: string } {
+export function requestOf({ operation, inputSchema }: Tool, args: Json): { url: string; payload?: string } {
   const { path, params, body } = operation;
-  checkFields(given, '', Object.keys(inputSchema.properties));
-  const others = Object.entries(given).filter(([name]) => params?.shape[name] === undefined);
+  checkFields(args, '', Object.keys(inputSchema.properties));
+  const others = Object.entries(args).filter(([name]) => params?.shape[name] === undefined);
   const inBody = others.filter(([name]) => body?.shape[name] !== undefined);
   const inQuery = others
-    .filter((one) => !inBody.includes(one))
+    .filter((argument) => !inBody.includes(argument))
     .map(([name, value]): [string, string] => [name, textOf(value)]);
-  const filled = path.replaceAll(/\{(\w+)\}/g, (_, name: string) => segmentOf(name, given[name]));
+  const filled = path.replaceAll(/\{(\w+)\}/g, (_, name: string) => segmentOf(name, args[name]));
   return {
     url: `${filled}?${new URLSearchParams(inQuery).toString()}`,
     ...(body === undefined ? {} : { payload: JSON.stringify(Object.fromEntries(inBody)) }),

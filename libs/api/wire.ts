@@ -126,17 +126,19 @@ export function readRequest(operation: Operation, message: Fields, type: Type): 
 function readMessage(message: Fields, core: z.ZodType, type: Type): Fields {
   // Several methods may share one message, so it may have fields that this schema lacks. Keep those fields in the
   // result, so that validation refuses them.
-  const given = new Map(Object.entries(message).filter(([name, sent]) => isGiven(sent, type.fields[name]!)));
+  const sentFields = new Map(
+    Object.entries(message).filter(([name, sent]) => isGiven(sent, type.fields[name]!)),
+  );
   const read = messageFields(core).map(({ name, sentAs, form }) => {
     const field = type.fields[sentAs]!;
-    const sent = given.get(sentAs);
-    given.delete(sentAs);
+    const sent = sentFields.get(sentAs);
+    sentFields.delete(sentAs);
     if (sent !== undefined) return [name, readValue(sent, form, field)] as const;
     if (form.isOptional) return [name, undefined] as const;
     if (form.isNullable) return [name, null] as const;
     return [name, field.partOf ? undefined : readValue(zeroOf(field), form, field)] as const;
   });
-  return Object.fromEntries([...read, ...given].filter(([, value]) => value !== undefined));
+  return Object.fromEntries([...read, ...sentFields].filter(([, value]) => value !== undefined));
 }
 
 function isGiven(sent: unknown, field: FieldBase): boolean {
@@ -149,13 +151,14 @@ const zeroOf = ({ repeated, map, resolvedType, long, typeDefault }: FieldBase): 
 
 function readValue(sent: unknown, form: Form, field: FieldBase): unknown {
   const { core, as, own, read = (value) => value } = form;
-  const inner = (one: unknown, schema: unknown) => readValue(one, formOf(schema as z.ZodType), field);
+  const inner = (element: unknown, schema: unknown) => readValue(element, formOf(schema as z.ZodType), field);
   const convert = (): unknown => {
     if (own !== undefined) return sent;
     if (as !== undefined) return inner(sent, as);
     if (isJson(form)) return readJson(snakeCase(field.name), sent as SentJson);
-    if (core instanceof z.ZodArray) return (sent as unknown[]).map((one) => inner(one, core.element));
-    if (core instanceof z.ZodRecord) return mapValues(sent as Fields, (one) => inner(one, core.valueType));
+    if (core instanceof z.ZodArray) return (sent as unknown[]).map((element) => inner(element, core.element));
+    if (core instanceof z.ZodRecord)
+      return mapValues(sent as Fields, (element) => inner(element, core.valueType));
     if (shapeOf(core) !== null) return readMessage(sent as Fields, core, field.resolvedType as Type);
     return core instanceof z.ZodNumber ? Number(sent) : core instanceof z.ZodString ? String(sent) : sent;
   };
@@ -201,9 +204,9 @@ export function writeValue(value: unknown, schema: z.ZodType): unknown {
   if (own !== undefined) return sent;
   if (as !== undefined) return writeValue(sent, as);
   if (core instanceof z.ZodArray)
-    return (sent as unknown[]).map((one) => writeValue(one, core.element as z.ZodType));
+    return (sent as unknown[]).map((element) => writeValue(element, core.element as z.ZodType));
   if (core instanceof z.ZodRecord)
-    return mapValues(sent as Fields, (one) => writeValue(one, core.valueType as z.ZodType));
+    return mapValues(sent as Fields, (element) => writeValue(element, core.valueType as z.ZodType));
   if (shapeOf(core) === null) return sent;
   return Object.fromEntries(
     messageFields(core).map(({ name, sentAs, schema }) => [

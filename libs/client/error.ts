@@ -34,7 +34,7 @@ export class PgquorumError extends Error {
   /** The whole body of the answer, for example with a receipt or the results of items. */
   readonly body: Readonly<Record<string, unknown>>;
 
-  constructor(given: {
+  constructor(problem: {
     readonly code: string;
     readonly status: number;
     readonly detail: string;
@@ -43,13 +43,16 @@ export class PgquorumError extends Error {
     readonly body?: Readonly<Record<string, unknown>>;
     readonly cause?: unknown;
   }) {
-    super(`${given.code}: ${given.detail}`, given.cause === undefined ? undefined : { cause: given.cause });
-    this.code = given.code;
-    this.status = given.status;
-    this.detail = given.detail;
-    this.hint = given.hint ?? '';
-    this.requestId = given.requestId ?? null;
-    this.body = given.body ?? {};
+    super(
+      `${problem.code}: ${problem.detail}`,
+      problem.cause === undefined ? undefined : { cause: problem.cause },
+    );
+    this.code = problem.code;
+    this.status = problem.status;
+    this.detail = problem.detail;
+    this.hint = problem.hint ?? '';
+    this.requestId = problem.requestId ?? null;
+    this.body = problem.body ?? {};
   }
 }
 

@@ -54,10 +54,10 @@ export class Leases extends LeasesCalls {
   ): Promise<Lease | NotGranted>;
   async acquire(
     resource: string,
-    given: AcquireOptions & { readonly waitMs?: number } = {},
+    acquireOptions: AcquireOptions & { readonly waitMs?: number } = {},
   ): Promise<Lease | NotGranted> {
     this.#holder ??= `client-${randomKey().slice(0, 8)}`;
-    const { holder = this.#holder, ttlMs, waitMs: allMs = Infinity, ...options } = given;
+    const { holder = this.#holder, ttlMs, waitMs: allMs = Infinity, ...options } = acquireOptions;
     const untilMs = performance.now() + allMs;
     const headers = { 'idempotency-key': randomKey() };
     for (;;) {

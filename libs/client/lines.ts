@@ -128,7 +128,9 @@ export async function* importItems(
     token = last.token;
     yield report(
       false,
-      reports.flatMap(({ errors = [] }) => errors.map((one) => ({ ...one, line: before + one.line }))),
+      reports.flatMap(({ errors = [] }) =>
+        errors.map((failure) => ({ ...failure, line: before + failure.line })),
+      ),
     );
   }
   // The token of a part only covers that part. A part without items returns a token that covers everything that was

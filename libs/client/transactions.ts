@@ -110,7 +110,10 @@ export class Transactions extends TransactionsCalls {
 
   #shown(result: OperationResult): OperationResult {
     if (!this.#float32 || result.vectors === undefined) return result;
-    const vectors = result.vectors.map((one) => ({ ...one, embedding: givenEmbedding(one.embedding, true) }));
+    const vectors = result.vectors.map((vector) => ({
+      ...vector,
+      embedding: givenEmbedding(vector.embedding, true),
+    }));
     return { ...result, vectors: vectors as TransactionVector[] };
   }
 }

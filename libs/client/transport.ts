@@ -92,8 +92,8 @@ export function jsonText(value: unknown): string {
 function jsonWithBigints(value: unknown): string {
   const sentinel = randomKey();
   try {
-    const text = JSON.stringify(value, (_, one: unknown) =>
-      typeof one === 'bigint' ? `${sentinel}${one}` : one,
+    const text = JSON.stringify(value, (_, member: unknown) =>
+      typeof member === 'bigint' ? `${sentinel}${member}` : member,
     );
     return text.replaceAll(new RegExp(`"${sentinel}(-?\\d+)"`, 'g'), '$1');
   } catch (cause) {
@@ -215,10 +215,10 @@ export class Transport {
 
   #attempt({ method, path, query, headers, body, lines }: Request, signal: AbortSignal): Promise<Response> {
     const { apiKey, tenant, headers: always } = this.#options;
-    const given = new URLSearchParams();
+    const parameters = new URLSearchParams();
     for (const [name, value] of Object.entries(query ?? {}))
-      if (value !== undefined) given.set(name, String(value));
-    const search = given.toString();
+      if (value !== undefined) parameters.set(name, String(value));
+    const search = parameters.toString();
     return this.#fetch(`${this.#base}${path}${search === '' ? '' : `?${search}`}`, {
       method,
       signal,
@@ -254,14 +254,14 @@ function deadlineIn(ms: number, { onLine }: Request): Deadline {
 }
 
 /** Aborts when one of the signals does. Some edge runtimes have no `AbortSignal.any`. */
-export function anyOf(...given: readonly (AbortSignal | undefined)[]): AbortSignal {
-  const signals = given.filter((one) => one !== undefined);
+export function anyOf(...optionalSignals: readonly (AbortSignal | undefined)[]): AbortSignal {
+  const signals = optionalSignals.filter((signal) => signal !== undefined);
   if (signals.length === 1) return signals[0]!;
   if (typeof AbortSignal.any === 'function') return AbortSignal.any(signals);
   const all = new AbortController();
-  for (const one of signals)
-    if (one.aborted) all.abort(one.reason);
-    else one.addEventListener('abort', () => all.abort(one.reason), { once: true });
+  for (const signal of signals)
+    if (signal.aborted) all.abort(signal.reason);
+    else signal.addEventListener('abort', () => all.abort(signal.reason), { once: true });
   return all.signal;
 }
 

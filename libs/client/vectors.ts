@@ -109,7 +109,7 @@ export class Collections extends CollectionsCalls {
       body.metadataIndex,
       body.rangeFields,
       body.textSearch,
-    ].every((one) => one === undefined);
+    ].every((setting) => setting === undefined);
     return this.transport.json(requestTo(routes.changeCollection, { name }, { body, repeatable }), options);
   }
 
@@ -150,7 +150,7 @@ export class Collections extends CollectionsCalls {
  * `{}`. A filter would then match more rows than the caller means, and a patch would remove a field. A patch may
  * contain `undefined`, which leaves its field unchanged.
  */
-export function checkSentUnchanged(field: 'filter' | 'metadata', given: unknown): void {
+export function checkSentUnchanged(field: 'filter' | 'metadata', content: unknown): void {
   const check = (name: string, value: unknown): unknown => {
     if (typeof value === 'bigint') return null; // the transport sends its digits
     const kind = Object.prototype.toString.call(value).slice(8, -1);
@@ -162,7 +162,7 @@ export function checkSentUnchanged(field: 'filter' | 'metadata', given: unknown)
     throw invalidRequest(detail);
   };
   try {
-    JSON.stringify(given ?? null, check);
+    JSON.stringify(content ?? null, check);
   } catch (cause) {
     throw cause instanceof TypeError ? invalidRequest(`${field}: ${cause.message}; nothing was sent`) : cause;
   }

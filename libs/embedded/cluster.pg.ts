@@ -119,9 +119,9 @@ export class EmbeddedCluster {
       this.#lastRequest = done.catch(() => undefined); // the caller of `execute` gets the error
       await done;
     }
-    return this.#nodes.map((one) => ({
-      name: one.name,
-      state: this.#stopped.has(one) ? 'stopped' : this.#repairs.has(one) ? 'starting' : 'running',
+    return this.#nodes.map((member) => ({
+      name: member.name,
+      state: this.#stopped.has(member) ? 'stopped' : this.#repairs.has(member) ? 'starting' : 'running',
     }));
   }
 

@@ -236,7 +236,8 @@ export class FaultProxy implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    for (const { client, server } of this.#connections) for (const one of [client, server]) one.destroy();
+    for (const { client, server } of this.#connections)
+      for (const socket of [client, server]) socket.destroy();
     await new Promise((resolve) => this.#server.close(resolve));
   }
 }

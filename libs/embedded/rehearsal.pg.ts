@@ -100,10 +100,10 @@ export async function startRehearsal(options: RehearsalOptions): Promise<Rehears
   const folder = mkdtempSync(join(servers[0]!.folder, 'rehearsal-'));
   const problem = await copy({ ...options, original, real, to: { name: address.name, url }, folder, pgBin });
   const app = owner.name === runtimeRole ? {} : { username: encodeURIComponent(owner.name), password };
-  const superUrls = new Map(servers.map((one) => [one.address.name, one.url]));
+  const superUrls = new Map(servers.map((server) => [server.address.name, server.url]));
   const kept = stack.move();
   return {
-    nodes: servers.map((one) => one.address),
+    nodes: servers.map((server) => server.address),
     folder,
     pgBin,
     appUrl: Object.assign(new URL(address.url), app).href,
@@ -123,7 +123,7 @@ export async function startRehearsal(options: RehearsalOptions): Promise<Rehears
  */
 function setupSql({ roles, owner }: Original, password: string): string {
   const others = roles.filter(({ name }) => name !== runtimeRole && name !== 'postgres');
-  const isKnown = (name: string): boolean => others.some((one) => one.name === name);
+  const isKnown = (name: string): boolean => others.some((other) => other.name === name);
   const role = quoteName(owner!.name);
   return [
     ...others.map(({ name, isSuper }) => `create role ${quoteName(name)}${isSuper ? ' superuser' : ''}`),
@@ -223,13 +223,15 @@ async function updateRisks(
      order by a.number`,
     [quoteTable(table), countedName.source],
   );
-  const counted = rows[0]!.possible.filter((one) => countedName.test(one.name));
+  const counted = rows[0]!.possible.filter((column) => countedName.test(column.name));
   const counters = counterAdvice(name, conflicts, counted);
-  const columns = table.columns.some((one) => updatedName.test(one.name)) && columnsAdvice(name, conflicts);
+  const columns =
+    table.columns.some((column) => updatedName.test(column.name)) && columnsAdvice(name, conflicts);
   return [
     ...(counters ? [`concurrent increments count once: ${counters}`] : []),
     ...unfit.rows.map(
-      (one) => `concurrent increments of ${one.name} count once, and it cannot be a counter: ${one.why}`,
+      (column) =>
+        `concurrent increments of ${column.name} count once, and it cannot be a counter: ${column.why}`,
     ),
     ...(columns ? [`of two concurrent updates, one whole row wins: ${columns}`] : []),
   ];

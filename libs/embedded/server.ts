@@ -187,9 +187,9 @@ export class PostgresServer {
     if (child === undefined) return;
     const everyone = processesIn(realpathSync(this.dataDir));
     child.kill('SIGKILL');
-    for (const one of everyone) if (isRunning(one)) signal(one.pid, 'SIGKILL');
+    for (const serverProcess of everyone) if (isRunning(serverProcess)) signal(serverProcess.pid, 'SIGKILL');
     await this.#ended(30_000);
-    await Promise.all(everyone.map((one) => waitForExit(one, 30_000)));
+    await Promise.all(everyone.map((serverProcess) => waitForExit(serverProcess, 30_000)));
   }
 
   /** Ends a server that an earlier run has left in this data folder. */
@@ -271,14 +271,14 @@ export async function endServerIn(dataDir: string): Promise<boolean> {
   const lock = join(dataDir, 'postmaster.pid');
   const locked = existsSync(lock) ? Number(readFileSync(lock, 'utf8').split('\n')[0]) : 0;
   const ours = processesIn(realpathSync(dataDir));
-  const postmaster = ours.find((one) => one.pid === locked);
+  const postmaster = ours.find((serverProcess) => serverProcess.pid === locked);
   if (postmaster !== undefined) {
     signal(postmaster.pid, 'SIGINT');
     if (!(await waitForExit(postmaster, 30_000))) signal(postmaster.pid, 'SIGQUIT');
   }
   // Backends notice soon that their postmaster was killed, and end. The data folder is not free before that.
-  for (const one of ours) {
-    if (!(await waitForExit(one, 10_000))) signal(one.pid, 'SIGKILL');
+  for (const serverProcess of ours) {
+    if (!(await waitForExit(serverProcess, 10_000))) signal(serverProcess.pid, 'SIGKILL');
   }
   // The pid in a stale lock file may belong to another process by now. It may also belong to a zombie that nobody
   // collects, which is common in containers. Postgres would mistake either for a running server. Nobody uses the data

@@ -58,7 +58,10 @@ export async function openTable(file: DataFile): Promise<OpenTable> {
 }
 
 async function readerOf(file: DataFile, chunks: Chunks): Promise<Table> {
-  const { first, all } = await peek(chunks, (read) => read.reduce((sum, one) => sum + one.length, 0) >= 64);
+  const { first, all } = await peek(
+    chunks,
+    (read) => read.reduce((sum, chunk) => sum + chunk.length, 0) >= 64,
+  );
   const head = String.fromCharCode(...joinBytes(first).subarray(0, 64));
   if (head === '') throw new FileError('is empty', 'Check the program that wrote it.');
   if (head.startsWith('\x1f\x8b'))

@@ -195,7 +195,7 @@ class Leaf {
       return {
         data:
           type === 'DECIMAL'
-            ? Array.from(page.data as unknown[], (one) => decimalOf(one, scale))
+            ? Array.from(page.data as unknown[], (unscaled) => decimalOf(unscaled, scale))
             : page.data!,
         definitions: new Uint8Array(page.definitionLevels ?? []),
         repetitions: new Uint8Array(page.repetitionLevels ?? []),

@@ -83,7 +83,7 @@ export async function openSource(file: DataFile, choice: Choice = {}): Promise<S
       }
     };
     const entries = first.map((row, number) => entryOf(row, number));
-    const example = entries.map((one) => one.problem === undefined && one.item.embedding).find(Boolean);
+    const example = entries.map((entry) => entry.problem === undefined && entry.item.embedding).find(Boolean);
     return {
       ...table,
       ...roles,
@@ -182,13 +182,13 @@ function rolesOf(name: string, sample: readonly ReadRow[], choice: Choice): Role
       'Name the column of the embeddings or texts.',
     );
   const missing = [id, spread.length > 0 ? null : embedding, column, ...(choice.metadata ?? [])].find(
-    (one) => one !== null && !columns.includes(one),
+    (columnName) => columnName !== null && !columns.includes(columnName),
   );
   if (missing !== undefined) throw refuse(`has no column ${missing}`, 'Name one that it has.');
   const text = column === null ? null : { column, field: choice.field ?? column.replaceAll(/^\$|\./g, '_') };
   const taken = new Set([id, embedding, ...spread, pandasIndex]);
-  const isMetadata = (one: string): boolean =>
-    one === column || (choice.metadata?.includes(one) ?? !taken.has(one));
+  const isMetadata = (columnName: string): boolean =>
+    columnName === column || (choice.metadata?.includes(columnName) ?? !taken.has(columnName));
   if (text !== null && text.field !== column && columns.includes(text.field) && isMetadata(text.field))
     throw refuse(
       `the texts of ${column} would replace its column ${text.field}, which is the field that the collection embeds`,
@@ -203,14 +203,14 @@ function rolesOf(name: string, sample: readonly ReadRow[], choice: Choice): Role
  */
 function textsIn(columns: readonly string[], sample: readonly ReadRow[], field?: string): string | undefined {
   const [head] = field?.split('.') ?? [];
-  const holder = head === undefined ? undefined : [head, 'metadata'].find((one) => columns.includes(one));
+  const holder = head === undefined ? undefined : [head, 'metadata'].find((name) => columns.includes(name));
   const wordsIn = (column: string): number =>
     sample.reduce((sum, { values }) => {
       const value = values[column];
       return sum + (typeof value === 'string' && !/^\s*[[{]/.test(value) ? value.split(' ').length : 0);
     }, 0);
   const [most] = columns.toSorted((a, b) => wordsIn(b) - wordsIn(a));
-  return holder ?? (wordsIn(most!) >= 3 * sample.length ? most : columns.find((one) => one === 'text'));
+  return holder ?? (wordsIn(most!) >= 3 * sample.length ? most : columns.find((name) => name === 'text'));
 }
 
 /**
@@ -331,7 +331,7 @@ function embeddingIn(
     throw new ValueError(`${column}: is missing; for a row without an embedding, write null`);
   try {
     const cell = isNumber(values[column]) ? (written?.(column) ?? values[column]) : values[column];
-    const embedding = embeddingOf(spread.length > 0 ? spread.map((one) => values[one]) : cell);
+    const embedding = embeddingOf(spread.length > 0 ? spread.map((name) => values[name]) : cell);
     return embedding === null || shape === undefined ? embedding : fitted(embedding, shape);
   } catch (cause) {
     throw cause instanceof ValueError ? new ValueError(`${column}: ${cause.message}`) : cause;

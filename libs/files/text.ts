@@ -107,7 +107,9 @@ export async function readCsv(text: Text): Promise<Table> {
 function delimiterOf(start: string): string {
   const [header = ''] = start.replaceAll(/"[^"]*"/g, '').split('\n', 1);
   const count = (delimiter: string): number => header.split(delimiter).length;
-  return [',', '\t', ';', '|'].reduce((best, one) => (count(one) > count(best) ? one : best));
+  return [',', '\t', ';', '|'].reduce((best, delimiter) =>
+    count(delimiter) > count(best) ? delimiter : best,
+  );
 }
 
 function namesOf(header: readonly string[]): string[] {

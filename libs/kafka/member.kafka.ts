@@ -156,8 +156,8 @@ export class Member {
     const found = await this.#admin.fetchOffsets({ groupId: this.#group.config.groupId, topics });
     return partitions.map(({ topic, partition }) => {
       const { offset, metadata } = found
-        .find((one) => one.topic === topic)!
-        .partitions.find((one) => one.partition === partition)!;
+        .find((topicOffsets) => topicOffsets.topic === topic)!
+        .partitions.find((partitionOffset) => partitionOffset.partition === partition)!;
       return { topic, partition, next: BigInt(offset), lastId: metadata };
     });
   }
@@ -196,7 +196,9 @@ export class Member {
   async #begin(position: Position, positions: Map<string, Position>): Promise<void> {
     const { topic, partition } = position;
     const isCurrent = (): boolean => positions === this.#positions && !this.#ended.signal.aborted;
-    const extent = (await this.#admin.fetchTopicOffsets(topic)).find((one) => one.partition === partition)!;
+    const extent = (await this.#admin.fetchTopicOffsets(topic)).find(
+      (offsets) => offsets.partition === partition,
+    )!;
     const low = BigInt(extent.low);
     const high = BigInt(extent.high);
     if (!isCurrent()) return;

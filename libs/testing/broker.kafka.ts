@@ -95,7 +95,7 @@ export async function startKafkaCluster(members: readonly ClusterMember[]): Prom
     const controllerPort = ports[2 * at + 1]!;
     const all = Object.entries({ PLAINTEXT: { port, advertisedPort: port }, ...listeners });
     const urls = (key: 'port' | 'advertisedPort') =>
-      all.map(([name, one]) => `${name}://127.0.0.1:${one[key]}`);
+      all.map(([name, listener]) => `${name}://127.0.0.1:${listener[key]}`);
     const own = {
       'node.id': String(at + 1),
       'controller.quorum.voters': voters,

@@ -46,35 +46,35 @@ export const writeChanges = fc
     counter: fc.maxSafeNat(),
     clock,
     deleted: fc.boolean(),
-    base: fc.option(fc.option(dot.map((one) => ({ dot: one }))), { nil: undefined }),
+    base: fc.option(fc.option(dot.map((baseDot) => ({ dot: baseDot }))), { nil: undefined }),
     request: fc.option(fc.uuid()),
     crdt: fc.constantFrom(null, { views: { kind: 'counter' } }),
   })
-  .map(({ columns: found, ...one }): WriteChange => ({
+  .map(({ columns: found, ...write }): WriteChange => ({
     kind: 'write',
-    collection: one.collection,
-    key: one.key,
-    shard: one.shard as ShardNumber,
+    collection: write.collection,
+    key: write.key,
+    shard: write.shard as ShardNumber,
     version: {
-      epoch: one.epoch as Epoch,
-      hlc: one.hlc as HlcValue,
-      dot: { origin: one.origin as NodeNumber, counter: one.counter },
-      clock: one.clock,
-      deleted: one.deleted,
-      request: one.request,
-      crdt: one.crdt as unknown as WriteChange['version']['crdt'],
+      epoch: write.epoch as Epoch,
+      hlc: write.hlc as HlcValue,
+      dot: { origin: write.origin as NodeNumber, counter: write.counter },
+      clock: write.clock,
+      deleted: write.deleted,
+      request: write.request,
+      crdt: write.crdt as unknown as WriteChange['version']['crdt'],
     },
     row:
       found === null
         ? null
         : {
             table: {
-              collection: one.collection,
+              collection: write.collection,
               columns: found.map(({ name, type, isKey }) => ({ name, type, isKey })),
             },
             values: found.map((column) => column.value),
           },
-    ...(one.base === undefined ? {} : { base: one.base }),
+    ...(write.base === undefined ? {} : { base: write.base }),
     seen: null,
     losers: [],
     requests: [],

@@ -24,7 +24,8 @@ const flags = { answer: 0x8580, noSuchName: 0x8583 };
 /** A compression pointer to the name in the question section of the DNS message. */
 const sameName = 0xc000 + headerBytes;
 
-const words = (...values: number[]): Buffer => Buffer.from(values.flatMap((one) => [one >> 8, one & 0xff]));
+const words = (...values: number[]): Buffer =>
+  Buffer.from(values.flatMap((word) => [word >> 8, word & 0xff]));
 const nameBytes = (name: string): Buffer =>
   Buffer.from([...name.split('.'), ''].flatMap((label) => [label.length, ...Buffer.from(label)]));
 

@@ -85,15 +85,17 @@ export function exchangeProblem(exchange: Exchange): string | null {
   const sent = hasFailedItems(body) ? undefined : exchange.sent;
   return (
     [wrong, requestProblem(operation, search ?? '', sent)]
-      .filter((one) => one !== null)
-      .map((one) => `${where}: ${one}`)
+      .filter((problem) => problem !== null)
+      .map((problem) => `${where}: ${problem}`)
       .join('\n') || null
   );
 }
 
 function hasFailedItems(body: unknown): boolean {
   const { results, items } = body as { readonly results?: unknown; readonly items?: unknown };
-  return [results, items].some((list) => Array.isArray(list) && list.some((one: object) => 'error' in one));
+  return [results, items].some(
+    (list) => Array.isArray(list) && list.some((result: object) => 'error' in result),
+  );
 }
 
 function answerProblem(
@@ -114,7 +116,7 @@ function readParameter(type: unknown, value: string): unknown {
 function requestProblem(operation: Operation, search: string, sent: unknown): string | null {
   const known = operation.parameters?.filter((parameter) => parameter.in === 'query') ?? [];
   for (const [name, value] of new URLSearchParams(search)) {
-    const parameter = known.find((one) => one.name === name);
+    const parameter = known.find((candidate) => candidate.name === name);
     if (parameter === undefined) return `the query parameter ${name} is not in the document`;
     const wrong = check(parameter.schema, readParameter(parameter.schema['type'], value));
     if (wrong !== null) return `query parameter ${name}: ${wrong}`;

@@ -26,7 +26,7 @@ export async function pgUpgrade({ dataDir, account, from, to }: UpgradeOptions):
     });
     if (code !== 0) throw new Error(`${program} has failed: ${stdout}${stderr}`);
   };
-  for (const one of [fresh, old]) rmSync(one, { recursive: true, force: true });
+  for (const directory of [fresh, old]) rmSync(directory, { recursive: true, force: true });
   // Data checksums are the default from Postgres 18 on. pg_upgrade needs the same setting in both data folders.
   const checksums = from.major < 18 ? ['--no-data-checksums'] : [];
   await execute('initdb', [

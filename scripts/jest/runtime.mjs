@@ -70,9 +70,9 @@ registerHooks({
   },
   load(url, context, next) {
     if (url.startsWith(globals)) {
-      const given = current.requireModuleOrMock(current.testPath, '@jest/globals');
-      globalThis[Symbol.for(url)] = given;
-      const names = Object.keys(given);
+      const jestGlobals = current.requireModuleOrMock(current.testPath, '@jest/globals');
+      globalThis[Symbol.for(url)] = jestGlobals;
+      const names = Object.keys(jestGlobals);
       const source = `export const { ${names.join(', ')} } = globalThis[Symbol.for(${JSON.stringify(url)})];`;
       return { format: 'module', source, shortCircuit: true };
     }

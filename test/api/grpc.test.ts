@@ -239,7 +239,7 @@ test('a deadline and a cancellation end a write that waits', async () => {
     collection: 'docs',
     vectors: [{ id: 'locked' }],
   })) as { results: { coordinator: string }[] };
-  const node = gateway.nodes.findIndex((one) => one.name === results[0]!.coordinator);
+  const node = gateway.nodes.findIndex((candidate) => candidate.name === results[0]!.coordinator);
   const { default: pg } = await import('pg');
   const holder = new pg.Client(gateway.nodes[node]!.url);
   await holder.connect();
@@ -303,7 +303,7 @@ function listServices(key: string | null): Promise<string[]> {
   );
   return new Promise((resolve, reject) => {
     stream.on('data', (answer: { listServicesResponse: { service: { name: string }[] } }) => {
-      resolve(answer.listServicesResponse.service.map((one) => one.name));
+      resolve(answer.listServicesResponse.service.map((listedService) => listedService.name));
       stream.end();
     });
     stream.on('error', reject);

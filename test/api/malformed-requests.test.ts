@@ -27,10 +27,10 @@ afterAll(async () => {
 });
 
 /** Calls the function `one` a total of `count` times, with several calls at once. */
-async function many(count: number, one: () => Promise<void>): Promise<void> {
+async function many(count: number, action: () => Promise<void>): Promise<void> {
   let left = count;
   const worker = async () => {
-    while (left-- > 0) await one();
+    while (left-- > 0) await action();
   };
   await Promise.all(Array.from({ length: atOnce }, worker));
 }
@@ -112,7 +112,7 @@ test('each of ten thousand is answered, none with an error of the server, and me
   await round(0.6);
   const grown = heapBytes() - before;
   expect(wrong.slice(0, 5)).toEqual([]);
-  expect([...tally.values()].reduce((sum, one) => sum + one)).toBe(10_000);
+  expect([...tally.values()].reduce((sum, times) => sum + times)).toBe(10_000);
   const refused = [...tally].filter(([outcome]) => String(outcome).startsWith('4'));
   expect(refused.reduce((sum, [, times]) => sum + times, 0)).toBeGreaterThan(4500);
   expect(tally.get('INVALID_ARGUMENT')).toBeGreaterThan(1000);

@@ -65,12 +65,12 @@ describe.each([
     clients.push(client);
     const requestInit = { headers: { authorization: `Bearer ${key}` } };
     await client.connect(new StreamableHTTPClientTransport(urlOf(mode), { requestInit }));
-    const text = async (name: string, given: Record<string, unknown> = {}) => {
-      const { content, isError } = await client.callTool({ name, arguments: given });
+    const text = async (name: string, args: Record<string, unknown> = {}) => {
+      const { content, isError } = await client.callTool({ name, arguments: args });
       return { isError, text: (content as { text: string }[])[0]!.text };
     };
-    const call = async (name: string, given?: Record<string, unknown>): Promise<unknown> => {
-      const result = await text(name, given);
+    const call = async (name: string, args?: Record<string, unknown>): Promise<unknown> => {
+      const result = await text(name, args);
       return result.isError === true ? { refused: JSON.parse(result.text) } : JSON.parse(result.text);
     };
     const offered = async () => (await client.listTools()).tools.map(({ name }) => name).toSorted();

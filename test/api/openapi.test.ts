@@ -78,7 +78,7 @@ describe('a field that the document does not have is refused, one that it has is
     ...(route.body === undefined ? [] : [{ route, where: 'body' as const, fields: fieldsOf(route.body) }]),
     { route, where: 'query' as const, fields: fieldsOf(route.query) },
   ]);
-  test.each(cases.map((one) => ({ ...one, name: `${one.route.id}, ${one.where}` })))(
+  test.each(cases.map((testCase) => ({ ...testCase, name: `${testCase.route.id}, ${testCase.where}` })))(
     '$name',
     async ({ route, where, fields }) => {
       for (const field of [...fields, 'madeUp']) {

@@ -18,7 +18,7 @@ const transactions = async (cluster: Cluster): Promise<number[]> =>
 const arrived = (cluster: Cluster, rows: number) =>
   eventually(`${rows} rows have arrived`, async () => {
     const found = await transactions(cluster);
-    return found.reduce((sum, one) => sum + one, 0) === rows;
+    return found.reduce((sum, count) => sum + count, 0) === rows;
   });
 
 test('small commits share a transaction up to the batch size', async () => {
@@ -81,7 +81,7 @@ test('what a node far away has missed goes there in few transactions', async () 
   cluster.edges.start(0, 1, { target });
   await cluster.edges.caughtUp();
   const rows = await transactions(cluster);
-  expect(rows.reduce((sum, one) => sum + one, 0)).toBe(4001);
+  expect(rows.reduce((sum, count) => sum + count, 0)).toBe(4001);
   // A lane starts with small batches, but the 40 commits do not each get a transaction.
   expect(rows.length).toBeLessThan(40);
 });

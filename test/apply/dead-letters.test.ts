@@ -81,11 +81,11 @@ const happened = async (key: string): Promise<unknown[]> =>
   ).map(({ body }) => body);
 const alike = async (key: string): Promise<void> => {
   await cluster.edges.caughtUp();
-  const [one, two] = (await cluster.states('docs')).map((lines) =>
+  const [first, second] = (await cluster.states('docs')).map((lines) =>
     lines.filter((line) => line.includes(key)),
   );
-  expect(one).not.toEqual([]);
-  expect(two).toEqual(one);
+  expect(first).not.toEqual([]);
+  expect(second).toEqual(first);
 };
 
 test('a refused change is kept with its position and all that it carries, shown and counted', async () => {
@@ -355,6 +355,6 @@ test('the replay of a delta fetches its row, if the node no longer has the base'
     outcome: 'conflict',
   });
   await cluster.edges.caughtUp();
-  const [one, two] = await cluster.states('wide');
-  expect(two).toEqual(one);
+  const [first, second] = await cluster.states('wide');
+  expect(second).toEqual(first);
 });

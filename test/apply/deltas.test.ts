@@ -45,7 +45,10 @@ beforeAll(async () => {
 });
 
 afterAll(async () => {
-  await Promise.all([...readings.map((one) => one.stop()), ...sessions.map((one) => one.close())]);
+  await Promise.all([
+    ...readings.map((reading) => reading.stop()),
+    ...sessions.map((session) => session.close()),
+  ]);
   await cluster[Symbol.asyncDispose]();
 });
 

@@ -107,8 +107,8 @@ async function expectUnharmed(pair: Pair): Promise<void> {
   await eventually(
     'both nodes hold the same',
     async () => {
-      const [one, other] = await cluster.states('docs');
-      return JSON.stringify(one) === JSON.stringify(other);
+      const [first, other] = await cluster.states('docs');
+      return JSON.stringify(first) === JSON.stringify(other);
     },
     { everyMs: 500 },
   );

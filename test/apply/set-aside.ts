@@ -33,6 +33,6 @@ export const unpaused = (cluster: Cluster) =>
   );
 
 export const expectAlike = async (cluster: Cluster, collection: string) => {
-  const [one, two] = await cluster.states(collection);
-  expect(two).toEqual(one);
+  const [first, second] = await cluster.states(collection);
+  expect(second).toEqual(first);
 };

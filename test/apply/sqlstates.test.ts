@@ -115,7 +115,9 @@ test('each collection waits, pauses or gives up a change by its SQLSTATE; none s
   await cluster.query(1, 'delete from trouble');
   await eventually('all that waited has arrived', async () => {
     const left = Object.values(await outcomesOf(cluster));
-    return left.length === outcomes['dead letter'].length && left.every((one) => one === 'dead letter');
+    return (
+      left.length === outcomes['dead letter'].length && left.every((outcome) => outcome === 'dead letter')
+    );
   });
   for (const state of [...outcomes.waits, ...outcomes.paused]) {
     const [origin, target] = await cluster.states(collectionOf(state));

@@ -92,11 +92,11 @@ async function addColumns(
 }
 
 const rowsOf = (list: readonly (readonly [string, ...string[]])[]): string[] => {
-  const most = Math.max(...list.map((one) => one.length - 1));
+  const most = Math.max(...list.map((column) => column.length - 1));
   // Each row has one value for each column. The last row has only nulls.
   return [
     ...Array.from({ length: most }, (_, row) =>
-      list.map((one) => one[1 + (row % (one.length - 1))]!).join(', '),
+      list.map((column) => column[1 + (row % (column.length - 1))]!).join(', '),
     ),
     list.map(() => 'null').join(', '),
   ];
@@ -112,9 +112,9 @@ async function expectSame(
   list: readonly (readonly [string, ...string[]])[],
 ): Promise<void> {
   const text = `select id, ${send(list)} from docs order by id`;
-  const [one, two] = await Promise.all([0, 1].map((place) => cluster.query(place, text)));
-  expect(one!.length).toBeGreaterThan(0);
-  expect(two).toEqual(one);
+  const [first, second] = await Promise.all([0, 1].map((place) => cluster.query(place, text)));
+  expect(first!.length).toBeGreaterThan(0);
+  expect(second).toEqual(first);
   expect(await cluster.query(1, 'select code, reason from pgquorum.pause')).toEqual([]);
   expect(await cluster.query(1, 'select message from pgquorum.dead_letter')).toEqual([]);
 }
@@ -137,9 +137,9 @@ async function roundTrip(cluster: Cluster, list: readonly (readonly [string, ...
   await cluster.edges.applied();
   await cluster.edges.applied();
   await expectSame(cluster, list);
-  const [one, two] = await cluster.states('docs');
-  expect(two).toEqual(one);
-  expect(one!.filter((line) => line.startsWith('conflict'))).toHaveLength(rowsOf(list).length);
+  const [first, second] = await cluster.states('docs');
+  expect(second).toEqual(first);
+  expect(first!.filter((line) => line.startsWith('conflict'))).toHaveLength(rowsOf(list).length);
 }
 
 test.each([18, 16] as const)(
@@ -215,8 +215,8 @@ test('generated columns are made anew on the target, identity columns keep their
   await cluster.query(1, `insert into docs values ('c', '[1,2,3]', '{"n":1}')`);
   await cluster.query(0, `update docs set metadata = '{"n":12345}' where id = 'a'`);
   await cluster.edges.caughtUp();
-  const [one, two] = await cluster.states('docs');
-  expect(two).toEqual(one);
+  const [first, second] = await cluster.states('docs');
+  expect(second).toEqual(first);
   expect(await cluster.query(1, `select id, size, serial::int from docs order by id`)).toEqual([
     { id: 'a', size: 12, serial: 1 },
     { id: 'b', size: 11, serial: 2 },

@@ -143,12 +143,12 @@ test('a user inserts a key whose tombstone apply replaces: the user never meets 
   for (let round = 0; round < 6; round += 1) {
     await cluster.query(0, 'delete from docs');
     await cluster.edges.caughtUp();
-    const one = users[0]!;
+    const user = users[0]!;
     // The user has locked the row of k, but not yet the versions of a and z. The applier needs all three keys.
-    await one.query(`begin; insert into docs values ('k', '[9,9,9]', '{"round":${round}}')`);
+    await user.query(`begin; insert into docs values ('k', '[9,9,9]', '{"round":${round}}')`);
     await cluster.query(0, `insert into docs values ('a', '[1,1,1]'), ('k', '[1,1,1]'), ('z', '[1,1,1]')`);
     await applyWaits(cluster, 1);
-    await one.query(
+    await user.query(
       `insert into docs values ('a', '[9,9,9]'), ('z', '[9,9,9]') on conflict (id) do update
         set embedding = excluded.embedding; commit`,
     );
@@ -288,8 +288,8 @@ test('a row put over a tombstone, or taken away, behind the triggers does not st
   cluster.edges.startAll();
   await eventually('the nodes agree', async () => {
     await cluster.edges.caughtUp();
-    const [one, two] = await cluster.states('docs');
-    return JSON.stringify(one) === JSON.stringify(two);
+    const [first, second] = await cluster.states('docs');
+    return JSON.stringify(first) === JSON.stringify(second);
   });
   const rows = await expectAlikeRows(cluster, 'true');
   expect(rows.filter((row) => row.id !== 'both')).toEqual([
@@ -320,9 +320,9 @@ test('a row put over a tombstone, or taken away, behind the triggers does not st
 });
 
 async function expectAlikeRows(cluster: Cluster, where: string): Promise<Record<string, unknown>[]> {
-  const [one, two] = await Promise.all(
+  const [first, second] = await Promise.all(
     [0, 1].map((place) => cluster.query(place, `select id, metadata from docs where ${where} order by id`)),
   );
-  expect(two).toEqual(one);
-  return one!;
+  expect(second).toEqual(first);
+  return first!;
 }

@@ -35,7 +35,8 @@ export function countedRowByRow(): () => Record<string, number> {
   return () => {
     const counted: Record<string, number> = {};
     for (const { target, reason, changes } of rowByRowCounts()) {
-      const earlier = before.find((one) => one.target === target && one.reason === reason)?.changes ?? 0;
+      const earlier =
+        before.find((count) => count.target === target && count.reason === reason)?.changes ?? 0;
       if (changes > earlier) counted[reason] = (counted[reason] ?? 0) + changes - earlier;
     }
     return counted;

@@ -54,7 +54,7 @@ test('of two opposite decisions one is made, and the dead letters of both nodes 
   // Leases and the loop `clashes` need a replicator.
   await cluster.replicator.start();
   const { items } = await clashes.list(null);
-  const [ann, bob] = ['1,2', '3,4'].map((keys) => items.find((one) => one.keys.join() === keys)!.id);
+  const [ann, bob] = ['1,2', '3,4'].map((keys) => items.find((clash) => clash.keys.join() === keys)!.id);
   const decide = (id: string, keep: string, merge = false) =>
     clashes.resolve(id, { keep, merge, decidedBy: 'user' });
 

@@ -10,8 +10,8 @@ import { attach, attachAll, rowsOf } from './attaching.ts';
 
 async function expectSame(cluster: Cluster, table: string): Promise<void> {
   await eventually(`${table} is the same on both nodes`, async () => {
-    const [one, two] = await Promise.all([0, 1].map((place) => rowsOf(cluster, place, table)));
-    return JSON.stringify(one) === JSON.stringify(two);
+    const [first, second] = await Promise.all([0, 1].map((place) => rowsOf(cluster, place, table)));
+    return JSON.stringify(first) === JSON.stringify(second);
   });
 }
 

@@ -56,7 +56,7 @@ test('differences between the tables are conflicts, which a call resolves or res
     }
   ).items;
   expect(records).toHaveLength(6);
-  const [first, second] = records.toSorted((one, two) => (one.key < two.key ? -1 : 1));
+  const [first, second] = records.toSorted((record, otherRecord) => (record.key < otherRecord.key ? -1 : 1));
   expect(
     await gateway.send('POST', `/v1/conflicts/${first!.id}/resolve`, {
       body: { embedding: [9, 9], metadata: { settled: true } },

@@ -20,8 +20,8 @@ async function replicatedCluster(): Promise<Cluster> {
 
 async function expectSame(cluster: Cluster, table: string): Promise<void> {
   await cluster.edges.caughtUp();
-  const [one, ...others] = await Promise.all([0, 1, 2].map((place) => rowsOf(cluster, place, table)));
-  for (const other of others) expect(other).toEqual(one);
+  const [first, ...others] = await Promise.all([0, 1, 2].map((place) => rowsOf(cluster, place, table)));
+  for (const other of others) expect(other).toEqual(first);
 }
 
 /** The kinds of primary keys to test. Other tests already cover keys of a single number or uuid. */
@@ -69,9 +69,9 @@ test('dates that no calendar of ours ends with are keys like others', async () =
   await cluster.edges.caughtUp();
   await cluster.query(1, `update prices set body = 'changed'`);
   await cluster.edges.caughtUp();
-  const [one, ...others] = await cluster.states('prices');
-  expect(one).toHaveLength(2 * dates.length);
-  for (const other of others) expect(other).toEqual(one);
+  const [first, ...others] = await cluster.states('prices');
+  expect(first).toHaveLength(2 * dates.length);
+  for (const other of others) expect(other).toEqual(first);
 });
 
 test('rows with keys of every kind reach nodes without the table, and later writes go both ways', async () => {

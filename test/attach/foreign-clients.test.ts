@@ -33,8 +33,10 @@ const url = (place: number): string => cluster.nodes[place]!.url;
       'all nodes hold the same rows',
       async () => {
         for (const table of tables) {
-          const [one, ...others] = await Promise.all([0, 1, 2].map((place) => rowsOf(cluster, place, table)));
-          if (others.some((rows) => JSON.stringify(rows) !== JSON.stringify(one))) return false;
+          const [first, ...others] = await Promise.all(
+            [0, 1, 2].map((place) => rowsOf(cluster, place, table)),
+          );
+          if (others.some((rows) => JSON.stringify(rows) !== JSON.stringify(first))) return false;
         }
         return true;
       },

@@ -131,15 +131,15 @@ test.each([
     what: /key column id of public\.retyped has another kind of type/,
     advice: /change it back, or detach the collection/i,
   },
-])('a key that is $name is explained to SQL writers and by health', async (one) => {
-  const { name, what, advice } = one;
+])('a key that is $name is explained to SQL writers and by health', async (testCase) => {
+  const { name, what, advice } = testCase;
   await attached(name, 'id bigint primary key');
   const writes = [`insert into ${name} values ('1')`, `update ${name} set word = 'w'`, `delete from ${name}`];
   for (const write of writes) await sql(1, write);
   await sql(1, `insert into ${name} values ('2')`);
   await expectSettled(name, ['2']);
 
-  await sql(1, `alter table ${name} ${one.change}`);
+  await sql(1, `alter table ${name} ${testCase.change}`);
   for (const write of [...writes, `truncate ${name}`])
     await expect(sql(1, write)).rejects.toMatchObject({
       code: 'PQ014',
@@ -153,7 +153,7 @@ test.each([
   await eventually('the change of n1 waits', async () => (await reasons()).length > 0);
   expect(await reasons()).toEqual([{ reason: expect.stringMatching(/key column id/) }]);
 
-  await sql(1, `alter table ${name} ${one.back}`);
+  await sql(1, `alter table ${name} ${testCase.back}`);
   await sql(1, writes[0]!);
   await expectSettled(name, ['1', '2', '3']);
 });

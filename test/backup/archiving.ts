@@ -210,7 +210,7 @@ export class Archiving implements AsyncDisposable {
   untilEnded({ backup }: TestBackup): Promise<string> {
     return eventually(
       'the archive has ended',
-      async () => (await this.archives()).find((one) => one.backup === backup)?.ended,
+      async () => (await this.archives()).find((archive) => archive.backup === backup)?.ended,
     );
   }
 

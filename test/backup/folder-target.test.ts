@@ -209,11 +209,11 @@ describe('encryption', () => {
     const target = await openTarget({ backupTarget: newPlace(), backupRecipients: [recipient] });
     let aheadMax = 0;
     const content = function* () {
-      for (let given = 0; given < 8 * mebibyte; given += 65_536) {
+      for (let yieldedBytes = 0; yieldedBytes < 8 * mebibyte; yieldedBytes += 65_536) {
         const [written = 0] = readdirSync(target.place).map(
           (name) => statSync(join(target.place, name)).size,
         );
-        aheadMax = Math.max(aheadMax, given - written);
+        aheadMax = Math.max(aheadMax, yieldedBytes - written);
         yield Buffer.alloc(65_536);
       }
     };

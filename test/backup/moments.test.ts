@@ -112,15 +112,19 @@ async function commitsOf(cluster: Cluster, place: number): Promise<Commit[]> {
 function expectedState(written: readonly Written[], all: readonly Written[]): string[] {
   const lines = written.map(({ id }) => `ledger tx-${id}.`);
   const arrived = all.filter(({ counter, seen, version: { origin } }) =>
-    written.some((one) => one.counter === counter && one.seen[origin]! >= seen[origin]!),
+    written.some(
+      (transaction) => transaction.counter === counter && transaction.seen[origin]! >= seen[origin]!,
+    ),
   );
   for (const id of counters)
     lines.push(`counter ${id} ${arrived.filter(({ counter }) => counter === id).length}`);
   for (const [key, writes] of Map.groupBy(written, ({ version }) => version.key)) {
     const [winner, ...losers] = writes
       .filter(
-        ({ version: one }) =>
-          !writes.some(({ version }) => version !== one && version.clock[one.origin]! >= one.counter),
+        ({ version: candidate }) =>
+          !writes.some(
+            ({ version }) => version !== candidate && version.clock[candidate.origin]! >= candidate.counter,
+          ),
       )
       .toSorted(
         ({ version: a }, { version: b }) => Number(BigInt(b.hlc) - BigInt(a.hlc)) || b.origin - a.origin,

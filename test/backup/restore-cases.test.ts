@@ -173,11 +173,11 @@ test('parts are joined, with writes that were on their way, and spread over the 
   expect(converged).toHaveLength(60);
   expect(converged.join()).toContain('update-update');
 
-  await using one = await startCluster({ count: 1, started: 'nodes' });
-  expect((await restoreInto(one, taking)).warnings).toContain(
+  await using singleNode = await startCluster({ count: 1, started: 'nodes' });
+  expect((await restoreInto(singleNode, taking)).warnings).toContain(
     'parts keeps its replication factor, but each shard is on 1 of the nodes until more join',
   );
-  expect(await whole(one)).toEqual(converged);
+  expect(await whole(singleNode)).toEqual(converged);
 
   const held = `select id, embedding from parts join pgquorum.version_parts v using (id) join pgquorum.shard_role r
     on r.collection = 'parts' and r.shard = v.shard and r.role = 'replica'`;
@@ -331,7 +331,9 @@ test('a bad backup changes nothing, and its SQL has only the rights of pgquorum'
   const attack = `RESET ROLE; COPY (SELECT) TO PROGRAM 'true';`;
   const bytes = writeToc({
     ...toc,
-    entries: toc.entries.map((one) => (one.kind === 'TABLE' ? { ...one, create: one.create + attack } : one)),
+    entries: toc.entries.map((entry) =>
+      entry.kind === 'TABLE' ? { ...entry, create: entry.create + attack } : entry,
+    ),
   });
   const forged = {
     name: dump.toc,

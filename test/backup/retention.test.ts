@@ -24,7 +24,9 @@ test('retention keeps every moment within the age and so many good backups, and 
     .uniqueArray(fc.record({ fromMs: fc.nat(nowMs), isCounted: fc.boolean() }), {
       selector: ({ fromMs }) => fromMs,
     })
-    .map((all) => all.map((one) => ({ ...one, id: String(one.fromMs) })).sort((a, b) => b.fromMs - a.fromMs));
+    .map((all) =>
+      all.map((backup) => ({ ...backup, id: String(backup.fromMs) })).sort((a, b) => b.fromMs - a.fromMs),
+    );
   const keep = fc.record(
     { count: fc.integer({ min: 1, max: 4 }), ageMs: fc.nat(nowMs) },
     { requiredKeys: [] },

@@ -191,10 +191,10 @@ function cutsEvery(bytes: number, times: number) {
   test('an upload that loses the server ends at once, and its parts are removed later', async () => {
     await using proxy = await throughProxy();
     const target = await open();
-    let given = 0;
+    let yieldedChunks = 0;
     const content = function* () {
-      for (; given < 200; given++) {
-        if (given === 20) {
+      for (; yieldedChunks < 200; yieldedChunks++) {
+        if (yieldedChunks === 20) {
           proxy.refuse = true;
           proxy.reset();
         }
@@ -207,7 +207,7 @@ function cutsEvery(bytes: number, times: number) {
         `^cannot write ${target.place}/a/file: .*Check the network, AWS_ENDPOINT_URL`,
       ),
     });
-    expect(given).toBeLessThanOrEqual(32);
+    expect(yieldedChunks).toBeLessThanOrEqual(32);
     proxy.refuse = false;
     expect(await namesIn(target)).toEqual([]);
     expect([

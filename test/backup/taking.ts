@@ -54,8 +54,8 @@ export class Taking implements Disposable {
     return openTarget({ ...this.#options.settings, backupTarget: this.folder });
   }
 
-  start(given: Partial<BackupJob['arguments']> = {}): Promise<string> {
-    return this.#start(backupJob.request({ target: this.folder, ...given }));
+  start(args: Partial<BackupJob['arguments']> = {}): Promise<string> {
+    return this.#start(backupJob.request({ target: this.folder, ...args }));
   }
 
   async #start(request: JobRequest): Promise<string> {
@@ -96,8 +96,8 @@ export class Taking implements Disposable {
     return readManifest(await this.target(), (result as BackupResult).id);
   }
 
-  async backUp(given: Partial<BackupJob['arguments']> = {}): Promise<Manifest> {
-    return this.manifestOf(await this.finish(await this.start(given)));
+  async backUp(args: Partial<BackupJob['arguments']> = {}): Promise<Manifest> {
+    return this.manifestOf(await this.finish(await this.start(args)));
   }
 
   async verify(backup: string, restore = false, target = this.folder): Promise<Job> {

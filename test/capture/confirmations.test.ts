@@ -23,16 +23,16 @@ test('a commit that begins exactly at the confirmed position is delivered after 
     collections: ['docs'],
     started: 'nodes',
   });
-  const one = await cluster.session(0);
+  const firstSession = await cluster.session(0);
   const two = await cluster.session(0);
   let round = 0;
   let from: bigint | undefined;
   const adjacent = async () => {
     round += 1;
     const reading = await SlotReading.start(cluster, { from });
-    await one.query(`begin; insert into docs values ('one${round}', '[1,2,3]')`);
+    await firstSession.query(`begin; insert into docs values ('one${round}', '[1,2,3]')`);
     await two.query(`begin; insert into docs values ('two${round}', '[1,2,3]')`);
-    await Promise.all([one.query('commit'), two.query('commit')]);
+    await Promise.all([firstSession.query('commit'), two.query('commit')]);
     const [first, second] = await reading.until('both', ({ batches }) => {
       const found = batches.filter((batch) =>
         batch.changes.some(

@@ -294,7 +294,7 @@ test('what is read again at once is bounded in bytes too, and counts once agains
   let spent = 0;
   await using reading = await SlotReading.start(cluster, {
     transactionBytesMax: 1_000_000,
-    limiter: { spend: (some) => void (spent += some), waitMs: () => 0, askBytesMax: null },
+    limiter: { spend: (byteCount) => void (spent += byteCount), waitMs: () => 0, askBytesMax: null },
   });
   await reading.until('the rows', ({ writes }) => writes.length === rows);
   const before = spent;

@@ -66,8 +66,8 @@ test('transactions whose rows must be read again share their round trips, and ke
   const { batches, roundTrips } = await each(`update docs set id = 'new ' || k where id = k::text`);
   expect(roundTrips).toBeLessThan(transactions / 2);
   const rowsOf = ({ changes }: LogBatch) =>
-    changes.flatMap((one) =>
-      one.kind === 'write' && one.row ? [[one.key[0], one.row.values[1]!.length]] : [],
+    changes.flatMap((change) =>
+      change.kind === 'write' && change.row ? [[change.key[0], change.row.values[1]!.length]] : [],
     );
   expect(batches.map(rowsOf)).toEqual(batches.map((_, at) => [[`new ${at + 1}`, vectorBytes + 4]]));
   expect(batches.filter(({ rowByRow }) => rowByRow !== undefined)).toEqual([]);

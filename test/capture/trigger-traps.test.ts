@@ -300,15 +300,15 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('a writer that waited for another one of the key has seen it', async () => {
     const name = await collection(`('a', '[1,2,3]'), ('b', '[1,2,3]')`);
-    const one = await cluster.session(0);
-    const two = await cluster.session(0);
-    await one.query(`begin; update ${name} set metadata = '{"by":1}' where id = 'a'`);
-    const waiting = two.query(`update ${name} set metadata = '{"by":2}' where id = 'a'`);
+    const first = await cluster.session(0);
+    const second = await cluster.session(0);
+    await first.query(`begin; update ${name} set metadata = '{"by":1}' where id = 'a'`);
+    const waiting = second.query(`update ${name} set metadata = '{"by":2}' where id = 'a'`);
     await eventually(
       'the second waits for the first',
       async () => (await cluster.query(0, `select from pg_locks where not granted`)).length > 0,
     );
-    await one.query('commit');
+    await first.query('commit');
     await waiting;
     const [version] = await cluster.query<{ counter: string; clock: Record<string, number> }>(
       0,

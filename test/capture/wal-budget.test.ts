@@ -72,9 +72,9 @@ test('WAL beyond the budget for a dead peer is a problem, or is released; the pe
     await eventually('the replica is active', async () => (await replica())?.status === 'active');
   }
   await write('4001, 6000');
-  await using one = await start('n1', 'release');
+  await using releasing = await start('n1', 'release');
   await eventually('the slot is let go', async () => (await slots()).length === 0);
-  await eventually('it is logged', () => one.log.includes('released the WAL'));
+  await eventually('it is logged', () => releasing.log.includes('released the WAL'));
   await eventually('the replica is to be resynced', async () => (await replica())?.status === 'resync');
   const reported = await gateway.sql<{ body: Record<string, unknown> }>(
     0,

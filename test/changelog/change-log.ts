@@ -78,7 +78,7 @@ export function changeLogContract(
       for (const ops of history) await log.write(ops);
       const seen = distinct(writesOf(await readWrites(history.flat().length, await log.beginning())));
       for (const key of new Set(history.flat().map((op) => op.key))) {
-        const ofKey = seen.filter((one) => one.key === key);
+        const ofKey = seen.filter((write) => write.key === key);
         expect(ofKey.map(({ kind }) => kind)).toEqual(
           history
             .flat()
@@ -293,8 +293,11 @@ export function changeLogContract(
         for (const ops of mixedHistory()) await log.write(ops);
         const beginning = await log.beginning();
         const count = mixedHistory().flat().length;
-        const [one, other] = await Promise.all([readWrites(count, beginning), readWrites(count, beginning)]);
-        expect(new Set(writesOf(one).map(({ dot }) => dot))).toEqual(
+        const [first, other] = await Promise.all([
+          readWrites(count, beginning),
+          readWrites(count, beginning),
+        ]);
+        expect(new Set(writesOf(first).map(({ dot }) => dot))).toEqual(
           new Set(writesOf(other).map(({ dot }) => dot)),
         );
       });

@@ -18,13 +18,13 @@ const schemaOf = (text: string): protobuf.Root => protobuf.parse(text).root;
 function namesOf(root: protobuf.Root): string[] {
   const found: string[] = [];
   const visit = (space: protobuf.NamespaceBase): void => {
-    for (const one of space.nestedArray) {
-      if (one instanceof protobuf.Type)
-        for (const { name, id, type, repeated } of one.fieldsArray)
-          found.push(`${one.name}.${name} ${id} ${repeated ? 'repeated ' : ''}${type}`);
-      if (one instanceof protobuf.Enum)
-        for (const [name, id] of Object.entries(one.values)) found.push(`${one.name}.${name} ${id}`);
-      if (one instanceof protobuf.Namespace) visit(one);
+    for (const nested of space.nestedArray) {
+      if (nested instanceof protobuf.Type)
+        for (const { name, id, type, repeated } of nested.fieldsArray)
+          found.push(`${nested.name}.${name} ${id} ${repeated ? 'repeated ' : ''}${type}`);
+      if (nested instanceof protobuf.Enum)
+        for (const [name, id] of Object.entries(nested.values)) found.push(`${nested.name}.${name} ${id}`);
+      if (nested instanceof protobuf.Namespace) visit(nested);
     }
   };
   visit(root);
@@ -35,7 +35,7 @@ test('nothing that was released has changed its number, name or type', () => {
   const now = new Set(namesOf(schemaOf(current)));
   const before = namesOf(schemaOf(released));
   expect(before.length).toBeGreaterThan(60);
-  expect(before.filter((one) => !now.has(one))).toEqual([]);
+  expect(before.filter((name) => !now.has(name))).toEqual([]);
 });
 
 /** An example of a later version: new fields in every message, and a new operation. */
@@ -54,7 +54,7 @@ interface Later {
 function fill(message: Later): void {
   for (const [name, value] of Object.entries(message)) {
     if (name === 'counters') continue; // a map, whose entries are not fields
-    if (Array.isArray(value)) for (const one of value) if (isMessage(one)) fill(one);
+    if (Array.isArray(value)) for (const element of value) if (isMessage(element)) fill(element);
     if (isMessage(value)) fill(value);
   }
   message['laterText'] = 'new';

@@ -20,7 +20,7 @@ let gateway: TestGateway;
 
 const start = () =>
   cluster.startGateway({ PGQUORUM_API_KEYS: key }, undefined, { transactionBytesMax: 65_536 });
-const base = (one = gateway): string => `http://127.0.0.1:${one.gateway.httpPort}`;
+const base = (target = gateway): string => `http://127.0.0.1:${target.gateway.httpPort}`;
 
 beforeAll(async () => {
   cluster = await startCluster({ collections: ['docs', 'others'], started: 'nodes' });
@@ -307,7 +307,7 @@ test('with until=now a stream ends after all that was committed, over HTTP and g
   const messages = await grpc
     .stream('Replication', 'Changes', { collection: 'docs', from, until: 'now' })
     .toArray();
-  expect(messages.filter((one: { change?: object }) => one.change != null)).toHaveLength(3);
+  expect(messages.filter((message: { change?: object }) => message.change != null)).toHaveLength(3);
   const keys = async () => {
     const changes = client.changes('docs', { from, until: 'now', onPosition: (reached) => (from = reached) });
     return (await allOf(changes)).map((change) => change.key).toSorted();

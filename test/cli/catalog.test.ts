@@ -122,8 +122,10 @@ test('every command in the documents parses', () => {
         .filter((span) => !/^pgquorum (ready|stopped)\b/.test(span));
       count += [...lines, ...spans].flatMap(callsIn).length;
       // A sentence may name a command without its arguments.
-      const inSpans = spans.flatMap(mistakesIn).filter((one) => !/missing( required|$)|command 1$/.test(one));
-      return [...lines.flatMap(mistakesIn), ...inSpans].map((one) => `${path}: ${one}`);
+      const inSpans = spans
+        .flatMap(mistakesIn)
+        .filter((mistake) => !/missing( required|$)|command 1$/.test(mistake));
+      return [...lines.flatMap(mistakesIn), ...inSpans].map((mistake) => `${path}: ${mistake}`);
     });
   expect(mistakes).toEqual([]);
   expect(count).toBeGreaterThan(100);

@@ -135,7 +135,7 @@ test('a terminal gets tables that fit, colors unless NO_COLOR is set, and no con
   const { stdout } = await start(line, { columns: 70, env: { ...env, NO_COLOR: '1' } }).ended;
   expect(stdout).toContain('x\\u001b]0;title\\u0007\\u009b2J');
   expect(stdout.replaceAll('\r\n', '')).not.toMatch(/\p{Cc}/u);
-  expect(Math.max(...stdout.split('\r\n').map((one) => one.length))).toBe(70);
+  expect(Math.max(...stdout.split('\r\n').map((outputLine) => outputLine.length))).toBe(70);
   expect((await start(line, { columns: 70 }).ended).stdout).toContain('\u001B[2mID');
 });
 
@@ -190,7 +190,7 @@ test('conflicts are listed, compared, restored and resolved, and events tell of 
       );
   });
   const open = async () => (await client.conflicts.list({ state: 'open' })).items;
-  const idOf = async (key: string) => (await open()).find((one) => one.key === key)!.id;
+  const idOf = async (key: string) => (await open()).find((conflict) => conflict.key === key)!.id;
   await eventually('all conflicts are found', async () => (await open()).length === 4);
   await cluster.healthy();
   expect((await events.ended).stdout).toMatch(/^\S+ +n\d +conflict .*docs/);

@@ -43,7 +43,7 @@ test('it ends what a killed up has left, and no stranger that has one of its pid
     expect([folder.lockFile, folder.clusterFile].filter((file) => existsSync(file))).toEqual([]);
     expect(await down()).toMatchObject({ wasRunning: false });
   } finally {
-    for (const one of [child, stranger]) one.kill();
+    for (const spawned of [child, stranger]) spawned.kill();
     await node.stop('immediate');
     rmSync(cwd, { recursive: true });
   }

@@ -72,8 +72,8 @@ test('a gateway or a database that does not answer ends a command with 3', async
     stdout: '',
     stderr: expect.stringMatching(/^pgquorum: no gateway answers at http.*\nStart .* PGQUORUM_URL.\n$/),
   });
-  for (const one of [late, direct])
-    expect(one).toEqual({ code: 3, stdout: '', stderr: 'pgquorum: not done after 100 ms\n' });
+  for (const result of [late, direct])
+    expect(result).toEqual({ code: 3, stdout: '', stderr: 'pgquorum: not done after 100 ms\n' });
 });
 
 test('status says how to go on if the embedded cluster was killed', async () => {

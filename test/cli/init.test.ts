@@ -82,7 +82,7 @@ test('an address without a password, and one where nothing listens, are explaine
     `a=postgres://mover@127.0.0.1:${servers.nodes[0]!.port}/shop`,
     'b=postgres://x:y@127.0.0.1:1/z',
   ];
-  const { code, stdout } = await runCli(['init', ...nodes.flatMap((one) => ['--node', one])], {
+  const { code, stdout } = await runCli(['init', ...nodes.flatMap((node) => ['--node', node])], {
     cwd: newFolder(),
   });
   expect(stdout).toMatch(/asks for a password, and the address has none[^]*ECONNREFUSED/);

@@ -46,7 +46,7 @@ test('it names all obstacles at once, runs the migration on the copy, and leaves
       psql,
       '-XAtv',
       'ON_ERROR_STOP=1',
-      ...migration.map((one) => `-c${one}`),
+      ...migration.map((statement) => `-c${statement}`),
     ],
     { env: { PGQUORUM_PG_BIN: (await testInstallation(18)).folder, TMPDIR: folder.path } },
   );

@@ -48,7 +48,7 @@ test('locks of a process may share a connection, and each of them is had once', 
       node,
       `select pid from pg_stat_activity where datname = current_database() and application_name = 'pgquorum locks'`,
     );
-  const one = (await NodeLock.take(node, 'watch', signal, { beside: 'locks' }))!;
+  const first = (await NodeLock.take(node, 'watch', signal, { beside: 'locks' }))!;
   const other = (await NodeLock.take(node, 'shards', signal, { beside: 'locks' }))!;
   expect(await sessions()).toHaveLength(1);
 
@@ -57,7 +57,7 @@ test('locks of a process may share a connection, and each of them is had once', 
   const again = NodeLock.take(node, 'watch', signal, { beside: 'locks', onStandby: () => (waits = true) });
   await eventually('the second one waits', () => Promise.resolve(waits));
   await expect(Promise.race([again, sleep(300).then(() => 'waits')])).resolves.toBe('waits');
-  await one.release();
+  await first.release();
   const second = (await again)!;
 
   // If a session is terminated, it loses its locks. Locks of other sessions are not affected.

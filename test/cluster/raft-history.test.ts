@@ -115,10 +115,10 @@ async function operate(
  * took effect before that operation ended. If none did, the write does not affect whether the history is linearizable.
  */
 const withEnds = (history: readonly Operation[]): Operation[] =>
-  history.flatMap((one) => {
-    if (one.found !== null) return [one];
-    const ends = history.filter(({ found }) => found === one.write).map((finder) => finder.return);
-    return ends.length === 0 ? [] : [{ ...one, return: Math.max(one.call, Math.min(...ends)) }];
+  history.flatMap((operation) => {
+    if (operation.found !== null) return [operation];
+    const ends = history.filter(({ found }) => found === operation.write).map((finder) => finder.return);
+    return ends.length === 0 ? [] : [{ ...operation, return: Math.max(operation.call, Math.min(...ends)) }];
   });
 
 const name = 'what a Raft group answers while nodes fail fits a single register';

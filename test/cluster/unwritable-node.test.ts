@@ -49,7 +49,9 @@ async function write(collection: string, round: string): Promise<string[]> {
   const path = `/v1/collections/${collection}/vectors?consistency=quorum&timeoutMs=60000`;
   const { status, body } = await gateway.send('POST', path, { body: { vectors } });
   expect({ status, body }).toMatchObject({ status: 200 });
-  return [...new Set((body as { results: { coordinator: string }[] }).results.map((one) => one.coordinator))];
+  return [
+    ...new Set((body as { results: { coordinator: string }[] }).results.map((result) => result.coordinator)),
+  ];
 }
 
 const shardsHeld = async (): Promise<number> =>

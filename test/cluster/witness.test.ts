@@ -69,18 +69,18 @@ beforeAll(async () => {
   }));
   gateway = await cluster.startGateway({ PGQUORUM_NODES: JSON.stringify(nodes) });
   replicators = [replicator(['n1']), replicator(['n2'])];
-  for (const one of replicators) await one.start();
+  for (const program of replicators) await program.start();
   await stable();
 });
 
 afterAll(async () => {
-  await Promise.all(replicators.map((one) => one.stop()));
+  await Promise.all(replicators.map((program) => program.stop()));
   await cluster[Symbol.asyncDispose]();
 });
 
 test('of two programs, only the one that runs the leader says so', async () => {
   const { leader } = await topology();
-  expect(replicators.map((one) => one.isLeader())).toEqual([leader === 'n1', leader === 'n2']);
+  expect(replicators.map((program) => program.isLeader())).toEqual([leader === 'n1', leader === 'n2']);
 });
 
 test('two nodes alone refuse a decision while one is down, and recommend a witness', () =>
@@ -174,7 +174,7 @@ test('a replicator serves the witness that it names, and the cluster keeps a lea
 });
 
 test('a replicator of all nodes follows when a witness is removed, added, or gets an empty database', async () => {
-  await Promise.all(replicators.map((one) => one.stop()));
+  await Promise.all(replicators.map((program) => program.stop()));
   replicators = [replicator()];
   await replicators[0]!.start();
   const isServed = async (): Promise<boolean> => {

@@ -93,7 +93,7 @@ test('several aliases change in one decision, or none of them', async () => {
   const racing = ['one', 'mine'].map((collection, at) =>
     refusal(as('root', [gateway, other][at]).aliases.put('first', { collection, from: 'two' })),
   );
-  expect((await Promise.all(racing)).map((one) => one.split(':')[0]!).toSorted()).toEqual([
+  expect((await Promise.all(racing)).map((outcome) => outcome.split(':')[0]!).toSorted()).toEqual([
     'alias_mismatch',
     'ok',
   ]);
@@ -146,9 +146,9 @@ test('the rights are those on the collection behind the alias, and no refusal na
       named.aliases.put('theirs', { collection: 'mine' }),
     ].map(refusal),
   );
-  expect(refusals.filter((one) => !one.startsWith('permission_denied') || one.includes('secret'))).toEqual(
-    [],
-  );
+  expect(
+    refusals.filter((message) => !message.startsWith('permission_denied') || message.includes('secret')),
+  ).toEqual([]);
   expect(await failure(grpc.call('Vectors', 'Count', { collection: 'shown' }))).toMatchObject({
     reason: 'permission_denied',
   });

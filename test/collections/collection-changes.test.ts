@@ -111,7 +111,8 @@ test('a change shows on no node before every node can make it', async () => {
   } finally {
     await holder.end();
   }
-  for (const one of await rules('atomic')) expect(one).toMatchObject({ rules: { strategy: 'vector-clock' } });
+  for (const nodeRules of await rules('atomic'))
+    expect(nodeRules).toMatchObject({ rules: { strategy: 'vector-clock' } });
 });
 
 test('a change that only some nodes have made is finished by repeating it', async () => {
@@ -183,7 +184,7 @@ test('triggers that an earlier state of the code made are made anew at a start, 
     }),
   );
   try {
-    const renewed = await Promise.all(starters.map((one) => renewTriggers(one)));
+    const renewed = await Promise.all(starters.map((starter) => renewTriggers(starter)));
     expect(renewed.flat()).toEqual(['earlier']);
     expect(await renewTriggers(starters[0]!)).toEqual([]);
   } finally {

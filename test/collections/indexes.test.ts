@@ -114,7 +114,7 @@ async function recalls(options: object): Promise<number[]> {
     return [...found.values()].every((answered) => answered.size === queries.length);
   });
   return [...found.values()].map(
-    (answered) => [...answered.values()].reduce((sum, one) => sum + one, 0) / (k * queries.length),
+    (answered) => [...answered.values()].reduce((sum, hits) => sum + hits, 0) / (k * queries.length),
   );
 }
 
@@ -133,9 +133,9 @@ test("a user's own ivfflat index serves searches, and changes of the definition 
   ]);
   expect(await files()).toEqual(filesBefore);
   expect(await planOf({}, { kind: 'nearest' })).toContain('docs_ivfflat');
-  const [one] = await recalls({ probes: 1 });
+  const [withOneProbe] = await recalls({ probes: 1 });
   const [usual] = await recalls({});
-  expect(one).toBeLessThan(usual!);
+  expect(withOneProbe).toBeLessThan(usual!);
   expect(usual).toBeGreaterThan(0.9);
   expect(await recalls({ probes: 50 })).toEqual([1, 1]);
   await everywhere('drop index docs_ivfflat');
@@ -272,8 +272,9 @@ test.each<[string, object, number, string[]]>([
     searchStatement(collection, search, { shards: null, way: { kind: 'all', indexes } });
   const { text, values, settings } = compareAll(table!.indexes);
   await client.query('begin');
-  for (const one of settings)
-    if ('value' in one) await client.query('select set_config($1, $2, true)', [one.name, one.value]);
+  for (const setting of settings)
+    if ('value' in setting)
+      await client.query('select set_config($1, $2, true)', [setting.name, setting.value]);
   const explained = await client.query<{ 'QUERY PLAN': string }>(`explain analyze ${text}`, [...values]);
   const served = await client.query<{ id: string }>(text, [...values]);
   await client.query('rollback');

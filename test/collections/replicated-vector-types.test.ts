@@ -135,9 +135,9 @@ test.each(cases)(
         ? found
         : null;
     });
-    for (const one of reads)
+    for (const result of reads)
       expect(
-        [one.embedding, one.siblings[0]!.embedding].map((value) => JSON.stringify(value)).toSorted(),
+        [result.embedding, result.siblings[0]!.embedding].map((value) => JSON.stringify(value)).toSorted(),
       ).toEqual([ours, theirs].map((value) => JSON.stringify(value)).toSorted());
     const { conflictId, embedding: lost } = reads[0]!.siblings[0]!;
     const conflict = (await gateways[0]!.send('GET', `/v1/conflicts/${conflictId}`)).body as {

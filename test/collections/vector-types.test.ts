@@ -123,10 +123,10 @@ test.each(cases)('%s with index %s finds the nearest first, by vector and by id'
   for (const near of [{ embedding: items['same'] }, { id: 'same' }]) {
     const found = await search(name, { ...near, include: ['embedding'] });
     expect(found).toEqual(
-      expected.map((one) => ({
-        ...one,
-        distance: expect.closeTo(one.distance, 5),
-        score: expect.closeTo(one.score, 5),
+      expected.map((match) => ({
+        ...match,
+        distance: expect.closeTo(match.distance, 5),
+        score: expect.closeTo(match.score, 5),
       })),
     );
   }

@@ -106,8 +106,8 @@ interface NodeItem {
   async function agree(): Promise<void> {
     // A loser may still be on its way when all nodes have the winner.
     await eventually('all nodes have the same states', async () => {
-      const [one, ...others] = await cluster.states('docs');
-      for (const other of others) expect(other).toEqual(one);
+      const [first, ...others] = await cluster.states('docs');
+      for (const other of others) expect(other).toEqual(first);
       return true;
     });
   }

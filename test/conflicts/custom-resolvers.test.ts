@@ -62,11 +62,14 @@ describe('a resolver', () => {
     // The nodes may have received the losers in a different order. But the same version of the resolver must have
     // decided all conflicts.
     expect(items.length).toBeGreaterThanOrEqual(keys.length);
-    for (const { state, decidedBy, attempt } of items.filter((one) => one.state !== 'superseded')) {
+    for (const { state, decidedBy, attempt } of items.filter((conflict) => conflict.state !== 'superseded')) {
       expect(decidedBy).toMatch(new RegExp(`^custom:${resolver}@[0-9a-f]{12}$`));
       expect({ state, attempt }).toEqual({ state: 'resolved', attempt: null });
     }
-    expect(new Set(items.filter((one) => one.state === 'resolved').map((one) => one.decidedBy)).size).toBe(1);
+    expect(
+      new Set(items.filter((conflict) => conflict.state === 'resolved').map((conflict) => conflict.decidedBy))
+        .size,
+    ).toBe(1);
     expect(await metricOf(cluster, 'pgquorum_conflicts_resolved_total', name)).toBeGreaterThanOrEqual(
       keys.length,
     );
@@ -206,8 +209,12 @@ describe('a resolver that fails', () => {
     const name = 'failing';
     await race(cluster, name, key, ['n1', 'n2', 'n3']);
     const items = await eventually('the reason is shown', async () => {
-      const found = (await conflictsOf(cluster, name, key)).items.filter((one) => one.state === 'open');
-      return found.length === 2 && found.every((one) => one.attempt?.error.includes(reason)) ? found : null;
+      const found = (await conflictsOf(cluster, name, key)).items.filter(
+        (conflict) => conflict.state === 'open',
+      );
+      return found.length === 2 && found.every((conflict) => conflict.attempt?.error.includes(reason))
+        ? found
+        : null;
     });
     for (const { attempt, decidedBy } of items) {
       expect(attempt).toMatchObject({

@@ -145,7 +145,7 @@ test('a conflict is told when it is found, resolved and restored, once each', as
 test('a stream resumes after any event that it has told, on the same node and on another', async () => {
   await using first = await Listener.open();
   const ids: string[] = [];
-  for (const one of ['c', 'd', 'e']) ids.push(await found(one));
+  for (const rowKey of ['c', 'd', 'e']) ids.push(await found(rowKey));
   await first.until(3);
   const [, second] = first.reported;
   await using resumed = await Listener.open(second!.id);

@@ -43,7 +43,7 @@ test('a restore writes the losing row again, exactly, and what it replaces becom
   const restored = await gateway.send('POST', `/v1/conflicts/${id}/restore?consistency=one`);
   expect(restored.status).toBe(200);
   const { coordinator, replaced, version } = restored.body as Restored;
-  const node = gateway.nodes.findIndex((one) => one.name === coordinator);
+  const node = gateway.nodes.findIndex((candidate) => candidate.name === coordinator);
   const [there] = await gateway.sql(
     node,
     `select id, embedding::text, metadata::text from docs where id = 'a'`,

@@ -127,7 +127,7 @@ describe.each(logs)('through %s', (log) => {
     // conflict.
     const totals = ['n1', 'n2', 'n3'].map(total);
     expect(Math.max(...totals)).toBeLessThanOrEqual(2);
-    expect(totals.reduce((sum, one) => sum + one, 0)).toBeGreaterThanOrEqual(2);
+    expect(totals.reduce((sum, count) => sum + count, 0)).toBeGreaterThanOrEqual(2);
     for (const line of found.match(/^pgquorum_conflicts_found_total\{.*/gm)!)
       expect(line).toMatch(/kind="(update|delete)-(update|delete)"/);
     const text = await eventually('housekeeping has counted', async () => {

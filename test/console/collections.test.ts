@@ -76,7 +76,7 @@ describeInBrowser('the collections', (open) => {
     await rowsOf(page, 'Collections')
       .filter({ hasText: /papers\s*61.*kB.*vector\(32\).*HNSW.*Text/ })
       .waitFor();
-    expect(new Set(requests.filter((one) => one.includes('collection')))).toEqual(
+    expect(new Set(requests.filter((request) => request.includes('collection')))).toEqual(
       new Set(['GET /v1/collection-sizes']),
     );
     await checkAppearance('collections');
@@ -283,7 +283,7 @@ describeInBrowser('the collections', (open) => {
   test('files are previewed and imported, and the readers are loaded only then', async () => {
     const { page, requests, checkAppearance } = await visit('');
     await rowsOf(page, 'Collections').first().waitFor();
-    const scripts = (): number => new Set(requests.filter((one) => one.endsWith('.js'))).size;
+    const scripts = (): number => new Set(requests.filter((request) => request.endsWith('.js'))).size;
     const atFirst = scripts();
     await drop(page, 'My Types.parquet', readFileSync(sample('types.parquet')));
     await rowsOf(page, 'The first rows')

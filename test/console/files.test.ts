@@ -55,10 +55,10 @@ test('a caller learns that it needs a key, and which operations its key allows',
     (await gateway.send('GET', '/v1/access', { headers: { 'x-api-key': key } })).body as Access;
   expect(await access('wrong')).toEqual({ needsKey: true, principal: null, operations: [], collections: [] });
   const { principal, operations, collections } = await access('secret');
-  const some = ['search', 'restoreConflicts', 'getHealth', 'listNodes', 'dropCollection'];
-  const among = (ids: readonly string[]) => some.filter((id) => ids.includes(id));
+  const sampleOperations = ['search', 'restoreConflicts', 'getHealth', 'listNodes', 'dropCollection'];
+  const among = (ids: readonly string[]) => sampleOperations.filter((id) => ids.includes(id));
   expect([principal, among(operations)]).toEqual(['key:app', ['restoreConflicts', 'getHealth']]);
-  expect(collections.map((one) => [one.pattern, among(one.operations)])).toEqual([
+  expect(collections.map((grant) => [grant.pattern, among(grant.operations)])).toEqual([
     ['*', ['getHealth']],
     ['docs', ['search', 'getHealth']],
     ['notes_*', ['restoreConflicts', 'getHealth']],

@@ -35,7 +35,7 @@ let cluster: Cluster;
 let gateway: TestGateway;
 let keyed: TestGateway;
 
-const urlOf = (one: TestGateway): string => `http://127.0.0.1:${one.gateway.httpPort}`;
+const urlOf = (target: TestGateway): string => `http://127.0.0.1:${target.gateway.httpPort}`;
 const button = (within: Page | Locator, name: string) => within.getByRole('button', { name, exact: true });
 const heading = (page: Page, name: string) => page.getByRole('heading', { level: 1, name, exact: true });
 const views = (page: Page) => page.getByRole('navigation').getByRole('link');
@@ -130,7 +130,7 @@ describeInBrowser('the console', (open) => {
       await page.evaluate(
         `Object.defineProperty(document, 'hidden', { value: true, configurable: true }).title`,
       );
-      const polls = () => requests.filter((one) => one === 'GET /v1/cluster/health').length;
+      const polls = () => requests.filter((request) => request === 'GET /v1/cluster/health').length;
       const before = polls();
       for (let round = 0; round < 6; round++) {
         await page.clock.fastForward(5000);

@@ -182,7 +182,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
         ),
       );
     const everywhere = (title: string) =>
-      eventually(title, async () => (await titles()).every((one) => one === title));
+      eventually(title, async () => (await titles()).every((nodeTitle) => nodeTitle === title));
     await everywhere('Flour for a first sourdough');
     await checkAppearance('tour-conflict');
     await press(page.getByRole('main'), 'Restore loser');
@@ -380,7 +380,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     );
     for (let round = 0; round < 5; round++) await client.vectors.getAll('spread', ids);
     const replicas = async (): Promise<string[]> =>
-      (await client.cluster.shards('spread')).map((one) => one.replicas[0]!);
+      (await client.cluster.shards('spread')).map((shard) => shard.replicas[0]!);
     const [, crowded] = await replicas();
     const { page, checkAppearance } = await visit('rebalancing');
     await row(page, 'Hot shards', 'spread / 0').waitFor();

@@ -140,7 +140,7 @@ describeInBrowser('the overview', (open) => {
     expect(await card.getByRole('figure').count()).toBe(count);
     expect(await card.locator('.lane').count()).toBe(6 * count);
     const boxes = await Promise.all(
-      (await card.locator('.node .body').all()).map((one) => one.boundingBox()),
+      (await card.locator('.node .body').all()).map((body) => body.boundingBox()),
     );
     const overlaps = boxes.filter((a) =>
       boxes.some((b) => a !== b && Math.abs(a!.x - b!.x) < a!.width && Math.abs(a!.y - b!.y) < a!.height),

@@ -204,11 +204,11 @@ test('many clients operate on all nodes, with writes, deletes and inserts betwee
   await settled(cluster);
   // The record of a lost operation has the row as it was when the node found the loss, and what that row had seen. Both
   // may differ between nodes (model/versioning/merge.ts).
-  const [one, ...further] = (await cluster.states('docs')).map((lines) =>
+  const [firstState, ...further] = (await cluster.states('docs')).map((lines) =>
     lines.filter((line) => !line.startsWith('conflict ')),
   );
-  expect(one!.length).toBeGreaterThan(10);
-  for (const another of further) expect(another).toEqual(one);
+  expect(firstState!.length).toBeGreaterThan(10);
+  for (const another of further) expect(another).toEqual(firstState);
   const [first, ...others] = await Promise.all([0, 1, 2].map((place) => openRecords(cluster, place)));
   const named = (records: typeof first) => records!.map(({ key, loser }) => [key, loser]);
   for (const other of others) expect(named(other)).toEqual(named(first));

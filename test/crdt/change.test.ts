@@ -61,7 +61,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     );
     return row!;
   };
-  const one = async <T = Record<string, unknown>>(text: string, values: unknown[] = []): Promise<T> =>
+  const queryRow = async <T = Record<string, unknown>>(text: string, values: unknown[] = []): Promise<T> =>
     (await cluster.query(0, text, values))[0] as T;
   const change = (
     client: pg.Client,
@@ -79,7 +79,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('each function does its operation and returns the new value', async () => {
     const name = await collection();
-    const value = async (call: string) => (await one<{ v: unknown }>(`select pgquorum.${call} as v`)).v;
+    const value = async (call: string) => (await queryRow<{ v: unknown }>(`select pgquorum.${call} as v`)).v;
     expect(await value(`counter_add('${name}', 'a', 'likes')`)).toBe('1');
     expect(await value(`counter_add('${name}', 'a', 'likes', 41)`)).toBe('42');
     expect(await value(`counter_add('${name}', 'a', 'stock', -5)`)).toBe('-5');
@@ -99,7 +99,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('an operation takes a dot that is seen, and is no new version of the row', async () => {
     const name = await collection();
-    const row = () => one(`select xmin::text, ctid::text from ${name} where id = 'a'`);
+    const row = () => queryRow(`select xmin::text, ctid::text from ${name} where id = 'a'`);
     const before = await version(name);
     const rowBefore = await row();
     // Simulates that the last write of the row came from replication.
@@ -138,7 +138,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('a sequence that has gone back is set forward, beyond what the key has seen', async () => {
     const name = await collection();
-    const last = Number((await one<{ v: string }>(`select last_value as v from pgquorum.dot`)).v);
+    const last = Number((await queryRow<{ v: string }>(`select last_value as v from pgquorum.dot`)).v);
     await cluster.query(
       0,
       `update pgquorum.version_${name} set seen = clock || '{"1": ${last + 500}}' where id = 'a'`,
@@ -193,7 +193,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
   test('values are assigned from whatever they are, by one operation that others merge like any', async () => {
     const name = await collection();
     const assign = async (values: unknown, id: string | null = null) =>
-      one<{ crdt: unknown; repeated: boolean; counter: string }>(
+      queryRow<{ crdt: unknown; repeated: boolean; counter: string }>(
         'select * from pgquorum.crdt_assign($1, $2, $3::jsonb, $4)',
         [name, 'a', JSON.stringify(values), id],
       );
@@ -219,10 +219,10 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     expect(valueOf(merged, 'tags', 'or-set')).toEqual(['white']);
 
     // A repeated request does nothing, whatever happened since. This also holds if the first try changed nothing.
-    await one(`select pgquorum.counter_add('${name}', 'a', 'stock', 4)`);
+    await queryRow(`select pgquorum.counter_add('${name}', 'a', 'stock', 4)`);
     expect(await assign(less, request(1))).toMatchObject({ repeated: true, crdt: { stock: 5 } });
     expect(await assign({ stock: 5 }, request(2))).toMatchObject({ repeated: false, crdt: { stock: 5 } });
-    await one(`select pgquorum.counter_add('${name}', 'a', 'stock', -1)`);
+    await queryRow(`select pgquorum.counter_add('${name}', 'a', 'stock', -1)`);
     expect(await assign({ stock: 5 }, request(2))).toMatchObject({ repeated: true, crdt: { stock: 4 } });
 
     const many = Array.from({ length: 10_000 }, (_, at) => at);
@@ -275,7 +275,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       clients.map((client) => change(client, name, { stock: { increment: 3 } }, request(1))),
     );
     expect(outcomes.filter(({ rows }) => rows[0].repeated === false)).toHaveLength(1);
-    const { v } = await one<{ v: { likes: number; stock: number; tags: string[] } }>(
+    const { v } = await queryRow<{ v: { likes: number; stock: number; tags: string[] } }>(
       `select pgquorum.crdt_get('${name}', 'a') as v`,
     );
     expect([v.likes, v.stock, v.tags.length]).toEqual([60, 3, 60]);
@@ -346,7 +346,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     await change(client, name, { likes: { increment: 1 } });
     await client.query(`prepare transaction '${gid}'`);
     await client.query(`commit prepared '${gid}'`);
-    expect(await one(`select pgquorum.crdt_get('${name}', 'a') ->> 'likes' as likes`)).toEqual({
+    expect(await queryRow(`select pgquorum.crdt_get('${name}', 'a') ->> 'likes' as likes`)).toEqual({
       likes: '2',
     });
   });

@@ -113,14 +113,18 @@ test('increments are folded while others are made and repeated, and each counts 
     // Each request goes to one node, every third one to two nodes at once. Old requests are repeated on any node.
     await Promise.all(
       places.map(async (place) => {
-        const one = { key: `k${(round + place) % 6}`, stock: place === 1 ? -2 : 3, request: randomUUID() };
-        made.push(one);
-        expected[one.key] = {
-          stock: expected[one.key]!.stock + one.stock,
-          views: expected[one.key]!.views + 1,
+        const increment = {
+          key: `k${(round + place) % 6}`,
+          stock: place === 1 ? -2 : 3,
+          request: randomUUID(),
+        };
+        made.push(increment);
+        expected[increment.key] = {
+          stock: expected[increment.key]!.stock + increment.stock,
+          views: expected[increment.key]!.views + 1,
         };
         const on = round % 3 === 0 ? [place, (place + 1) % 3] : [place];
-        await Promise.all(on.map((where) => count(cluster, where, one)));
+        await Promise.all(on.map((where) => count(cluster, where, increment)));
       }),
     );
     const old = made[(round * 5) % made.length]!;
@@ -135,9 +139,9 @@ test('increments are folded while others are made and repeated, and each counts 
   expect(folded).toBeGreaterThan(0);
   await foldAll(cluster, compactors);
   for (const place of places) expect(await valuesOf(cluster, place)).toEqual(expected);
-  for (const one of made)
+  for (const increment of made)
     for (const place of places)
-      expect([one, place, await count(cluster, place, one)]).toEqual([one, place, true]);
+      expect([increment, place, await count(cluster, place, increment)]).toEqual([increment, place, true]);
   await settled(cluster);
   for (const place of places) expect(await valuesOf(cluster, place)).toEqual(expected);
   await expectAlike(cluster);
@@ -177,15 +181,15 @@ test('nothing is folded while a node is away, and a request that it accepted mea
 test('what a node has parked it has not seen, whatever its progress says', async () => {
   await using cluster = await openCluster(2);
   await using compactors = new Compactors(cluster);
-  const one = { key: 'k0', stock: 1, request: randomUUID() };
+  const increment = { key: 'k0', stock: 1, request: randomUUID() };
   // The second node can apply the change, the third one cannot.
   for (const place of [0, 1]) await cluster.query(place, 'alter table docs add lang text');
   await cluster.query(0, `update docs set lang = 'en' where id = 'k0'`);
-  await count(cluster, 0, one);
+  await count(cluster, 0, increment);
   await cluster.edges.caughtUp();
   expect(await cluster.query(2, 'select from pgquorum.parked')).not.toEqual([]);
   for (let pass = 0; pass < 3; pass += 1) expect(await compactors.pass()).toBe(0);
-  expect(await count(cluster, 2, one)).toBe(false);
+  expect(await count(cluster, 2, increment)).toBe(false);
   await cluster.query(2, 'alter table docs add lang text');
   await foldAll(cluster, compactors);
   await expectAlike(cluster);

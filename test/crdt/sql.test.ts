@@ -152,7 +152,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     await fresh?.[Symbol.asyncDispose]();
   });
 
-  test.each(cases.map((one) => ({ name: one.name, one })))('$name', async ({ one }) => {
+  test.each(cases.map((testCase) => ({ name: testCase.name, one: testCase })))('$name', async ({ one }) => {
     const outcome = await inSql(client, {
       state: one.state ?? null,
       fields: goldenFields,

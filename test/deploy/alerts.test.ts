@@ -32,8 +32,8 @@ test('every alert links to a page and a heading that exist', () => {
     const [page, anchor] = url.split('#');
     if (!existsSync(join(projectRoot, page!))) return false;
     const headings = readFileSync(join(projectRoot, page!), 'utf8').match(/(?<=^#+ ).*/gm)!;
-    const anchors = headings.map((one) =>
-      one
+    const anchors = headings.map((heading) =>
+      heading
         .toLowerCase()
         .replaceAll(/[^\w -]/g, '')
         .replaceAll(' ', '-'),
@@ -49,7 +49,7 @@ test('the page lists every alert with its severity and its link', () => {
     ([, name, link, severity]) => `Pgquorum${name} ${severity} ${join('docs/operating', link!)}`,
   );
   expect(listed.toSorted()).toEqual(
-    alerts.map((one) => `${one.alert} ${one.labels.severity} ${one.annotations.runbook_url}`).toSorted(),
+    alerts.map((rule) => `${rule.alert} ${rule.labels.severity} ${rule.annotations.runbook_url}`).toSorted(),
   );
 });
 

@@ -70,7 +70,7 @@ async function validate(manifests: readonly object[], version: string): Promise<
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-chart-'));
   try {
     const file = join(folder, 'all.yaml');
-    writeFileSync(file, manifests.map((one) => JSON.stringify(one)).join('\n---\n'));
+    writeFileSync(file, manifests.map((manifest) => JSON.stringify(manifest)).join('\n---\n'));
     return await outputOf(join(dirname(found.python), 'kubernetes-validate'), [
       '--strict',
       '-k',
@@ -142,11 +142,13 @@ test('the chart has the version of the package', () => {
     expect(namesOf(ofKind(example, 'Deployment'))).toEqual(names);
     expect(ofKind(example, 'Deployment').map(({ spec }) => spec.replicas)).toEqual([2, 2, 2, 2]);
     const budgets = ofKind(example, 'PodDisruptionBudget');
-    expect(budgets.map((one) => namesOf(selectedBy(example, one)))).toEqual(names.map((name) => [name]));
+    expect(budgets.map((budget) => namesOf(selectedBy(example, budget)))).toEqual(
+      names.map((name) => [name]),
+    );
   });
 
   test('gives replicators without a standby one budget together, and no pod two', () => {
-    expect(ofKind(full, 'PodDisruptionBudget').map((one) => namesOf(selectedBy(full, one)))).toEqual([
+    expect(ofKind(full, 'PodDisruptionBudget').map((budget) => namesOf(selectedBy(full, budget)))).toEqual([
       ['gateway'],
       ['replicator-a'],
       [expect.stringMatching(/^replicator-b-1-\w{6}$/), 'replicator-tiebreak'],
@@ -155,7 +157,7 @@ test('the chart has the version of the package', () => {
 
   test('sends requests only to gateways, and scrapes every pod that stays', () => {
     expect(namesOf(selectedBy(full, ofKind(full, 'Service')[0]!))).toEqual(['gateway']);
-    const scraped = ofKind(full, 'PodMonitor').flatMap((one) => selectedBy(full, one));
+    const scraped = ofKind(full, 'PodMonitor').flatMap((monitor) => selectedBy(full, monitor));
     expect(namesOf(scraped)).toEqual(namesOf(ofKind(full, 'Deployment')));
   });
 
@@ -171,7 +173,10 @@ test('the chart has the version of the package', () => {
     const replicator = podOf('replicator-a').containers[0]!;
     expect(gateway.envFrom!.map(({ secretRef }) => secretRef.name)).toEqual(['settings', 'pgquorum-access']);
     expect(replicator.envFrom).toEqual([{ secretRef: { name: 'settings' } }]);
-    expect([gateway, replicator].map((one) => one.readinessProbe.httpGet.scheme)).toEqual(['HTTPS', 'HTTP']);
+    expect([gateway, replicator].map((container) => container.readinessProbe.httpGet.scheme)).toEqual([
+      'HTTPS',
+      'HTTP',
+    ]);
   });
 
   test('writes large numbers in full, prefers the settings of a component, and lists no witness', () => {

@@ -65,9 +65,9 @@ export class Pods implements AsyncDisposable {
         authorization: authorization && { credentials: this.#secret(authorization.credentials) },
         // Many installations add the labels `cluster` and `node` to targets, with a meaning that differs from ours.
         static_configs: [{ targets, labels: { cluster: 'kubernetes', node: 'machine' } }],
-        relabel_configs: relabelings.map((one) => ({
-          target_label: one.targetLabel,
-          replacement: one.replacement,
+        relabel_configs: relabelings.map((relabeling) => ({
+          target_label: relabeling.targetLabel,
+          replacement: relabeling.replacement,
         })),
       };
     });

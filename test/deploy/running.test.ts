@@ -112,7 +112,7 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
   });
 
   afterAll(async () => {
-    for (const one of started.toReversed()) await one[Symbol.asyncDispose]();
+    for (const resource of started.toReversed()) await resource[Symbol.asyncDispose]();
   });
 
   /** Runs a query as Grafana would. */

@@ -109,7 +109,7 @@ export async function render(values: object, ...options: string[]): Promise<Mani
 }
 
 export const ofKind = (manifests: readonly Manifest[], kind: string): Manifest[] =>
-  manifests.filter((one) => one.kind === kind);
+  manifests.filter((manifest) => manifest.kind === kind);
 
 /** The Deployments and Jobs whose pods a PodDisruptionBudget, a Service or a PodMonitor selects. */
 export function selectedBy(manifests: readonly Manifest[], { spec: { selector } }: Manifest): Manifest[] {

@@ -95,10 +95,14 @@ describe('docker-compose.yml', () => {
 
   test('gives each node one replicator, whose port is the one that is probed', () => {
     const replicators = applications.filter(([name]) => name.startsWith('replicator-'));
-    expect(replicators.map(([, one]) => settingsOf(one).replicatorNodes)).toEqual([['n1'], ['n2'], ['n3']]);
-    for (const [, one] of replicators)
-      expect(one.healthcheck.test.at(-1)).toContain(
-        `/127.0.0.1/${settingsOf(one).metricsPort} && printf 'GET /readyz `,
+    expect(replicators.map(([, replicator]) => settingsOf(replicator).replicatorNodes)).toEqual([
+      ['n1'],
+      ['n2'],
+      ['n3'],
+    ]);
+    for (const [, replicator] of replicators)
+      expect(replicator.healthcheck.test.at(-1)).toContain(
+        `/127.0.0.1/${settingsOf(replicator).metricsPort} && printf 'GET /readyz `,
       );
   });
 
@@ -113,7 +117,9 @@ describe('docker-compose.yml', () => {
     const all = { ...composePasswords, PGQUORUM_API_KEYS: 'k' };
     for (const name of Object.keys(all))
       for (const value of [undefined, '']) {
-        const variables = Object.entries({ ...all, [name]: value }).filter(([, one]) => one !== undefined);
+        const variables = Object.entries({ ...all, [name]: value }).filter(
+          ([, setting]) => setting !== undefined,
+        );
         expect(() => readCompose(Object.fromEntries(variables) as Record<string, string>)).toThrow(
           `${name} is not set`,
         );
@@ -122,7 +128,9 @@ describe('docker-compose.yml', () => {
 
   test('keeps what must outlive a container on volumes of its own', () => {
     const shared = 'backups:/var/backups/pgquorum';
-    const own = services.flatMap(([, one]) => one.volumes).filter((volume) => !volume.startsWith('.'));
+    const own = services
+      .flatMap(([, definition]) => definition.volumes)
+      .filter((volume) => !volume.startsWith('.'));
     expect(own.filter((volume) => volume === shared)).toHaveLength(4);
     const volumes = [shared, ...own.filter((volume) => volume !== shared)];
     expect(volumes.map((volume) => volume.split(':')[0]!).toSorted((a, b) => a.localeCompare(b))).toEqual(

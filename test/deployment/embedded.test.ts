@@ -177,13 +177,13 @@ describe('a lock file', () => {
     );
     const answers = await Promise.all(
       starters.map(
-        (one) =>
+        (starter) =>
           new Promise<string>((resolve) =>
-            one.stdout.once('data', (chunk: Buffer) => resolve(chunk.toString())),
+            starter.stdout.once('data', (chunk: Buffer) => resolve(chunk.toString())),
           ),
       ),
     );
-    for (const one of starters) one.stdin.end();
+    for (const starter of starters) starter.stdin.end();
     expect(answers.sort()).toEqual(['held', 'not', 'not', 'not', 'not', 'not']);
   });
 

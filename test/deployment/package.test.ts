@@ -39,7 +39,7 @@ const env: NodeJS.ProcessEnv = {
     ),
   ),
   PATH: process.env['PATH']!.split(delimiter)
-    .filter((one) => !one.includes('node_modules'))
+    .filter((directory) => !directory.includes('node_modules'))
     .join(delimiter),
 };
 let packed: { readonly size: number; readonly files: readonly { readonly path: string }[] };

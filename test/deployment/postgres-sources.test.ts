@@ -134,8 +134,8 @@ test('two starts at once end with one environment, which the account of the serv
     `${installs}; mkdir ${folder}/one || mkdir ${folder}/two; until [ -e ${folder}/two ]; do sleep 0.05; done`,
   );
   const options = { pgSource: 'conda' } as const;
-  const [one, other] = await Promise.all([find(options), find(options)]);
-  expect(one.folder).toBe(other.folder);
+  const [first, other] = await Promise.all([find(options), find(options)]);
+  expect(first.folder).toBe(other.folder);
   expect(cached()).toHaveLength(2); // the environment and its link
   await find(options);
   expect(calls()).toHaveLength(2);

@@ -63,7 +63,8 @@ export async function readmeCluster(options: ClusterOptions = { count: 2 }): Pro
     command: (part, text = firstSteps) => here(commandIn(text, part)),
     shell: async (...commands) =>
       (await run('bash', ['-c', commands.join('\n')], { cwd: folder, env })).stdout,
-    block: (language, text, part = '') => here(blocksIn(text, language).find((one) => one.includes(part))!),
+    block: (language, text, part = '') =>
+      here(blocksIn(text, language).find((block) => block.includes(part))!),
     [Symbol.asyncDispose]: () => cluster[Symbol.asyncDispose](),
   };
 }

@@ -65,7 +65,7 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
       // Long texts, so that a fast machine also needs several seconds.
       const long = others
         .slice(400, 800)
-        .map((one) => ({ ...one, text: one.text.padEnd(900, ` ${one.text}`) }));
+        .map((row) => ({ ...row, text: row.text.padEnd(900, ` ${row.text}`) }));
       const buffer = Buffer.from(csv(long).replace(',text', ',body'));
       await page
         .locator('input[type=file]')

@@ -38,7 +38,7 @@ function shows(output: string, expected: readonly string[]): boolean {
       .split(/ ?… ?/)
       .map((part) => part.replaceAll(/[.*+?^${}()|[\]\\]/g, '\\$&'));
     const pattern = new RegExp(`^${parts.join('.*')}$`);
-    next = 1 + lines.findIndex((one, at) => at >= next && pattern.test(one));
+    next = 1 + lines.findIndex((candidate, at) => at >= next && pattern.test(candidate));
     return next > 0;
   });
 }

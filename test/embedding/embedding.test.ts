@@ -14,7 +14,7 @@ let endpoint: EmbeddingEndpoint;
 let client: PgquorumClient;
 const all = { consistency: 'all' } as const;
 const first = (text: string): number[] => vectorOf(text, 'first-4');
-const timesSent = (text: string): number => endpoint.texts.filter((one) => one === text).length;
+const timesSent = (text: string): number => endpoint.texts.filter((sentText) => sentText === text).length;
 const insert = (id: string, text: string): string =>
   `insert into docs (id, metadata) values ('${id}', '{"text": "${text}"}')`;
 const rewrite = (id: string, text: string): string =>
@@ -67,13 +67,13 @@ describe('the API', () => {
     await client.collections.put('pages', { embedder });
     const page = (id: string, text: string) => ({ id, metadata: { page: { text } } });
     endpoint.before = ({ input }) => (input.includes('passage: too long') ? { status: 400 } : undefined);
-    const given = [
+    const pages = [
       page('a', 'apples'),
       page('b', 'too long'),
       { id: 'c' },
       { id: 'd', embedding: [1, 0, 0, 0] },
     ];
-    expect((await client.vectors.upsert('pages', given, all)).results).toMatchObject([
+    expect((await client.vectors.upsert('pages', pages, all)).results).toMatchObject([
       { id: 'a', version: {} },
       { error: { code: 'text_refused' } },
       { error: { detail: expect.stringContaining('a text in metadata.page.text') } },
@@ -119,7 +119,11 @@ describe('the API', () => {
     await client.collections.put('both', { embedder: { field: 'text' }, textSearch: { field: 'text' } });
     const rows = [
       { id: 'meaning', embedding: first('pears'), metadata: { text: 'other words' } },
-      { id: 'words', embedding: first('pears').map((one) => -one), metadata: { text: 'ripe pears' } },
+      {
+        id: 'words',
+        embedding: first('pears').map((component) => -component),
+        metadata: { text: 'ripe pears' },
+      },
     ];
     await client.vectors.upsert('both', rows, all);
     const found = async (textWeight?: number) =>

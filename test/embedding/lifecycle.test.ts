@@ -143,7 +143,7 @@ describe('on three nodes with two gateways', () => {
     const filled = `select from pgquorum.collection
       where name = 'twice' and (not definition ? 'nextEmbedder' or definition -> 'nextEmbedder' ? 'isFilled')`;
     expect((await cluster.everywhere(filled)).flat()).toEqual([]);
-    const { job } = jobs.find((one) => one.job.id !== loser.id)!;
+    const { job } = jobs.find((started) => started.job.id !== loser.id)!;
     await client.jobs.cancel(job.id);
     await cluster.finished(job.id);
     const third = await eventually('it is undone', () =>

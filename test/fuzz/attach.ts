@@ -69,14 +69,18 @@ export async function attachAgain(cluster: Cluster, table: Table, merge: string)
   return (body as { job: { id: string } }).job.id;
 }
 
-function request(cluster: Cluster, table: Table, given: object): Promise<{ status: number; body: unknown }> {
+function request(
+  cluster: Cluster,
+  table: Table,
+  options: object,
+): Promise<{ status: number; body: unknown }> {
   return eventually(
     `attaching ${table.name} is answered for good`,
     async () => {
       const response = await fetch(`${cluster.gateways[0]!.url}/v1/collections/${table.name}/attach`, {
         method: 'POST',
         headers: { 'content-type': 'application/json' },
-        body: JSON.stringify(given),
+        body: JSON.stringify(options),
       });
       const body = (await response.json()) as { code?: string };
       return !passing.has(body.code ?? '') && { status: response.status, body };

@@ -49,7 +49,7 @@ export class Journal {
   /** The last transactions that wrote a key, and those with an unknown outcome. */
   of(collection: string, key: string): string[] {
     const isAbout = ({ written }: Entry): boolean =>
-      written.some((one) => one.collection === collection && one.key === key);
+      written.some((write) => write.collection === collection && write.key === key);
     return this.#entries
       .filter(isAbout)
       .slice(-shown)
@@ -62,9 +62,9 @@ export class Journal {
     const steps = transaction.steps.filter(
       ({ kind, sql }) => kind === 'rollback to' || sql.includes(collection),
     );
-    const dots = written.flatMap((one) =>
-      one.collection === collection && one.key === key
-        ? [`${one.dot}${one.deleted ? ' (deleted)' : ''}`]
+    const dots = written.flatMap((write) =>
+      write.collection === collection && write.key === key
+        ? [`${write.dot}${write.deleted ? ' (deleted)' : ''}`]
         : [],
     );
     const sql = steps.map((step) => `      ${shorten(step.sql)}`).join('\n');

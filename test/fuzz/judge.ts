@@ -50,14 +50,14 @@ function sightedAsWritten(judged: Judged): void {
   const nameOf = ({ collection, key, dot }: Written): string => `${collection} ${dot} ${key}`;
   const committed = judged.journal.entries.filter(({ outcome }) => outcome === 'committed');
   const markers = new Map(
-    committed.flatMap(({ written }) => written).map((one) => [nameOf(one), one.marker]),
+    committed.flatMap(({ written }) => written).map((write) => [nameOf(write), write.marker]),
   );
-  const differences = judged.sightings.flatMap((one): Difference[] => {
-    const table = judged.tables.find(({ name }) => name === one.collection)!;
-    const marker = markers.get(nameOf(one));
-    if (marker === undefined || marker === one.marker || judged.replaced.has(table)) return [];
-    const text = `    ${one.node} had row ${one.marker} under version ${one.dot}, written was ${marker}`;
-    return [{ table, key: one.key, text }];
+  const differences = judged.sightings.flatMap((sighting): Difference[] => {
+    const table = judged.tables.find(({ name }) => name === sighting.collection)!;
+    const marker = markers.get(nameOf(sighting));
+    if (marker === undefined || marker === sighting.marker || judged.replaced.has(table)) return [];
+    const text = `    ${sighting.node} had row ${sighting.marker} under version ${sighting.dot}, written was ${marker}`;
+    return [{ table, key: sighting.key, text }];
   });
   if (differences.length > 0)
     throw new Error(
@@ -142,10 +142,10 @@ async function differencesOf(nodes: readonly TestServer[], table: Table): Promis
   const keys = new Set(states.flatMap((state) => [...state.keys()]));
   return [...keys].flatMap((key) => {
     const lines = states.map((state) => state.get(key) ?? []);
-    if (lines.every((some) => some.join('\n') === lines[0]!.join('\n'))) return [];
-    const onAll = new Set(lines[0]!.filter((line) => lines.every((some) => some.includes(line))));
-    const text = lines.flatMap((some, at) => {
-      const own = some.filter((line) => !onAll.has(line));
+    if (lines.every((nodeLines) => nodeLines.join('\n') === lines[0]!.join('\n'))) return [];
+    const onAll = new Set(lines[0]!.filter((line) => lines.every((nodeLines) => nodeLines.includes(line))));
+    const text = lines.flatMap((nodeLines, at) => {
+      const own = nodeLines.filter((line) => !onAll.has(line));
       return own.length === 0
         ? [`    ${nodes[at]!.name}: nothing more`]
         : own.map((line) => `    ${nodes[at]!.name}: ${line}`);
@@ -160,10 +160,10 @@ async function differencesOf(nodes: readonly TestServer[], table: Table): Promis
  */
 async function accountedFor(judged: Judged): Promise<void> {
   const committed = judged.journal.entries.filter(({ outcome }) => outcome === 'committed');
-  for (const table of judged.tables.filter((one) => !judged.replaced.has(one))) {
+  for (const table of judged.tables.filter((candidate) => !judged.replaced.has(candidate))) {
     const ledger = new Ledger();
-    for (const one of committed.flatMap(({ written }) => written))
-      if (one.collection === table.name) ledger.add(one);
+    for (const write of committed.flatMap(({ written }) => written))
+      if (write.collection === table.name) ledger.add(write);
     for (const node of judged.cluster.servers) {
       const problems = ledger.audit(await finalState(node, table));
       if (problems.length === 0) continue;
@@ -180,10 +180,10 @@ async function accountedFor(judged: Judged): Promise<void> {
 
 /** Describes a few keys, with their tables and the transactions that wrote them. */
 function described({ journal }: Judged, differences: readonly Difference[]): string[] {
-  const some = differences.slice(0, shownKeys);
-  const tables = new Set(some.map(({ table }) => table));
+  const shown = differences.slice(0, shownKeys);
+  const tables = new Set(shown.map(({ table }) => table));
   return [
-    ...some.flatMap(({ table, key, text }) => [
+    ...shown.flatMap(({ table, key, text }) => [
       `${table.name}, key ${key}:`,
       text,
       ...journal.of(table.name, key).map((line) => `    ${line}`),

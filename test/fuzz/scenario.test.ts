@@ -19,20 +19,22 @@ describe('a scenario', () => {
   });
 
   test('without a kind of statement has all others as before', () => {
-    const [all, some] = [none, new Set(['truncate', 'merge'])].map((without) =>
+    const [all, reduced] = [none, new Set(['truncate', 'merge'])].map((without) =>
       transactions(new Scenario({ seed: 7, without })),
     );
-    const kept = all!.map((one) => ({
-      ...one,
-      steps: one.steps.filter(({ kind }) => kind !== 'truncate' && kind !== 'merge'),
+    const kept = all!.map((transaction) => ({
+      ...transaction,
+      steps: transaction.steps.filter(({ kind }) => kind !== 'truncate' && kind !== 'merge'),
     }));
-    expect(some).toEqual(kept);
-    expect(some).not.toEqual(all);
+    expect(reduced).toEqual(kept);
+    expect(reduced).not.toEqual(all);
   });
 
   test('has every column type and every form of constraint in one of many seeds', () => {
     const features = new Set(
-      seeds.flatMap((seed) => new Scenario({ seed, without: none }).tables.flatMap((one) => one.features)),
+      seeds.flatMap((seed) =>
+        new Scenario({ seed, without: none }).tables.flatMap((table) => table.features),
+      ),
     );
     for (const type of Object.keys(columnTypes)) expect(features).toContain(type);
     for (const feature of [

@@ -152,7 +152,7 @@ function toastStatementsOf(kind: ToastKind, choice: Choice, table: Table, mark: 
   const target = `public.${table.name}`;
   const key = keyOf(choice, table);
   const [other, spare] = choice.some(
-    table.keys.filter((one) => one !== key),
+    table.keys.filter((candidate) => candidate !== key),
     2,
   ) as [Key, Key];
   const column = choice.of(table.toasted);

@@ -141,7 +141,7 @@ class TableMaker {
     if (refused !== null) this.#features.push(refused);
     if (refused !== 'no key')
       this.#lines.push(
-        `primary key (${key.map((one) => one.name).join(', ')})${refused === 'deferrable key' ? ' deferrable' : ''}`,
+        `primary key (${key.map(({ name }) => name).join(', ')})${refused === 'deferrable key' ? ' deferrable' : ''}`,
       );
     const home = this.#home(columns);
     const body = this.#lines.map((line) => `  ${line}`).join(',\n');

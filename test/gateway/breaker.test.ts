@@ -64,9 +64,9 @@ async function slowest(share = 0.99): Promise<number> {
   const took: number[] = [];
   await Promise.all(
     Array.from({ length: 4 }, async () => {
-      for (let one = work.pop(); one !== undefined; one = work.pop()) {
+      for (let request = work.pop(); request !== undefined; request = work.pop()) {
         const beganMs = performance.now();
-        expect([200, 404]).toContain((await one()).status);
+        expect([200, 404]).toContain((await request()).status);
         took.push(performance.now() - beganMs);
       }
     }),
@@ -118,11 +118,11 @@ test('a key that is reused for another body is refused, even if the nodes that k
       headers: { 'idempotency-key': `for ${id}` },
     });
   // Send the requests one by one. A request that has to wait for a connection to a slow node continues without it.
-  const some = ids.slice(0, 3);
-  for (const id of some) expect((await send(id, [3])).status).toBe(200);
+  const firstIds = ids.slice(0, 3);
+  for (const id of firstIds) expect((await send(id, [3])).status).toBe(200);
   proxy.toClient.delayMs = 300;
   const again = [];
-  for (const id of some) again.push((await send(id, [4])).status);
+  for (const id of firstIds) again.push((await send(id, [4])).status);
   proxy.heal();
   expect(again).toEqual([409, 409, 409]);
 });

@@ -88,7 +88,10 @@ test('imports are counted for the tenant', async () => {
   }
   for (const call of calls) call.on('error', () => undefined).cancel();
   for (const client of clients) client[Symbol.dispose]();
-  expect([outcomes.slice(0, 16).filter((one) => one === 'open').length, outcomes[16]]).toEqual([8, 'open']);
+  expect([outcomes.slice(0, 16).filter((outcome) => outcome === 'open').length, outcomes[16]]).toEqual([
+    8,
+    'open',
+  ]);
 });
 
 test('slow reads leave connections to others', async () => {
@@ -143,7 +146,7 @@ test('unfinished bodies hold up nobody, also without keys, and only so many are 
     expect(written.status).toBe(200);
     expect(answers).toEqual(many(11, () => '503'));
   } finally {
-    for (const one of [...sockets, session]) one.destroy();
+    for (const connection of [...sockets, session]) connection.destroy();
   }
 });
 

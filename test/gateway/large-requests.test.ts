@@ -78,10 +78,10 @@ const post = (path: string, body: string) => send(`/v1/collections/${path}?timeo
 const run = (operations: string) =>
   send('/v1/transactions/run?timeoutMs=120000', `{"operations":[${operations}]}`);
 const lines = (body: string) => send('/v1/collections/small/import', body, 'POST', 'application/x-ndjson');
-const tool = (name: string, given: string) =>
+const tool = (name: string, args: string) =>
   send(
     '/mcp',
-    `{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"${name}","arguments":${given}}}`,
+    `{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"${name}","arguments":${args}}}`,
   );
 
 const same = (bytes: Buffer): Buffer => bytes;

@@ -40,7 +40,7 @@ const coordinators = async (ids: readonly string[]): Promise<string[]> => {
 test('until it has caught up, it is written and read last, and patches lose nothing', async () => {
   const ofSecond = ['a', 'b', 'c', 'd'];
   await eventually('n2 is the primary', async () =>
-    (await coordinators(ofSecond)).every((one) => one === 'n2'),
+    (await coordinators(ofSecond)).every((coordinator) => coordinator === 'n2'),
   );
   await cluster.replicators[1]!.stop();
   for (const id of ofSecond) await patch(id, { a: 1 });

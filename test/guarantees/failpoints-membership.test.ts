@@ -17,8 +17,8 @@ import { definition, startUsers } from './failpoints/killing.ts';
 
 const options = { count: 2, replicators: 'each', started: 'nodes' } as const;
 
-const start = (cluster: Cluster, kind: string, given: object): Promise<Job> =>
-  withUserSession(cluster.nodes[0]!, (client) => startJob(client, { kind, arguments: given }));
+const start = (cluster: Cluster, kind: string, args: object): Promise<Job> =>
+  withUserSession(cluster.nodes[0]!, (client) => startJob(client, { kind, arguments: args }));
 
 async function done(cluster: Cluster, id: string): Promise<void> {
   await using client = await cluster.session(0);

@@ -20,8 +20,8 @@ test('no acknowledged write is missed by a later read, although faults overlap',
   const run = await Run.start(cluster, [orderedWrites, versionedWrites], { slowdown: 0.3 });
   for (const { names, place } of run.choice.some(acts, Infinity)) {
     run.say(`${cluster.nodes[place]!.name}: ${names.join(', ')}`);
-    const some = names.map((name) => faults[name]!);
-    await run.under(some, place, () => run.goesOn(['ordered requests'], 20));
+    const chosenFaults = names.map((name) => faults[name]!);
+    await run.under(chosenFaults, place, () => run.goesOn(['ordered requests'], 20));
   }
   await finish(run);
 });

@@ -179,16 +179,16 @@ const allAreUp = () =>
   put(['probe'], {}).then(() =>
     eventually('no node lags', async () => {
       const [first, ...others] = await Promise.all(cluster.servers.map(stateOf));
-      return others.every((one) => one.join() === first!.join());
+      return others.every((state) => state.join() === first!.join());
     }),
   );
 
 test('a repeat gets the first answer with each node down in turn, and fails without a majority', async () => {
   // For a write by filter, the idempotency key decides which node stores its record first. So try three keys.
   const tries = Object.values(cases)
-    .flatMap((some) => Object.entries(some))
-    .flatMap(([name, one]) =>
-      (/filter|where/.test(name) ? [1, 2, 3] : [1]).map((n) => ({ ...one, id: `${name}-${n}` })),
+    .flatMap((group) => Object.entries(group))
+    .flatMap(([name, testCase]) =>
+      (/filter|where/.test(name) ? [1, 2, 3] : [1]).map((n) => ({ ...testCase, id: `${name}-${n}` })),
     );
   const headersOf = (id: string, isRetry: boolean) => ({
     'idempotency-key': id,
@@ -208,7 +208,8 @@ test('a repeat gets the first answer with each node down in turn, and fails with
   });
   // If a repeated request were executed again, it would change these rows.
   for (const { id } of tries) await put([id], { id, by: 'a later write' });
-  const others = async (node: TestServer) => (await stateOf(node)).filter((one) => !one.startsWith('probe '));
+  const others = async (node: TestServer) =>
+    (await stateOf(node)).filter((line) => !line.startsWith('probe '));
   const state = await others(cluster.servers[0]!);
 
   for (const node of cluster.servers) {
@@ -217,10 +218,10 @@ test('a repeat gets the first answer with each node down in turn, and fails with
       // Only the node that stores a job can return it.
       const isHidden = id === 'job-1' && job.home === node.name;
       const answer = await eventually(`${id} is answered without ${node.name}`, async () => {
-        const one = await send(id, headersOf(id, true));
-        const { code } = one.body as { code?: string };
-        if (isHidden || (one.status < 500 && code !== 'transaction_aborted')) return one;
-        throw new Error(JSON.stringify(one.body));
+        const response = await send(id, headersOf(id, true));
+        const { code } = response.body as { code?: string };
+        if (isHidden || (response.status < 500 && code !== 'transaction_aborted')) return response;
+        throw new Error(JSON.stringify(response.body));
       });
       const expected = isHidden ? [503, '"code":"replicas_unavailable"'] : gist(firsts.get(id)!);
       expect([node.name, id, gist(answer)]).toEqual([node.name, id, expected]);
@@ -235,8 +236,8 @@ test('a repeat gets the first answer with each node down in turn, and fails with
   const [left, ...down] = cluster.servers;
   await query(left!, 'delete from pgquorum.request_record');
   await Promise.all(down.map((node) => node.stop()));
-  for (const { id, send } of tries.filter((one) =>
-    /^(filter|patch-where|run|ids|commit)-nothing-1/.test(one.id),
+  for (const { id, send } of tries.filter((attempt) =>
+    /^(filter|patch-where|run|ids|commit)-nothing-1/.test(attempt.id),
   )) {
     const answer = await send(id, headersOf(id, true));
     expect([id, JSON.stringify(answer.body)]).toEqual([

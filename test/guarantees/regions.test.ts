@@ -26,9 +26,9 @@ const behind = [20, 10, 0];
   });
   afterAll(() => stack.disposeAsync());
 
-  const linksBetween = ([one, other]: readonly [string, string]) => [
-    cluster.regions.link(one, other),
-    cluster.regions.link(other, one),
+  const linksBetween = ([region, other]: readonly [string, string]) => [
+    cluster.regions.link(region, other),
+    cluster.regions.link(other, region),
   ];
 
   /** Cuts these pairs of regions apart while `during` runs. */

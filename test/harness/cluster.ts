@@ -125,9 +125,9 @@ export async function startCluster(options: ClusterOptions = {}): Promise<Cluste
   const { servers: own, regions } = options;
   const databases = { ...options, count: (options.count ?? 3) + (options.spare ?? 0) };
   const servers = own && stack.use(await startServers({ ...databases, ...(own === true ? {} : own) }));
-  const given = options.nodes ?? servers?.nodes;
-  const { nodes, cluster: name } = given
-    ? { nodes: given, cluster: `t${randomBytes(5).toString('hex')}` }
+  const existingNodes = options.nodes ?? servers?.nodes;
+  const { nodes, cluster: name } = existingNodes
+    ? { nodes: existingNodes, cluster: `t${randomBytes(5).toString('hex')}` }
     : stack.use(await freshNodes(databases));
   const endpoints =
     regions &&
@@ -495,7 +495,7 @@ export class Cluster implements AsyncDisposable {
       await eventually(`${node.name} is confirmed, and all its edges are ready`, async () => {
         const peers = peersOf(await readOn(node, readTopology), node.name);
         return (
-          (await query(node, sql, [peers.filter((one) => names.includes(one)).length, names])).length > 0
+          (await query(node, sql, [peers.filter((peer) => names.includes(peer)).length, names])).length > 0
         );
       });
   }

@@ -212,7 +212,7 @@ export class Run implements AsyncDisposable {
     const url = 'http://balancer';
     const balanced: typeof fetch = (input, init) => {
       const home = gateways[id % gateways.length]!;
-      const usable = gateways.filter((one) => one.isAwake && !this.avoided.has(one));
+      const usable = gateways.filter((candidate) => candidate.isAwake && !this.avoided.has(candidate));
       const isRetry = new Headers(init?.headers).get('idempotency-retry') === 'true';
       const staysHome = (this.avoided.has(home) ? isLoyal : home.isAwake) && !isRetry && choice.chance(90);
       const gateway = staysHome || usable.length === 0 ? home : choice.of(usable);

@@ -89,7 +89,9 @@ export async function followAdvice(
     const [action] =
       pattern === undefined
         ? problem.actions
-            .filter((one) => placeOf(one) >= 0 && (operationOf(one)?.method ?? 'get') !== 'get')
+            .filter(
+              (candidate) => placeOf(candidate) >= 0 && (operationOf(candidate)?.method ?? 'get') !== 'get',
+            )
             .toSorted((a, b) => placeOf(a) - placeOf(b))
         : problem.actions.filter(({ command }) => pattern.test(command));
     if (action === undefined) throw new Error(`no such action: ${JSON.stringify(problem)}`);

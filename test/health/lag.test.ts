@@ -57,7 +57,7 @@ interface Replica {
 }
 const get = async <T>(path: string): Promise<T> => (await gateway.send('GET', path)).body as T;
 const edge = async (to: string): Promise<Edge> =>
-  (await get<{ edges: Edge[] }>('/v1/replication/lag')).edges.find((one) => one.to === to)!;
+  (await get<{ edges: Edge[] }>('/v1/replication/lag')).edges.find((candidate) => candidate.to === to)!;
 const replicas = async (): Promise<Replica[]> =>
   (await get<{ items: Replica[] }>('/v1/replication/replicas')).items;
 const statuses = async (): Promise<string[]> => (await replicas()).map(({ status }) => status);
@@ -66,8 +66,8 @@ const activeAgain = () =>
 const reportedOf = (type: string, fields: Record<string, unknown>) =>
   eventually(`${type} ${JSON.stringify(fields)} is reported`, () =>
     reported.find(
-      (one) =>
-        one.type === type && Object.entries(fields).every(([field, value]) => one.body[field] === value),
+      (event) =>
+        event.type === type && Object.entries(fields).every(([field, value]) => event.body[field] === value),
     ),
   );
 const port = (): number => metricsPortIn(cluster.log);
@@ -111,8 +111,8 @@ test('an idle cluster is active, and has no lag', async () => {
   await eventually('nothing lags', async () => (await lags()).every((lag) => lag === 0));
   expect(await get('/metrics')).toMatch(/^pgquorum_replication_lag_changes\{from="n1",to="n2",.*\} 0$/m);
   await eventually('both are ready', async () => {
-    const { gateway: one, replicator: two } = await ready();
-    return one === 200 && two === 200;
+    const { gateway: gatewayStatus, replicator: two } = await ready();
+    return gatewayStatus === 200 && two === 200;
   });
 });
 
@@ -238,7 +238,7 @@ test('a stuck edge has growing lag, and all stay ready; when it moves again, it 
   const lags = reported
     .filter(({ type, body }) => type === 'lag-exceeded' && body['to'] === 'n2')
     .map(({ body }) => body['happened']);
-  expect(lags.filter((one, at) => one === lags[at - 1])).toEqual([]);
+  expect(lags.filter((happened, at) => happened === lags[at - 1])).toEqual([]);
 });
 
 test('a collection that waits pauses the replica and is counted, and the cluster stays ready', async () => {

@@ -38,8 +38,8 @@ async function create(name: string, rows: number, more: object = {}): Promise<vo
 }
 
 /** Runs two statements on different nodes, so that neither sees the other. The second one wins. */
-async function concurrently(first: string, second: string, [one, other] = [0, 1]): Promise<void> {
-  const client = new pg.Client(gateway.nodes[one]!.url);
+async function concurrently(first: string, second: string, [place, other] = [0, 1]): Promise<void> {
+  const client = new pg.Client(gateway.nodes[place]!.url);
   await client.connect();
   try {
     await client.query(`set pgquorum.scope = node; begin; ${first}`);
@@ -112,16 +112,16 @@ test('the rows that an attach merges do not count, but two equal increments do',
 
 test('the writes of shards on different nodes add up', async () => {
   await create('spread', 8, { replicationFactor: 2, shards: 16 });
-  for (const [one, other] of [
+  for (const [place, other] of [
     [0, 1],
     [1, 2],
     [2, 0],
   ] as const) {
     const shared = await gateway.sql<{ id: string }>(other, 'select id from spread');
     const where = `where id = any('{${shared.map(({ id }) => id).join()}}')`;
-    const own = await gateway.sql<{ id: string }>(one, `select id from spread ${where}`);
+    const own = await gateway.sql<{ id: string }>(place, `select id from spread ${where}`);
     const both = `where id = any('{${own.map(({ id }) => id).join()}}')`;
-    await concurrently(`${set('spread', 2)} ${both}`, `${set('spread', 3)} ${both}`, [one, other]);
+    await concurrently(`${set('spread', 2)} ${both}`, `${set('spread', 3)} ${both}`, [place, other]);
   }
   await untilRows(2 * 8, records('spread', 'open'));
   await untilLost('spread', { count: 8 });

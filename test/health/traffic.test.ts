@@ -110,9 +110,9 @@ test('a long range has the mean of writes and the peak of lag, and gaps, through
   await plant(1, atMs + 1000, [40, 7]);
   await plant(0, atMs + 480_000, [3, 4]);
   await using other = await cluster.startGateway();
-  for (const one of [gateway, other]) {
+  for (const target of [gateway, other]) {
     const found = await eventually('both nodes answer', async () => {
-      const answer = await traffic(24 * hourMs, one);
+      const answer = await traffic(24 * hourMs, target);
       return answer.unreachable.length === 0 && answer;
     });
     expect(found).toMatchObject({ stepMs: 240_000, steps: 360 });

@@ -48,10 +48,10 @@ const all = Array.from({ length: shards }, (_, shard) => shard);
 const said = ({ unavailable = [] }: Health, collection: string, requests: string): number[] =>
   all.filter((shard) =>
     unavailable.some(
-      (one) =>
-        one.fails.some((kind) => kind === requests) &&
-        one.collections.includes(collection) &&
-        one.shards?.includes(shard),
+      (outage) =>
+        outage.fails.some((kind) => kind === requests) &&
+        outage.collections.includes(collection) &&
+        outage.shards?.includes(shard),
     ),
   );
 
@@ -74,20 +74,20 @@ async function tried(collection: string) {
 }
 
 /** Waits until `holds` passes, and what health reports for these collections matches the results of real requests. */
-const untilTrue = (some: readonly string[], holds: (health: Health) => void): Promise<Health> =>
+const untilTrue = (collectionNames: readonly string[], holds: (health: Health) => void): Promise<Health> =>
   eventually(
     'health says what requests find',
     async () => {
       const health = await healthOf(gateway);
       holds(health);
       expect(
-        some.map((collection) => ({
+        collectionNames.map((collection) => ({
           collection,
           reads: said(health, collection, 'reads'),
           searches: said(health, collection, 'searches').length > 0,
           writes: said(health, collection, 'writes'),
         })),
-      ).toEqual(await Promise.all(some.map(tried)));
+      ).toEqual(await Promise.all(collectionNames.map(tried)));
       return health;
     },
     { ...longWait, everyMs: 500 },
@@ -125,9 +125,9 @@ test('a node that cannot write stops the writes that need it, and no read', asyn
 
 test('a node that is down stops its only copies, and the writes whose level needs it', async () => {
   await cluster.servers[2]!.stop('immediate');
-  const health = await untilTrue(names, (one) => {
-    expect(failsFor(one, 'reads')).toEqual(['one_copy']);
-    expect(failsFor(one, 'writes')).toEqual(['one_copy', 'strict', 'two_copies']);
+  const health = await untilTrue(names, (report) => {
+    expect(failsFor(report, 'reads')).toEqual(['one_copy']);
+    expect(failsFor(report, 'writes')).toEqual(['one_copy', 'strict', 'two_copies']);
   });
   const lost = said(health, 'one_copy', 'reads');
   expect(health.unavailable).toMatchObject([

@@ -50,7 +50,7 @@ async function putBack(log: LogName): Promise<void> {
     );
   const settled = (table: string, count: number | null) =>
     eventually(`${count} rows of ${table} everywhere`, async () =>
-      (await rows(table)).every((one) => one === count),
+      (await rows(table)).every((nodeCount) => nodeCount === count),
     );
   for (const name of ['reborn', 'other', 'gone', 'thinned']) {
     await cluster.create(name, { shards });

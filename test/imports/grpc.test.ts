@@ -170,9 +170,9 @@ test('what is wrong with a vector is told with its place and a code, and the oth
     vectors.map(([vector]) => vector),
   );
   expect(reports.at(-1)).toMatchObject({ line: '8', written: '2', failed: '6', done: true });
-  expect(reports.flatMap(({ errors }) => errors.map((one) => [one.line, one.error.code]))).toEqual(
-    vectors.flatMap(([, code], at) => (code === null ? [] : [[`${at + 1}`, code]])),
-  );
+  expect(
+    reports.flatMap(({ errors }) => errors.map((lineError) => [lineError.line, lineError.error.code])),
+  ).toEqual(vectors.flatMap(([, code], at) => (code === null ? [] : [[`${at + 1}`, code]])));
   expect((await exportAll(name)).map(({ vector }) => vector.id).toSorted()).toEqual(['a', 'g']);
 });
 
@@ -188,7 +188,7 @@ test('an interrupted import or export continues after the last report, and repea
   expect(Number(report.line)).toBeLessThanOrEqual(1000);
   const versions = async () =>
     new Map(
-      (await exportAll(name, { include: ['version'] })).map((one) => [one.vector.id, one.version!.text]),
+      (await exportAll(name, { include: ['version'] })).map((row) => [row.vector.id, row.version!.text]),
     );
   const before = await versions();
   expect(before.size).toBeGreaterThanOrEqual(Number(report.line));

@@ -151,7 +151,7 @@ test('what is wrong with a line is told with its number and a code, and the othe
   const reports = await importLines(gateway, collection, lines.map(([text]) => text).join('\r\n'));
   expect(reports.at(-1)).toMatchObject({ line: 11, written: 2, failed: 8, done: true });
   const reported = reports.flatMap(({ errors = [] }) => errors);
-  expect(reported.map((one) => [one.line, one.error.code])).toEqual(
+  expect(reported.map((failure) => [failure.line, failure.error.code])).toEqual(
     lines.flatMap(([, code], at) => (code === null ? [] : [[at + 1, code]])),
   );
   expect(reported[2]).toMatchObject({ id: 'd' });
@@ -379,7 +379,7 @@ test('rows that no version knows of are missed, and that is reported', async () 
   const [row, end] = text
     .trimEnd()
     .split('\n')
-    .map((one) => JSON.parse(one) as unknown);
+    .map((jsonLine) => JSON.parse(jsonLine) as unknown);
   expect(row).toEqual(item);
   expect(end).toMatchObject({ export: { complete: false, rows: 1, error: { code: 'version_missing' } } });
 });

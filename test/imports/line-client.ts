@@ -52,8 +52,8 @@ export async function* linesOf<T>(answer: Response): AsyncGenerator<T, void> {
   }
 }
 
-export async function importLines(...given: Parameters<typeof openImport>): Promise<Report[]> {
-  const answer = await openImport(...given);
+export async function importLines(...args: Parameters<typeof openImport>): Promise<Report[]> {
+  const answer = await openImport(...args);
   if (answer.status !== 200) throw new Error(`${answer.status}: ${await answer.text()}`);
   return allOf(linesOf<Report>(answer));
 }
@@ -74,8 +74,8 @@ export const openExport = (
     ...(signal === undefined ? {} : { signal }),
   });
 
-export const exportText = async (...given: Parameters<typeof openExport>): Promise<string> => {
-  const answer = await openExport(...given);
+export const exportText = async (...args: Parameters<typeof openExport>): Promise<string> => {
+  const answer = await openExport(...args);
   const text = await answer.text();
   if (answer.status !== 200) throw new Error(`${answer.status}: ${text}`);
   return text;

@@ -33,7 +33,7 @@ const db = {
     cluster.query(0, text, values).then((rows) => ({ rows, rowCount: rows.length })),
 } as unknown as Parameters<typeof readJob>[0];
 
-const start = (kind: string, given: unknown = {}) => startJob(db, { kind, arguments: given });
+const start = (kind: string, args: unknown = {}) => startJob(db, { kind, arguments: args });
 const job = async (id: string): Promise<Job> => (await readJob(db, id))!;
 const reaches = (id: string, state: Job['state']): Promise<Job> =>
   eventually(`job ${id} is ${state}`, async () => {

@@ -240,7 +240,10 @@ describeWithConnect('topics in the formats of others', () => {
   async function hasRead(admin: Admin, groupId: string, topics: string[]): Promise<boolean> {
     for (const { topic, partitions } of await admin.fetchOffsets({ groupId, topics }))
       for (const { partition, high } of await admin.fetchTopicOffsets(topic))
-        if (high !== '0' && partitions.find((one) => one.partition === partition)!.offset !== high)
+        if (
+          high !== '0' &&
+          partitions.find((committed) => committed.partition === partition)!.offset !== high
+        )
           return false;
     return true;
   }

@@ -29,9 +29,11 @@ describeWithKafka('consumeChanges', () => {
   });
   afterAll(() => admin.disconnect());
   beforeEach(() => void (cluster = `c${randomBytes(4).toString('hex')}`));
-  afterEach(async () => void (await Promise.all(opened.splice(0).map((one) => one[Symbol.asyncDispose]()))));
+  afterEach(
+    async () => void (await Promise.all(opened.splice(0).map((resource) => resource[Symbol.asyncDispose]()))),
+  );
 
-  const keep = <T extends AsyncDisposable>(one: T): T => (opened.push(one), one);
+  const keep = <T extends AsyncDisposable>(resource: T): T => (opened.push(resource), resource);
   const node = async (number: number, options: Partial<OriginOptions> = {}): Promise<Origin> =>
     keep(await Origin.open({ brokers, cluster, name: `n${number}`, number, ...options }));
   const follow = (options?: Partial<ConsumeOptions>): Following =>
@@ -108,7 +110,10 @@ describeWithKafka('consumeChanges', () => {
     };
     await (await node(1)).append(write, operation, { kind: 'conflict', collection, key, shard, record });
     const others: unknown[] = [];
-    const consumer = follow({ onCrdt: (one) => others.push(one), onConflict: (one) => others.push(one) });
+    const consumer = follow({
+      onCrdt: (change) => others.push(change),
+      onConflict: (change) => others.push(change),
+    });
     await consumer.until('it has both', () => others.length === 2);
     expect(consumer.keys).toEqual(['a']);
     expect(others).toMatchObject([

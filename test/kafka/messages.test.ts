@@ -117,7 +117,7 @@ test('the memory keeps the rows that changed last, and never more than twice as 
   const keys = Array.from({ length: 100 }, (_, at) => String(at));
   for (const [at, key] of keys.entries()) {
     versions.set('docs', key, '1');
-    const held = keys.filter((one) => versions.get('docs', one) === '1');
+    const held = keys.filter((candidate) => versions.get('docs', candidate) === '1');
     expect(held.length).toBeLessThanOrEqual(20);
     expect(held).toEqual(expect.arrayContaining(keys.slice(Math.max(0, at - 9), at + 1)));
   }

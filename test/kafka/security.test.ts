@@ -44,8 +44,8 @@ test('settings that do not go together are refused with what is missing, and a p
     [{ PGQUORUM_KAFKA_TLS: 'on', PGQUORUM_KAFKA_TLS_KEY_FILE: '/key.pem' }, /must be set together/],
     [{ PGQUORUM_KAFKA_TLS: 'on', PGQUORUM_KAFKA_TLS_CA_FILE: '/nowhere/ca.pem' }, /CA_FILE: ENOENT/],
   ];
-  for (const [given, expected] of cases) {
-    const found = refusal(given);
+  for (const [variables, expected] of cases) {
+    const found = refusal(variables);
     expect(found).toMatchObject({ code: 'settings_invalid', detail: expect.stringMatching(expected) });
     expect(String(found)).not.toContain('hidden-word');
   }

@@ -128,7 +128,7 @@ test('a hand-over waits for a transaction that has written', async () => {
       expect(await transfer()).toMatchObject({ isReached: false });
       while (open.size > 0) {
         const pid = await eventually('the log names a transaction in the way', () =>
-          [...open.keys()].find((one) => cluster.log.includes(`is still open, in process ${one}`)),
+          [...open.keys()].find((openPid) => cluster.log.includes(`is still open, in process ${openPid}`)),
         );
         await open.get(pid)!.query('commit');
         open.delete(pid);

@@ -221,10 +221,10 @@ describe.each(['one', 'quorum', 'all'])('writes at %s', (level) => {
   test('need the newest epoch, and write nothing without it', async () => {
     const [old, next] = await oldAndNew(`writes-${level}`);
     const id = `${level}-kept`;
-    const one = `${vectors}/${id}${query}`;
+    const vectorPath = `${vectors}/${id}${query}`;
     const patch = (lease: LeaseInfo) =>
-      gateway.send('PATCH', one, { body: { metadata: { [lease.epoch]: 1 } }, headers: named(lease) });
-    const remove = (lease: LeaseInfo) => gateway.send('DELETE', one, { headers: named(lease) });
+      gateway.send('PATCH', vectorPath, { body: { metadata: { [lease.epoch]: 1 } }, headers: named(lease) });
+    const remove = (lease: LeaseInfo) => gateway.send('DELETE', vectorPath, { headers: named(lease) });
     expect(await upsert(id, named(next))).toMatchObject({ status: 200 });
     for (const wrong of [old, { ...next, epoch: '999999999' }, { ...next, resource: 'nobody' }]) {
       for (const answer of [

@@ -454,7 +454,7 @@ describe('with each shard on three of four nodes', () => {
     await load.stop();
     expect(load.failures).toEqual([]);
     const placed = await replicas();
-    for (const node of isLong ? cluster.servers.filter((one) => one !== leaving) : cluster.servers) {
+    for (const node of isLong ? cluster.servers.filter((server) => server !== leaving) : cluster.servers) {
       const isHeld = (id: string) => placed[shardOf(id, { shards: few })]!.includes(node.name);
       await eventually(`${node.name} has the last rows`, () =>
         load.checkFinal(node, isHeld).then(() => true),

@@ -83,7 +83,7 @@ async function add(log: LogName): Promise<void> {
     'GET',
     '/v1/replication/replicas',
   );
-  expect(replicas.items.find((one) => one.id === name)?.status).toBe('joining');
+  expect(replicas.items.find((replica) => replica.id === name)?.status).toBe('joining');
   await cluster.replicator.start();
   const job = await cluster.finished(id, jobWait);
   expect(job).toMatchObject({ state: 'done', result: { node: name } });
@@ -107,7 +107,7 @@ async function add(log: LogName): Promise<void> {
   // The new node works like the others: the gateway reads from it, and it accepts writes.
   await eventually('the gateway takes it in', async () => {
     const nodes = await cluster.call<{ items: { id: string; status: string }[] }>('GET', '/v1/cluster/nodes');
-    return nodes.items.find((one) => one.id === name)?.status === 'alive';
+    return nodes.items.find((node) => node.id === name)?.status === 'alive';
   });
   await cluster.query(2, `insert into docs (id, embedding) values ('third', '[1,2,3]')`);
   await cluster.converged('docs', [0, 1, 2]);

@@ -59,7 +59,7 @@ test('a removal that is cancelled leaves the node as it was, and beyond the last
       'GET',
       '/v1/replication/replicas',
     );
-    return items.find((one) => one.id === 'n3')?.status === 'active';
+    return items.find((replica) => replica.id === 'n3')?.status === 'active';
   });
 
   await cluster.replicator.stop();

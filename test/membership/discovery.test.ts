@@ -68,7 +68,8 @@ async function open(more: Record<string, string> = {}) {
   const settings = loadSettings(environment(more));
   const listed = await listedNodes(settings, (line) => said.push(line));
   const { nodes, unreachable, waiting } = await openCluster({ ...settings, nodes: listed, log: 'wal' });
-  const namesOf = (some: readonly { name: string }[]): string[] => some.map(({ name }) => name).toSorted();
+  const namesOf = (nodeList: readonly { name: string }[]): string[] =>
+    nodeList.map(({ name }) => name).toSorted();
   return {
     listed: namesOf(listed),
     nodes: namesOf(nodes),

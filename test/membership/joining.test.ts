@@ -48,7 +48,7 @@ async function joinThird(cluster: Cluster): Promise<void> {
   const replicator = cluster.program('replicator', { beside: 2 });
   cluster.replicators.push(replicator);
   // The copy is slow, so that it can be interrupted.
-  await Promise.all(cluster.replicators.map((one) => one.start({}, { resyncKeysPerS: 20 })));
+  await Promise.all(cluster.replicators.map((program) => program.start({}, { resyncKeysPerS: 20 })));
   await eventually('the third node is a node that joins', () => joiningOf(third));
   await eventually(
     'the copying is under way',

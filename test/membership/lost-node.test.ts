@@ -107,7 +107,7 @@ async function lose(log: LogName): Promise<void> {
     ),
   );
   const nodes = await cluster.call<{ items: { id: string }[] }>('GET', '/v1/cluster/nodes');
-  expect(nodes.items.map((one) => one.id)).toEqual(['n1', 'n2']);
+  expect(nodes.items.map((node) => node.id)).toEqual(['n1', 'n2']);
   const { name, url, zone } = cluster.nodes[2]!;
   expect(
     await cluster.gateway.send('POST', '/v1/replication/replicas', { body: { name, url, zone } }),

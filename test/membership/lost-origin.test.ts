@@ -99,8 +99,10 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
   expect(await cluster.finished(removal.items[0]!.id, jobWait)).toMatchObject({ state: 'done' });
   // `converged` cannot be used here, because it fails on the dead letter that the second node has.
   await eventually('both have the same rows and versions', async () => {
-    const [one, two] = await Promise.all([0, 1].map((node) => readState(cluster.nodes[node]!, 'docs')));
-    expect([one!.rows, one!.versions]).toEqual([two!.rows, two!.versions]);
+    const [firstState, secondState] = await Promise.all(
+      [0, 1].map((node) => readState(cluster.nodes[node]!, 'docs')),
+    );
+    expect([firstState!.rows, firstState!.versions]).toEqual([secondState!.rows, secondState!.versions]);
     return true;
   });
 

@@ -63,7 +63,7 @@ async function prepare(managed: ManagedServer): Promise<void> {
   else {
     const words = /`([\w.]+)/.exec(switchOn)?.[1] ?? switchOn;
     const said = expect.stringContaining(words);
-    expect(errors.map((one) => `${one.seen} ${one.why}`)).toEqual([said]);
+    expect(errors.map((finding) => `${finding.seen} ${finding.why}`)).toEqual([said]);
     await expect(initCluster({ nodes: [managed.node], ...needs })).rejects.toMatchObject({ detail: said });
     await managed.switchOnLogicalReplication();
   }
@@ -86,7 +86,7 @@ async function handsOverTable(managed: ManagedServer): Promise<void> {
 /** Compares the role's rights with the page. `granted` lists the cell texts that mean "has the right" at this step. */
 async function expectRights(managed: ManagedServer, granted: readonly string[]): Promise<void> {
   const { provider } = managed;
-  const lacking = (await check(managed)).findings.map((one) => one.check);
+  const lacking = (await check(managed)).findings.map((finding) => finding.check);
   const { replicaRole, origins } = claimsOf(provider);
   expect({
     provider,

@@ -52,7 +52,7 @@ async function remove(log: LogName): Promise<void> {
     'GET',
     '/v1/replication/replicas',
   );
-  expect(replicas.items.find((one) => one.id === 'n3')?.status).toBe('leaving');
+  expect(replicas.items.find((replica) => replica.id === 'n3')?.status).toBe('leaving');
   await open.query('commit');
   await open.end();
   for (const point of afterwards) await cluster.replicator.dies(point);
@@ -73,14 +73,14 @@ async function remove(log: LogName): Promise<void> {
   // replicated.
   const left = await cluster.query<{ id: string }>(2, `select id from docs where id like 'n2-%'`);
   expect(here).toContain('n2-late');
-  const plain = left.map((row) => row.id).filter((one) => !here.has(one));
-  const first = Math.min(...plain.map((one) => Number(one.slice(3))), Infinity);
+  const plain = left.map((row) => row.id).filter((key) => !here.has(key));
+  const first = Math.min(...plain.map((key) => Number(key.slice(3))), Infinity);
   expect(
     users.written.filter(
-      (one) => !here.has(one) && !(one.startsWith('n2-') && Number(one.slice(3)) >= first),
+      (key) => !here.has(key) && !(key.startsWith('n2-') && Number(key.slice(3)) >= first),
     ),
   ).toEqual([]);
-  expect(users.written.filter((one) => one.startsWith('n2-') && here.has(one)).length).toBeGreaterThan(5);
+  expect(users.written.filter((key) => key.startsWith('n2-') && here.has(key)).length).toBeGreaterThan(5);
 
   const slots = (reader: string): string[] => [`pgquorum_${cluster.name}_${reader}`];
   const other =
@@ -121,7 +121,7 @@ async function remove(log: LogName): Promise<void> {
     expect(await topicsOf(cluster)).toEqual([`pgquorum.${cluster.name}.n1`, `pgquorum.${cluster.name}.n2`]);
 
   const nodes = await cluster.call<{ items: { id: string }[] }>('GET', '/v1/cluster/nodes');
-  expect(nodes.items.map((one) => one.id)).toEqual(['n1', 'n2']);
+  expect(nodes.items.map((node) => node.id)).toEqual(['n1', 'n2']);
   expect(
     await cluster.query(
       0,

@@ -19,7 +19,7 @@ export async function startUsers(cluster: Cluster, places: readonly number[]) {
       const { status, body } = await cluster.gateway.send('POST', '/v1/collections/docs/vectors', {
         body: { vectors: [{ id: `w${at % 50}`, embedding: [at, 1, 2] }] },
       });
-      if (status !== 200 || (body as { results: object[] }).results.some((one) => 'error' in one))
+      if (status !== 200 || (body as { results: object[] }).results.some((result) => 'error' in result))
         refused.push(JSON.stringify(body));
       for (const [index, session] of sessions.entries()) {
         const id = `n${places[index]}-${at}`;

@@ -117,7 +117,8 @@ describe.each(logs)('through %s', (log) => {
     const options = { until: 'now', onPosition: (position: string) => void (from = position) } as const;
     const read = async (): Promise<Change[]> => {
       const changes = [];
-      for await (const one of cluster.client().changes('account', { ...options, from })) changes.push(one);
+      for await (const change of cluster.client().changes('account', { ...options, from }))
+        changes.push(change);
       return changes;
     };
     await read();
@@ -232,7 +233,7 @@ describe('on servers of their own', () => {
       const versions = await cluster.everywhere(
         'select origin, counter from pgquorum.version_account order by id',
       );
-      return new Set(versions.map((one) => JSON.stringify(one))).size === 1;
+      return new Set(versions.map((nodeVersions) => JSON.stringify(nodeVersions))).size === 1;
     });
     await server.stop();
     await copyFolder(backup, server.dataDir);

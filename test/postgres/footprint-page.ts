@@ -28,7 +28,8 @@ export const namesOnPage = (heading: string): string[] =>
 /** Computes a formula such as `2 × p + 4`. */
 function compute(formula: string, peers: number): number {
   const terms = formula.replaceAll('p', String(peers)).split(' + ');
-  const product = (term: string): number => term.split(' × ').reduce((all, one) => all * Number(one), 1);
+  const product = (term: string): number =>
+    term.split(' × ').reduce((all, factor) => all * Number(factor), 1);
   return terms.reduce((sum, term) => sum + product(term), 0);
 }
 

@@ -236,8 +236,9 @@ test('all that, a standby that takes over, and the stop leave no error and no wa
   );
   const isOfRace = (line: string): boolean =>
     raced.some(
-      (one) =>
-        one === line || (sessionOf(one) === sessionOf(line) && line.includes('transaction is aborted')),
+      (racedLine) =>
+        racedLine === line ||
+        (sessionOf(racedLine) === sessionOf(line) && line.includes('transaction is aborted')),
     );
   const trouble = lines.flatMap((line, at) =>
     /\b(ERROR|FATAL|PANIC|WARNING): /.test(line) && !isOfSlowMachine(line) && !isOfRace(line)

@@ -7,10 +7,10 @@ import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 
 /** Returns the first value of each statement, or its SQLSTATE. */
 const outcomes = async (sent: readonly Promise<pg.QueryResult>[]): Promise<unknown[]> =>
-  (await Promise.allSettled(sent)).map((one) =>
-    one.status === 'fulfilled'
-      ? Object.values((one.value.rows[0] as object | undefined) ?? {})[0]
-      : ((one.reason as { code?: string }).code ?? (one.reason as Error).message),
+  (await Promise.allSettled(sent)).map((outcome) =>
+    outcome.status === 'fulfilled'
+      ? Object.values((outcome.value.rows[0] as object | undefined) ?? {})[0]
+      : ((outcome.reason as { code?: string }).code ?? (outcome.reason as Error).message),
   );
 
 const withTable = async (work: (client: pg.Client) => Promise<void>): Promise<void> => {

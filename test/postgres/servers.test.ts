@@ -31,10 +31,10 @@ const facts = (url: string) =>
 test('nodes of both majors run side by side, with a role that is no superuser', async () => {
   await using servers = await startServers({ major: [18, 16, 18] });
   const found = await Promise.all(servers.nodes.map((node) => facts(node.url)));
-  expect(found.map((one) => one.major)).toEqual([18, 16, 18]);
-  expect(found.map((one) => one.super)).toEqual([false, false, false]);
-  expect(found.every((one) => one.vector.startsWith('0.8'))).toBe(true);
-  expect(new Set(found.map((one) => one.identity)).size).toBe(3);
+  expect(found.map((server) => server.major)).toEqual([18, 16, 18]);
+  expect(found.map((server) => server.super)).toEqual([false, false, false]);
+  expect(found.every((server) => server.vector.startsWith('0.8'))).toBe(true);
+  expect(new Set(found.map((server) => server.identity)).size).toBe(3);
 });
 
 test('the role may use origins unless a test refuses that, and set the replication role only on request', async () => {

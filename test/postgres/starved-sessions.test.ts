@@ -56,10 +56,9 @@ test('after a statement without an answer, later ones are not sent', async () =>
   const client = await connect(node, { application });
   const silent = client.query({ text: 'select pg_sleep(0.5)', query_timeout: 20 } as { text: string });
   const outcomes = await Promise.allSettled([silent, client.query('insert into sent_late values (1)')]);
-  expect(outcomes.map((one) => one.status === 'rejected' && isConnectionError(one.reason))).toEqual([
-    true,
-    true,
-  ]);
+  expect(
+    outcomes.map((outcome) => outcome.status === 'rejected' && isConnectionError(outcome.reason)),
+  ).toEqual([true, true]);
   await closeClient(client);
   expect(await query(node, 'table sent_late')).toEqual([]);
 });

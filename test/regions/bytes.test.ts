@@ -96,7 +96,7 @@ async function expectDeliveriesNotSentOn(cluster: Cluster): Promise<void> {
   }
   for (const place of cluster.places) expect(await count(cluster, place, 'delivered')).toBe(rows);
   cluster.regions.clearTraffic();
-  await Promise.all(cluster.replicators.map((one) => one.start()));
+  await Promise.all(cluster.replicators.map((replicator) => replicator.start()));
   await drain(cluster);
   const { bytesToClient } = cluster.regions.traffic({ application: ofStreams });
   // The limit is higher here, because the bytes include the start of six replication streams.
@@ -108,7 +108,7 @@ async function expectJoinSendsEachRowOnce(cluster: Cluster): Promise<void> {
   const { regions } = cluster;
   await cluster.query(0, insertSql('everywhere', 800));
   await arrived(cluster, 'everywhere', 800);
-  await Promise.all(cluster.replicators.map((one) => one.stop()));
+  await Promise.all(cluster.replicators.map((replicator) => replicator.stop()));
   for (const place of cluster.places) await cluster.query(place, insertSql(`only on ${place} `, 20));
   await cluster.query(1, `delete from docs where id = 'everywhere1'`);
   await cluster.query(2, `update docs set metadata = '{"new": true}' where id = 'everywhere2'`);
@@ -127,7 +127,7 @@ async function expectJoinSendsEachRowOnce(cluster: Cluster): Promise<void> {
   const rows = (await cluster.query(3, 'select from docs where embedding is not null')).length;
   expect(bytesToClient / rows).toBeGreaterThan(3072);
   expect(bytesToClient / rows).toBeLessThanOrEqual(bytesMax);
-  await Promise.all(cluster.replicators.map((one) => one.start()));
+  await Promise.all(cluster.replicators.map((replicator) => replicator.start()));
 }
 
 test('a row crosses each link once with three nodes and with four, and a new node receives it once', async () => {
@@ -194,7 +194,7 @@ describe('the WAL', () => {
   test('has the time of each commit that replication applied, which the archive needs', async () => {
     await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
     await using stack = new AsyncDisposableStack();
-    const stream = stack.adopt(await openStream(cluster, 1), (one) => one.close());
+    const stream = stack.adopt(await openStream(cluster, 1), (opened) => opened.close());
     cluster.edges.start(0, 1);
     for (const statement of [
       `insert into docs values ('a', '[1,2,3]')`,
@@ -225,7 +225,7 @@ describe('the WAL', () => {
     const options = { node: cluster.numbered[0]!.address, application: 'pgquorum test', originName: null };
     const deliver = async (left: number): Promise<boolean[]> => {
       if (left === 0) return [];
-      const session = stack.adopt(await ApplySession.open(options), (one) => one.close());
+      const session = stack.adopt(await ApplySession.open(options), (opened) => opened.close());
       return session.withReplicationOrigin(async () => {
         await session.client.query('select');
         return [session.hasOrigin, ...(await deliver(left - 1))];
@@ -238,8 +238,8 @@ describe('the WAL', () => {
     await using cluster = await startCluster({ count: 2, started: 'nodes' });
     await using regions = await Regions.of(cluster.numbered.map(({ address }) => address));
     await using stack = new AsyncDisposableStack();
-    const stream = stack.adopt(await openStream(cluster, 0, regions.seenFrom('n2')[0]!.url), (one) =>
-      one.close(),
+    const stream = stack.adopt(await openStream(cluster, 0, regions.seenFrom('n2')[0]!.url), (opened) =>
+      opened.close(),
     );
     const confirmed = () =>
       cluster.query(

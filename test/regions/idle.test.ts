@@ -47,12 +47,12 @@ async function expectIdle(): Promise<void> {
       const beganMs = performance.now();
       await sleep(windowMs);
       const perSecond = (count: number): number => (1000 * count) / (performance.now() - beganMs);
-      const bytes = [...cluster.regions.wireBytes().values()].reduce((sum, one) => sum + one, 0);
+      const bytes = [...cluster.regions.wireBytes().values()].reduce((sum, linkBytes) => sum + linkBytes, 0);
       expect(perSecond(bytes)).toBeLessThanOrEqual(idleMax.bytes);
       expect(perSecond(query.mock.calls.length)).toBeLessThanOrEqual(idleMax.statements);
       // These statements look up each table in the catalog. Only the probes of the gateways need that.
-      const checks = query.mock.calls.filter(([one]) =>
-        (one as unknown as pg.QueryConfig).text?.includes('changed_table'),
+      const checks = query.mock.calls.filter(([statement]) =>
+        (statement as unknown as pg.QueryConfig).text?.includes('changed_table'),
       );
       expect(perSecond(checks.length)).toBeLessThanOrEqual(idleMax.tableChecks);
       return true;

@@ -172,7 +172,7 @@ describe('while nothing is replicated', () => {
     const { collections, vectors } = second.client;
     await first.client.collections.put(chosen, { dimension: 3, coordinator: 'primary' });
     expect(await write()).toEqual(['n3']);
-    expect((await vectors.getAll(chosen, ids)).filter((one) => 'error' in one)).toEqual([]);
+    expect((await vectors.getAll(chosen, ids)).filter((result) => 'error' in result)).toEqual([]);
     expect(await write({ coordinator: 'nearest' })).toEqual(['n2']);
     await collections.change(chosen, { consistency: 'one' });
     expect((await collections.get(chosen)).definition.coordinator).toBe('primary');
@@ -187,7 +187,7 @@ describe('while nothing is replicated', () => {
     expect(coordinatorsOf(await upsert(second, ids, options))).toEqual(['n2']);
     const { results } = await third.client.vectors.deleteAll('docs', ids, options);
     if (consistency === 'all') expect(coordinatorsOf(results as WrittenItem[])).toEqual(['n3']);
-    expect(results.filter((one) => 'error' in one)).toEqual([]);
+    expect(results.filter((result) => 'error' in result)).toEqual([]);
   });
 
   test('a gateway warns if no node is in its zone', async () => {
@@ -231,12 +231,12 @@ describe('while nothing is replicated', () => {
     const write = (place: Site, n: number, isRetry = false) =>
       upsert(place, ['two'], { idempotencyKey: 'two', n, isRetry });
     const reused = { code: 'idempotency_key_reused' };
-    const one = await write(first, 1);
+    const original = await write(first, 1);
     await expect(write(first, 2)).rejects.toMatchObject(reused);
     await expect(write(second, 2, true)).rejects.toMatchObject(reused);
     const other = await write(second, 2);
     expect(await requestsOn(1, 'two')).not.toEqual(await requestsOn(0, 'two'));
-    expect([await write(third, 1, true), await write(third, 2, true)]).toEqual([one, other]);
+    expect([await write(third, 1, true), await write(third, 2, true)]).toEqual([original, other]);
   });
 
   test('the gateway asks all nodes before it repeats a write whose commit was not answered', async () => {

@@ -112,7 +112,9 @@ describe('in three regions', () => {
 
     for (const place of [1, 2]) await cluster.replicators[place]!.stop();
     const stderr = expect.stringContaining('have not reached a majority of the replicas');
-    await Promise.all(runAll('alone', '300').map((one) => expect(one).rejects.toMatchObject({ stderr })));
+    await Promise.all(
+      runAll('alone', '300').map((running) => expect(running).rejects.toMatchObject({ stderr })),
+    );
     expect(await idsOn(cluster, 0)).toEqual(ids('alone'));
     for (const place of [1, 2]) await cluster.replicators[place]!.start();
   });

@@ -78,7 +78,7 @@ export function replicaContract(subject: () => Subject): void {
   const patch = (
     place: number,
     id: string,
-    given: Partial<BasedPatch>,
+    overrides: Partial<BasedPatch>,
     request = plain(),
     collection = subject().docs,
   ) => {
@@ -88,7 +88,7 @@ export function replicaContract(subject: () => Subject): void {
       embedding: undefined,
       operations: null,
       ifMatch: null,
-      ...given,
+      ...overrides,
     };
     return on(place)
       .patch(groupOf(item, request, { collection }))
@@ -154,7 +154,7 @@ export function replicaContract(subject: () => Subject): void {
   test('a request with a key writes once, unless that write has lost, and is refused with another body', async () => {
     const request = keyed();
     const first = await upsert(0, 'once', { n: 1 }, request);
-    const again = (given: RequestIdentity) => on(0).upsert(groupOf(rowOf('once', { n: 1 }), given));
+    const again = (identity: RequestIdentity) => on(0).upsert(groupOf(rowOf('once', { n: 1 }), identity));
     expect((await again(request)).recorded.get('once')).toMatchObject({ ...named(first), hlc: first.hlc });
     await upsert(0, 'once', { n: 2 });
     expect((await again(request)).recorded.get('once')).toMatchObject({ ...named(first), hlc: null });
@@ -260,15 +260,15 @@ export function replicaContract(subject: () => Subject): void {
       error: { code: 'version_mismatch' },
     });
     const request = keyed();
-    const given = { metadata, needs: clock, ifMatch: versionText(origin, counter) };
-    expect(await patch(0, 'patched', given, request)).toMatchObject({
+    const basedPatch = { metadata, needs: clock, ifMatch: versionText(origin, counter) };
+    expect(await patch(0, 'patched', basedPatch, request)).toMatchObject({
       kind: 'written',
       operation: null,
       confirmed: origin,
     });
     expect(await metadataOn(0, 'patched')).toEqual({ b: { c: 2, d: 3 } });
     const records = [{ origin, operation: false, now: { origin } }];
-    expect(await patch(0, 'patched', given, request)).toMatchObject({ kind: 'recorded', records });
+    expect(await patch(0, 'patched', basedPatch, request)).toMatchObject({ kind: 'recorded', records });
     expect(
       await on(0).recallPatch({ request, deadline: soon() }, subject().docs.table, 'patched'),
     ).toMatchObject({ recorded: records });

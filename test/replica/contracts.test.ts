@@ -23,9 +23,11 @@ describe('with Postgres,', () => {
   beforeAll(async () => {
     const cluster = stack.use(await startCluster({ count: 2, collections: ['docs'], started: 'nodes' }));
     await cluster.create('counted', counter);
-    const nodes = stack.adopt(new Nodes(cluster.numbered, { poolMax: 4 }), (one) => one.close());
+    const nodes = stack.adopt(new Nodes(cluster.numbered, { poolMax: 4 }), (opened) => opened.close());
     const logger = createLogger({ app: 'test', level: 'silent' });
-    const states = stack.adopt(new ReplicaStates({ nodes, sessionsMax: 1, logger }), (one) => one.close());
+    const states = stack.adopt(new ReplicaStates({ nodes, sessionsMax: 1, logger }), (opened) =>
+      opened.close(),
+    );
     const client = await cluster.session(0);
     const settings = settingsFor(cluster.nodes, cluster.name);
     const placement = new ShardPlacement(nodes.all, settings);
@@ -33,7 +35,7 @@ describe('with Postgres,', () => {
     decide = () => cluster.replicator.start();
     subject = {
       replicas: router.replicas,
-      transactions: stack.adopt(postgresTransactions(router, states, 8), (one) => one.close()),
+      transactions: stack.adopt(postgresTransactions(router, states, 8), (opened) => opened.close()),
       docs: (await readCollection(client, 'docs'))!,
       counted: (await readCollection(client, 'counted'))!,
       replicate: async () => {

@@ -27,7 +27,7 @@ const soon = () => deadlineIn(20_000);
 
 function stepsOn(subject: () => TransactionSubject) {
   const open: NodeTransaction[] = [];
-  afterEach(async () => void (await Promise.all(open.splice(0).map((one) => one.end()))));
+  afterEach(async () => void (await Promise.all(open.splice(0).map((transaction) => transaction.end()))));
   const node = (place: number) => subject().replicas.nodes.all[place]!;
   const itemOf = (id: string) => ({ id, shard: shardOf(id, subject().docs.table) });
   const begin = async (place = 0): Promise<NodeTransaction> => {
@@ -194,15 +194,19 @@ export function decisionContract(subject: () => TransactionSubject): void {
     const parts = [{ ...part, states: states.map((state) => encodeState(state, 'n1')) }];
     const command: CommitCommand = { kind: 'commit-transaction', id, basedOn, key: null, parts, leases: [] };
     await transaction.prepare(id);
-    const decide = (place: number, given: Parameters<ReturnType<typeof decisions>['decide']>[0]) =>
-      eventually('the log has decided', () => decisions(place).decide(given, 1000, soon()));
+    const decide = (place: number, proposal: Parameters<ReturnType<typeof decisions>['decide']>[0]) =>
+      eventually('the log has decided', () => decisions(place).decide(proposal, 1000, soon()));
     // On a busy machine, recovery may have aborted the transaction before this decision.
     const { isCommitted } = await decide(0, command);
     expect(await decide(1, { kind: 'abort-transaction', id, reason: 'late' })).toMatchObject({ isCommitted });
     await transaction.endPrepared(id, isCommitted ? 'commit' : 'rollback');
     const wanted = { afterIndex: 0, finishedForMs: 0, reached: ['n1', 'n2'], gone: [] };
-    const decided = (await decisions(1).readDecisions(wanted, soon())).find((one) => one.id === id)!;
-    const writeSets = await Promise.all(decided.parts.map((one) => decisions(1).readWriteSet(one, soon())));
+    const decided = (await decisions(1).readDecisions(wanted, soon())).find(
+      (decision) => decision.id === id,
+    )!;
+    const writeSets = await Promise.all(
+      decided.parts.map((decidedPart) => decisions(1).readWriteSet(decidedPart, soon())),
+    );
     expect(writeSets).toMatchObject(
       isCommitted ? [{ part: { node: 'n1' }, states: [{ key: ['decided'] }] }] : [],
     );

@@ -267,7 +267,7 @@ test('reading all shards returns every key once, by shard and key, however small
       for await (const { changes, next } of source.from({ shard: 0, after: null })) {
         // The states within a batch are in no particular order.
         const part = changes.map(({ shard, key }) => ({ shard, key }));
-        found.push(...expected.filter((one) => part.some(({ key }) => key[0] === one.key[0])));
+        found.push(...expected.filter((position) => part.some(({ key }) => key[0] === position.key[0])));
         sizes.push(part.length);
         if (next !== null) expect(next).toEqual({ shard: found.at(-1)!.shard, after: found.at(-1)!.key });
       }

@@ -54,7 +54,7 @@ async function copy(
     limit: { rows, bytes: 1 << 23 },
   };
   const steps: CopyStep[] = [];
-  for await (const step of copying(options, (one) => one.from(name, from))) {
+  for await (const step of copying(options, (nodeCopy) => nodeCopy.from(name, from))) {
     steps.push(step);
     if ((await onStep?.(step)) === true) break;
   }

@@ -73,9 +73,9 @@ test('rows that lack an exchange of unique values are repaired by a replay, and 
   expect(await places(1)).toEqual([1, 2]);
   const alike = () =>
     eventually('the rows are alike', async () => {
-      const one = await places(0);
-      const two = await places(1);
-      return one.join() === '2,1' && two.join() === '2,1';
+      const first = await places(0);
+      const second = await places(1);
+      return first.join() === '2,1' && second.join() === '2,1';
     });
   await runVerify(cluster, { deep: true, repair: 'prefer:n1' });
   await alike();

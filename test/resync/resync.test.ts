@@ -131,7 +131,9 @@ test('lost, recreated and invalidated slots and publications are repaired under 
     started: 'nodes',
   });
   const users = startUsers(cluster, collection, { truncates: true, pauseMs: 70, writesMin: 200 });
-  await Promise.all(cluster.replicators.map((one, place) => one.start({}, place === 1 ? slow : {})));
+  await Promise.all(
+    cluster.replicators.map((replicator, place) => replicator.start({}, place === 1 ? slow : {})),
+  );
   await loseAndRemake(cluster);
   await invalidate(cluster);
   await users.audit();

@@ -52,7 +52,7 @@ const idsOf = async (name: string, from = client) =>
 /** The number of rows on all nodes together. */
 async function copies(name: string, where = 'true'): Promise<number> {
   const found = await Promise.all(
-    cluster.clients.map((one) => one.query(`select from ${name} where ${where}`)),
+    cluster.clients.map((session) => session.query(`select from ${name} where ${where}`)),
   );
   return found.reduce((sum, { rows }) => sum + rows.length, 0);
 }
@@ -132,7 +132,7 @@ test('jobs that change rows do not keep the other jobs of their node from runnin
     const { id } = await startJob(home!, preflightJob.request({}));
     await client.jobs.wait(id, patient);
     // If the preflight job could run only after one of these jobs had timed out, that job would have an error.
-    for (const one of ids) expect(await client.jobs.get(one)).not.toHaveProperty('error');
+    for (const jobId of ids) expect(await client.jobs.get(jobId)).not.toHaveProperty('error');
   } finally {
     await holder!.query('rollback');
     for (const id of ids) await client.jobs.wait(id, patient);
@@ -160,8 +160,8 @@ test('a write by filter that names a lease needs it, also as a job', async () =>
   expect(await patch(2, 'quorum')).toMatchObject({ count: 2 });
   await lease.release();
   await eventually('all nodes know that the lease is over', async () => {
-    const fenced = (one: (typeof cluster.clients)[number]) =>
-      one.query('select pgquorum.fence($1, $2)', ['rows', lease.epoch]).then(
+    const fenced = (session: (typeof cluster.clients)[number]) =>
+      session.query('select pgquorum.fence($1, $2)', ['rows', lease.epoch]).then(
         () => false,
         () => true,
       );
@@ -218,11 +218,11 @@ test('without one node the answers are whole, and without both replicas of a sha
   await createSharded(cluster, 'outage');
   await fill('outage', 40);
   const [first, second, third] = cluster.gateway.nodes;
-  await using one = await FaultProxy.beforeUrl(first!.url);
+  await using firstProxy = await FaultProxy.beforeUrl(first!.url);
   await using other = await FaultProxy.beforeUrl(second!.url);
   await using gateway = await cluster.startGateway({
     PGQUORUM_NODES: JSON.stringify([
-      { ...first!, url: one.through(first!.url) },
+      { ...first!, url: firstProxy.through(first!.url) },
       { ...second!, url: other.through(second!.url) },
       third!,
     ]),
@@ -233,8 +233,8 @@ test('without one node the answers are whole, and without both replicas of a sha
         code?: string;
       }
     ).code;
-  one.refuse = true;
-  one.reset();
+  firstProxy.refuse = true;
+  firstProxy.reset();
   expect(await idsOf('outage', clientOf(gateway))).toEqual(keysTo(40));
   expect(await clientOf(gateway).vectors.count('outage')).toEqual({ count: 40 });
   expect(await codeOf('delete?consistency=quorum', { all: true })).toBe('replicas_unavailable');
@@ -287,8 +287,8 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
   await client.jobs.wait((await client.vectors.deleteWhere('large', none, all)) as StartedJob, patient);
   await sql('create index on large using gin (metadata jsonb_path_ops)');
   expect(await client.vectors.deleteWhere('large', none, all)).toMatchObject({ count: 0 });
-  const some = await client.vectors.list('large', { filter: { n: { $in: [99_999, 7] } } });
-  expect(some.items.map(({ id }) => id)).toEqual(['k7', 'k99999']);
+  const filtered = await client.vectors.list('large', { filter: { n: { $in: [99_999, 7] } } });
+  expect(filtered.items.map(({ id }) => id)).toEqual(['k7', 'k99999']);
 
   // A filter that many rows match must not use the index, because each page would then read all matching rows.
   const isIndexed = async (filter: Filter) =>

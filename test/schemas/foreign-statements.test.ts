@@ -317,7 +317,7 @@ test('a definition is comparable with its copy from a dump, and not with another
   ];
   await using session = await cluster.session(0);
   await session.query(
-    `create temp table t (s varchar(9), n int, ${checks.map((one) => `check (${one})`).join()})`,
+    `create temp table t (s varchar(9), n int, ${checks.map((check) => `check (${check})`).join()})`,
   );
   const read = async (table: string) => {
     const pretty = 'pg_get_constraintdef(oid, true)';

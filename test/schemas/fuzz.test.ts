@@ -42,7 +42,7 @@ class Round {
   async run(): Promise<void> {
     const parts = [this.#change(), this.#kill(), ...this.#cluster.places.map((node) => this.#write(node))];
     const ended = await Promise.allSettled(parts.map((part) => part.finally(() => (this.#isOver = true))));
-    for (const one of ended) if (one.status === 'rejected') throw one.reason;
+    for (const outcome of ended) if (outcome.status === 'rejected') throw outcome.reason;
   }
 
   async #restartReplicator(node: number, downMs: number): Promise<void> {

@@ -154,16 +154,16 @@ test.each([
 ] as const)('the API writes, reads, searches, lists and exports the rows of %s', async (name, a, b) => {
   await known(name);
   const base = `/v1/collections/${name}`;
-  const one = `${base}/vectors/${encodeURIComponent(a)}?consistency=all`;
+  const vectorPath = `${base}/vectors/${encodeURIComponent(a)}?consistency=all`;
   const vectors = [a, b].map((id, at) => ({ id, embedding: [1, at] }));
   for (let turn = 0; turn < 2; turn += 1) await ok('POST', `${base}/vectors?consistency=all`, { vectors });
-  await ok('PATCH', one, { metadata: { n: 1 } });
+  await ok('PATCH', vectorPath, { metadata: { n: 1 } });
   await ok('POST', '/v1/transactions/run?consistency=all', {
     operations: [{ op: 'patch', collection: name, id: a, metadata: { m: 2 } }],
   });
   await equal(name, tables[name]);
   const versioned = { id: a, metadata: { n: 1, m: 2 }, version: expect.objectContaining({}) };
-  expect(await ok('GET', one)).toMatchObject(versioned);
+  expect(await ok('GET', vectorPath)).toMatchObject(versioned);
   const include = ['metadata', 'version'];
   expect(await ok('POST', `${base}/search`, { embedding: [1, 0], k: 1, include })).toMatchObject({
     matches: [versioned],
@@ -177,7 +177,7 @@ test.each([
     { fields: {} },
   ]);
   await ok('POST', `${base}/vectors/delete?consistency=all`, { ids: [a, b] });
-  expect(await cluster.gateway.send('GET', one)).toMatchObject({ status: 404 });
+  expect(await cluster.gateway.send('GET', vectorPath)).toMatchObject({ status: 404 });
   // The triggers have a variable named like `request`.
   const ofApi = `select distinct deleted from pgquorum.version_${name} where deleted and request is not null`;
   expect(await textsOf(0, ofApi)).toEqual(['(t)']);

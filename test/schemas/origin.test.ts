@@ -80,7 +80,7 @@ test('each node draws its own numbers from a new sequence', async () => {
     `select seqstart::int as n from pg_sequence where seqrelid = 'blocks'::regclass`,
   );
   const { remainders } = stepsFor(cluster.places.map(() => ({ increment: 50n, start: 120n })))!;
-  expect(starts.flat()).toEqual(remainders.map((one) => ({ n: 1000 + Number(one) })));
+  expect(starts.flat()).toEqual(remainders.map((remainder) => ({ n: 1000 + Number(remainder) })));
 });
 
 test('concurrent and rolled back changes leave no gap, and each keeps its statement and its settings', async () => {

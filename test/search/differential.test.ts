@@ -103,45 +103,48 @@ const isPosition = (name: string): boolean => /^\d+$/.test(name);
 function valuesAt(value: Json | undefined, [name, ...rest]: readonly string[]): (Json | undefined)[] {
   if (name === undefined) return [value];
   if (!isList(value)) return isFields(value) ? valuesAt(value[name], rest) : [undefined];
-  const inObjects = value.filter(isFields).flatMap((one) => valuesAt(one[name], rest));
+  const inObjects = value.filter(isFields).flatMap((element) => valuesAt(element[name], rest));
   return isPosition(name) ? [...inObjects, ...valuesAt(value[Number(name)], rest)] : inObjects;
 }
 
 function passes(id: string, metadata: Fields, filter: Fields): boolean {
   return Object.entries(filter).every(([name, operand]) => {
-    if (name === '$and') return (operand as Fields[]).every((one) => passes(id, metadata, one));
-    if (name === '$or') return (operand as Fields[]).some((one) => passes(id, metadata, one));
+    if (name === '$and') return (operand as Fields[]).every((clause) => passes(id, metadata, clause));
+    if (name === '$or') return (operand as Fields[]).some((clause) => passes(id, metadata, clause));
     if (name === '$not') return !passes(id, metadata, operand as Fields);
     if (name === '$id')
-      return Object.entries(operand as Fields).every(([operator, given]) =>
-        holds([id], operator, isList(given) ? given.map(String) : String(given as string | number)),
+      return Object.entries(operand as Fields).every(([operator, argument]) =>
+        holds([id], operator, isList(argument) ? argument.map(String) : String(argument as string | number)),
       );
     const path = name.split('.');
     let values = valuesAt(metadata, path);
     // If the path has an array index, the field is missing only if it has no value at all.
     if (path.some(isPosition))
-      values = values.some((one) => one !== undefined)
-        ? values.filter((one) => one !== undefined)
+      values = values.some((value) => value !== undefined)
+        ? values.filter((value) => value !== undefined)
         : [undefined];
     const isCondition = isFields(operand) && Object.keys(operand).some((key) => key.startsWith('$'));
-    return Object.entries(isCondition ? operand : { $eq: operand }).every((one) => holds(values, ...one));
+    return Object.entries(isCondition ? operand : { $eq: operand }).every((condition) =>
+      holds(values, ...condition),
+    );
   });
 }
 
 // Clones both values, because Jest's sandbox and Node give objects different prototypes.
-const same = (one: Json, other: Json): boolean =>
-  typeof one === 'object' && typeof other === 'object'
-    ? isDeepStrictEqual(structuredClone(one), structuredClone(other))
-    : one === other;
+const same = (value: Json, other: Json): boolean =>
+  typeof value === 'object' && typeof other === 'object'
+    ? isDeepStrictEqual(structuredClone(value), structuredClone(other))
+    : value === other;
 
 function holds(values: readonly (Json | undefined)[], operator: string, operand: Json): boolean {
   if (operator === '$ne') return !holds(values, '$eq', operand);
   if (operator === '$nin') return !holds(values, '$in', operand);
-  if (operator === '$not') return !Object.entries(operand as Fields).every((one) => holds(values, ...one));
-  if (operator === '$in') return (operand as Json[]).some((one) => holds(values, '$eq', one));
-  if (operator === '$exists') return values.some((one) => one !== undefined) === operand;
+  if (operator === '$not')
+    return !Object.entries(operand as Fields).every((condition) => holds(values, ...condition));
+  if (operator === '$in') return (operand as Json[]).some((candidate) => holds(values, '$eq', candidate));
+  if (operator === '$exists') return values.some((value) => value !== undefined) === operand;
   const elements = values.filter(isList).flatMap((list) => list);
-  if (operator === '$contains') return elements.some((one) => same(one, operand));
+  if (operator === '$contains') return elements.some((element) => same(element, operand));
   return [...values, ...elements].some((value) => {
     if (operator === '$eq') return same(value ?? null, operand);
     if (typeof value !== typeof operand) return false;

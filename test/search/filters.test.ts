@@ -192,7 +192,7 @@ async function recalls({ name, filter, passes }: Case, searches: number) {
       for (const [node, ids] of await searchEachNode({ embedding, k, filter: filter(group) })) {
         expect(ids).toHaveLength(nearest.size);
         expect(ids.every((id) => passes(rows[Number(id)]!.metadata, group))).toBe(true);
-        const sum = sums.find((one) => one.node === node && one.k === k)!;
+        const sum = sums.find((candidate) => candidate.node === node && candidate.k === k)!;
         sum.found += ids.filter((id) => nearest.has(id)).length;
         sum.wanted += nearest.size;
       }
@@ -203,11 +203,13 @@ async function recalls({ name, filter, passes }: Case, searches: number) {
 
 async function expectRecall(of: readonly Case[]): Promise<void> {
   const all = [];
-  for (const one of of) {
-    const few = await recalls(one, fewSearches);
-    const found = few.every(({ least, recall }) => recall >= least) ? few : await recalls(one, manySearches);
+  for (const testCase of of) {
+    const few = await recalls(testCase, fewSearches);
+    const found = few.every(({ least, recall }) => recall >= least)
+      ? few
+      : await recalls(testCase, manySearches);
     const reported = found.map(({ node, k, recall }) => `${node} k=${k} ${recall.toFixed(3)}`);
-    if (isLong) process.stderr.write(`recall, ${one.name}: ${reported.join(', ')}\n`);
+    if (isLong) process.stderr.write(`recall, ${testCase.name}: ${reported.join(', ')}\n`);
     all.push(...found);
   }
   expect(all.filter(({ least, recall }) => recall < least)).toEqual([]);

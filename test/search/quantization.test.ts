@@ -34,7 +34,11 @@ const base64Of = (vector: readonly number[]): object => ({
 
 async function create(name: string, definition: object, embeddings: readonly number[][]): Promise<object> {
   const made = await send<{ definition: object }>('PUT', `collections/${name}`, { dimension, ...definition });
-  const vectors = embeddings.map((one, n) => ({ id: `k${n}`, embedding: base64Of(one), metadata: { n } }));
+  const vectors = embeddings.map((embedding, n) => ({
+    id: `k${n}`,
+    embedding: base64Of(embedding),
+    metadata: { n },
+  }));
   // Small batches, because a request waits until its rows are indexed on the primary and then on the other replicas.
   for (let from = 0; from < vectors.length; from += 100)
     await send('POST', `collections/${name}/vectors?consistency=all`, {
@@ -59,11 +63,16 @@ interface Found {
 }
 
 async function search(name: string, asked: readonly number[][], options: object): Promise<Found[]> {
-  const searches = asked.map((one) => ({ embedding: base64Of(one), include: [], explain: true, ...options }));
+  const searches = asked.map((embedding) => ({
+    embedding: base64Of(embedding),
+    include: [],
+    explain: true,
+    ...options,
+  }));
   const { results } = await send<{ results: Found[] }>('POST', `collections/${name}/search/batch`, {
     searches,
   });
-  expect(results.filter((one) => 'error' in one)).toEqual([]);
+  expect(results.filter((result) => 'error' in result)).toEqual([]);
   return results;
 }
 
@@ -76,11 +85,11 @@ async function measure(name: string, options: object = {}, asked = questions) {
   const found = await search(name, asked, options);
   const right = found.flatMap(({ matches }, at) =>
     matches.filter(({ id, distance }) =>
-      truth[at]!.matches.some((one) => one.id === id && one.distance === distance),
+      truth[at]!.matches.some((match) => match.id === id && match.distance === distance),
     ),
   );
   const ways = found.flatMap(({ explain }) =>
-    explain.map((one) => `${one.way} ${one.quantization ?? 'none'}`),
+    explain.map((explanation) => `${explanation.way} ${explanation.quantization ?? 'none'}`),
   );
   return { recall: right.length / truth.flatMap(({ matches }) => matches).length, ways: [...new Set(ways)] };
 }
@@ -103,7 +112,9 @@ async function expectIndexed(name: string, wanted: Record<string, string>, index
     seen.push(...explain.map(({ node, quantization }): [string, string] => [node, quantization ?? 'none']));
     const names = Object.keys(wanted);
     const scans = await Promise.all(names.map((node) => scansOf(Number(node.slice(1)) - 1, index)));
-    return scans.every((count) => count > 0) && names.every((node) => seen.some(([one]) => one === node));
+    return (
+      scans.every((count) => count > 0) && names.every((node) => seen.some(([seenNode]) => seenNode === node))
+    );
   });
   expect(seen.filter(([node, quantization]) => wanted[node] !== quantization)).toEqual([]);
 }
@@ -254,7 +265,7 @@ const indexOf = async (place: number, name: string): Promise<string> =>
 
   test('health names a binary index of vectors that it cannot tell apart, and its advice helps', async () => {
     // All values are positive, so all rows have the same bits.
-    const positive = rows.slice(0, 400).map((one) => one.map(Math.abs));
+    const positive = rows.slice(0, 400).map((embedding) => embedding.map(Math.abs));
     const index = { type: 'hnsw', m: 4, efConstruction: 16 };
     await create('alike', { index: { type: 'none' } }, positive);
     await change('alike', { index, quantization: 'binary' });

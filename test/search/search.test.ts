@@ -195,13 +195,13 @@ test('an integer counts as its text wherever an id is taken, also beyond 2^53', 
   });
   expect(await send(`${at}/import`, item('-9'), 'application/x-ndjson')).toMatchObject({ written: 1 });
   expect(await send(`${at}/vectors/get`, `{"ids": [-9, ${ids.join()}]}`)).toMatchObject({
-    items: [{ id: '-9' }, ...each].map((one) => ({ ...one, embedding: [1, 1] })),
+    items: [{ id: '-9' }, ...each].map((row) => ({ ...row, embedding: [1, 1] })),
   });
   expect(await send(`${at}/search`, `{"id": 7, "filter": {"$id": ${ids[1]}}}`)).toMatchObject({
     matches: [each[1]],
   });
   const operations = [`"op": "check", "id": ${ids[1]}, "exists": true`, '"op": "get", "ids": [7]'];
-  const list = operations.map((one) => `{"collection": "numbered", ${one}}`).join();
+  const list = operations.map((operation) => `{"collection": "numbered", ${operation}}`).join();
   expect(await send('transactions/run', `{"operations": [${list}]}`)).toMatchObject({
     results: [{ count: 1 }, { vectors: [{ id: '7' }] }],
   });

@@ -146,7 +146,7 @@ const kinds: readonly [
 ];
 
 test.each(kinds)('%s are indexed and found', async (_, definition, vector, quantization) => {
-  const name = `kind_${kinds.findIndex((one) => one[1] === definition)}`;
+  const name = `kind_${kinds.findIndex((kind) => kind[1] === definition)}`;
   await cluster.client().collections.put(name, definition);
   await cluster.query(0, `insert into ${name} select n, ${vector} from generate_series(1, 520) n`);
   expect(await linked(name)).toMatchObject([{ quantization }, { quantization }]);

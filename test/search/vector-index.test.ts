@@ -172,9 +172,9 @@ test('outdated entries are passed over, and an old snapshot delays only their re
     expect(await indexOn(cluster, 0, 'churned')).toMatchObject({ edition, waiting: 0, buildWaits: true });
     return true;
   });
-  const some = notFoundSql('churned', 'select * from churned order by id limit 30');
-  expect(await cluster.query(0, some)).toEqual([]);
-  expect((await reader.query(some)).rows).toEqual([]);
+  const sampleSql = notFoundSql('churned', 'select * from churned order by id limit 30');
+  expect(await cluster.query(0, sampleSql)).toEqual([]);
+  expect((await reader.query(sampleSql)).rows).toEqual([]);
   await cluster.caughtUp();
   await expectExact('churned');
 

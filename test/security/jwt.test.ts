@@ -87,11 +87,11 @@ describe('a secret', () => {
     ['that is none', () => 'a.b.c', /cannot be verified/],
   ];
   test.each(wrong)('refuses a JWT %s', async (_what, make, detail) => {
-    const given = await make();
-    const answer = await identify(guard, given);
+    const jwt = await make();
+    const answer = await identify(guard, jwt);
     expect(answer).toMatch(/^unauthenticated: /);
     expect(answer).toMatch(detail);
-    expect(answer).not.toContain(given);
+    expect(answer).not.toContain(jwt);
   });
 
   test('refuses a JWT whose claims were changed', async () => {

@@ -185,8 +185,8 @@ const steps: Partial<Record<keyof typeof api, Step>> = {
       ].map((search) => outcome(vectors.search(name, search).then(({ matches }) => matches))),
     ),
   searchBatch: async ({ vectors }, name) =>
-    (await vectors.searchAll(name, [{ id: 'a', k: 2 }, { id: 'theirs' }])).map((one) =>
-      'matches' in one ? one.matches : one,
+    (await vectors.searchAll(name, [{ id: 'a', k: 2 }, { id: 'theirs' }])).map((result) =>
+      'matches' in result ? result.matches : result,
     ),
   runTransaction: async ({ transactions }, collection) => [
     (

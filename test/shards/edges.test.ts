@@ -27,7 +27,7 @@ test.each(logs)(
     await cluster.converged('small');
 
     // Moves a shard into the other replica set while SQL writes to it. The move turns thin edges into full ones.
-    const { shard, replicas } = (await cluster.map('docs')).find((one) => one.replicas.includes('n1'))!;
+    const { shard, replicas } = (await cluster.map('docs')).find((entry) => entry.replicas.includes('n1'))!;
     const keys = rowsOf('k', 5000).flatMap(({ id }) => (shardOf(id, docs) === shard ? id : []));
     let isMoved = false;
     const from = replicas.find((name) => name !== 'n1')!;
@@ -124,7 +124,9 @@ describe('two sets without an edge between them', () => {
   test('a prepared part is committed if only the other set knows that its transaction was', async () => {
     const map = await cluster.map('docs');
     const id = randomUUID();
-    const row = rowsOf('k', 60).find((one) => map[shardOf(one.id, docs)]!.replicas.includes('n1'))!;
+    const row = rowsOf('k', 60).find((candidate) =>
+      map[shardOf(candidate.id, docs)]!.replicas.includes('n1'),
+    )!;
     await cluster.query(3, `insert into pgquorum.transaction_marker values ($1, 'n4', true, '{}', now())`, [
       id,
     ]);

@@ -41,7 +41,7 @@ async function write(name: string, items: readonly object[]): Promise<{ id: stri
   );
   expect({ status, body }).toMatchObject({ status: 200 });
   const { results } = body as { results: { id: string; coordinator: string; error?: unknown }[] };
-  expect(results.filter((one) => one.error !== undefined)).toEqual([]);
+  expect(results.filter((result) => result.error !== undefined)).toEqual([]);
   return results;
 }
 
@@ -201,16 +201,16 @@ test('without both replicas of a shard a search is refused, or answered in part 
     ]),
   });
   using client = new GrpcClient(gateway.gateway.grpcPort);
-  const search = (given: object = {}) =>
+  const search = (overrides: object = {}) =>
     gateway.send('POST', '/v1/collections/partial/search', {
-      body: { embedding: [1, 1, 1], k: 40, ...given },
+      body: { embedding: [1, 1, 1], k: 40, ...overrides },
     });
-  const searchOverGrpc = (given: object = {}) =>
+  const searchOverGrpc = (overrides: object = {}) =>
     client.call('Vectors', 'Search', {
       collection: 'partial',
       embedding: { values: [1, 1, 1] },
       k: 40,
-      ...given,
+      ...overrides,
     });
   // A gateway begins to serve when it has heard from some nodes. Those behind the proxies may answer later.
   await eventually('the gateway uses all nodes', async () => (await search()).status === 200);

@@ -81,7 +81,8 @@ test('a joining node takes its share by placement and weight, and a leaving node
     );
     const grown = await replicasOf(cluster);
     // Four nodes form two replica sets. The set with the new node has the shards that rendezvous hashing gives it.
-    const ofNew = (sets: readonly string[]) => sets.map((one) => (one.includes(name) ? one : null));
+    const ofNew = (sets: readonly string[]) =>
+      sets.map((replicaSet) => (replicaSet.includes(name) ? replicaSet : null));
     expect(ofNew(grown.map(setOf))).toEqual(ofNew(await placedByRendezvous(cluster)));
     expect(new Set(grown.map(setOf)).size).toBe(2);
     expect(taken.shards).toBeGreaterThan(0);
@@ -93,8 +94,8 @@ test('a joining node takes its share by placement and weight, and a leaving node
     await eventually(
       'it has handed something over',
       async () =>
-        (await replicasOf(cluster)).flat().filter((one) => one === 'n1').length <
-        grown.flat().filter((one) => one === 'n1').length,
+        (await replicasOf(cluster)).flat().filter((replica) => replica === 'n1').length <
+        grown.flat().filter((replica) => replica === 'n1').length,
       { ...longWait, everyMs: 200 },
     );
     await cluster.replicator.kill();

@@ -54,7 +54,7 @@ async function move(
 ): Promise<Moved> {
   const phases: MovePhase[] = [];
   let tries = 1;
-  const given = movingOptions(cluster, args);
+  const baseOptions = movingOptions(cluster, args);
   const onPhase = async (phase: MovePhase): Promise<void> => {
     // The first attempt must report the phases in order. Only a retry may report an earlier phase again.
     if (tries === 1 ? phases.at(-1) !== phase : !phases.includes(phase)) phases.push(phase);
@@ -62,7 +62,7 @@ async function move(
   };
   for (; ; tries += 1) {
     try {
-      await moveShard({ ...given, signal: options.signal ?? given.signal, onPhase });
+      await moveShard({ ...baseOptions, signal: options.signal ?? baseOptions.signal, onPhase });
       return { phases };
     } catch (cause) {
       const isLate =
@@ -82,7 +82,7 @@ test('nothing that was acknowledged is lost while shards move, and each row ends
   const stop = new AbortController();
   const throughGateway = async (): Promise<void> => {
     for (let at = 0; !stop.signal.aborted; at += 1) {
-      const ids = Array.from({ length: 5 }, (_, one) => `g${(at * 5 + one) % 100}`);
+      const ids = Array.from({ length: 5 }, (_, offset) => `g${(at * 5 + offset) % 100}`);
       const vectors = ids.map((id) => ({ id, embedding: [at + 1, 1, 1], metadata: { at } }));
       const { status, body } = await gateway.send('POST', '/v1/collections/busy/vectors?consistency=one', {
         body: { vectors },
@@ -278,8 +278,8 @@ test('a gateway makes such collections and moves their shards, and refuses what 
   const [entry] = await cluster.map('asked');
   expect(entry!.replicas).toHaveLength(2);
   const args = { from: entry!.replicas[0]!, to: elsewhere(entry!) };
-  const move = (path: string, given: object) =>
-    gateway.send('POST', `/v1/cluster/shards/${path}/move`, { body: given });
+  const move = (path: string, request: object) =>
+    gateway.send('POST', `/v1/cluster/shards/${path}/move`, { body: request });
   const asked = await move('asked/0', args);
   expect(asked.status).toBe(202);
   expect(await cluster.finished((asked.body as { job: { id: string } }).job.id)).toMatchObject({

@@ -343,9 +343,9 @@ function accounted(world: World, node: SimNode, key: string, write: ModelWrite):
       ? [write]
       : writes.filter((other) => other.version.request === write.version.request);
   return tries.some(
-    (one) =>
-      node.isWinner(key, one.version.dot) ||
-      node.recordsOf(key).has(one.id) ||
-      writes.some((other) => other !== one && other.history.has(one.id)),
+    (attempt) =>
+      node.isWinner(key, attempt.version.dot) ||
+      node.recordsOf(key).has(attempt.id) ||
+      writes.some((other) => other !== attempt && other.history.has(attempt.id)),
   );
 }

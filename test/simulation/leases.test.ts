@@ -198,11 +198,11 @@ test('a reader that has not asked while all nodes were replaced finds the new on
   }));
 
 test('a seed gives the same history each time', async () => {
-  const one = new World(first);
+  const world = new World(first);
   const other = new World(first);
-  await one.play();
+  await world.play();
   await other.play();
-  expect([other.log, other.counts]).toEqual([one.log, one.counts]);
+  expect([other.log, other.counts]).toEqual([world.log, world.counts]);
 });
 
 test.each(Object.entries(mistakes))('the laws catch this mistake: %s', async (_, mistake) => {

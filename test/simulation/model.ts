@@ -104,11 +104,11 @@ export function winnerOf(ledger: Ledger, key: string, ids: ReadonlySet<string>):
   return inOrder([...ids].map((id) => ledger.get(key, id)))[0] ?? null;
 }
 
-const isGreaterRepeat = (other: ModelWrite, one: ModelWrite): boolean =>
-  other !== one &&
-  one.version.request !== null &&
-  other.version.request === one.version.request &&
-  compareVersions(other.version, one.version) > 0;
+const isGreaterRepeat = (other: ModelWrite, write: ModelWrite): boolean =>
+  other !== write &&
+  write.version.request !== null &&
+  other.version.request === write.version.request &&
+  compareVersions(other.version, write.version) > 0;
 
 /** Removes losers whose record is closed, and losers for which a greater write of the same request is known. */
 export function settle(ledger: Ledger, key: string, state: ModelState): ModelState {
@@ -139,11 +139,13 @@ export function outcomeOf(writes: readonly ModelWrite[]): {
   readonly winner: ModelWrite | null;
   readonly losers: readonly ModelWrite[];
 } {
-  const unseen = writes.filter((one) => !writes.some((other) => other !== one && other.history.has(one.id)));
+  const unseen = writes.filter(
+    (write) => !writes.some((other) => other !== write && other.history.has(write.id)),
+  );
   const [winner, ...losers] = inOrder(unseen);
   return {
     winner: winner ?? null,
-    losers: losers.filter((one) => !writes.some((other) => isGreaterRepeat(other, one))),
+    losers: losers.filter((loser) => !writes.some((other) => isGreaterRepeat(other, loser))),
   };
 }
 
@@ -152,7 +154,7 @@ export function incarnationsAlive(ledger: Ledger, key: string): ReadonlySet<stri
   const inserts = [...ledger.of(key).values()].filter((write) => write.insert);
   return new Set(
     inserts
-      .filter((one) => !inserts.some((other) => other !== one && other.history.has(one.id)))
+      .filter((insert) => !inserts.some((other) => other !== insert && other.history.has(insert.id)))
       .map(({ id }) => id),
   );
 }
@@ -169,8 +171,8 @@ export function valuesOf(ledger: Ledger, key: string): ModelValues {
   const counted = operations.filter(({ incarnation }) => alive.has(incarnation));
   let count = 0;
   const tags = new Set<string>();
-  for (const one of counted) {
-    const { count: change, tags: tag } = one.operations as {
+  for (const write of counted) {
+    const { count: change, tags: tag } = write.operations as {
       count?: { increment?: number; decrement?: number };
       tags?: { add?: string; remove?: string };
     };
@@ -179,7 +181,7 @@ export function valuesOf(ledger: Ledger, key: string): ModelValues {
     const removed = operations.some(
       (other) =>
         (other.operations as { tags?: { remove?: string } }).tags?.remove === tag.add &&
-        other.history.has(one.id),
+        other.history.has(write.id),
     );
     if (!removed) tags.add(tag.add);
   }

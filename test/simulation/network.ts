@@ -42,7 +42,7 @@ export interface Edge {
 }
 
 /** Whether the transaction must wait behind one of the parked transactions. The production code decides this. */
-function isBehind(one: Transaction, parked: readonly Transaction[]): boolean {
+function isBehind(transaction: Transaction, parked: readonly Transaction[]): boolean {
   if (parked.length === 0) return false;
   const ordered = ({ sent }: Transaction, order: number) => ({
     order,
@@ -50,7 +50,7 @@ function isBehind(one: Transaction, parked: readonly Transaction[]): boolean {
   });
   const waits = new Waits();
   for (const [order, earlier] of parked.entries()) waits.hold(ordered(earlier, order));
-  return waits.passing([ordered(one, parked.length)]).length === 0;
+  return waits.passing([ordered(transaction, parked.length)]).length === 0;
 }
 
 export class Network {
@@ -108,8 +108,8 @@ export class Network {
   capture(edge: Edge, count: number, reread: number): void {
     const log = this.#logs[edge.from.number - 1]!;
     for (let left = count; left > 0 && edge.taken < log.length; left -= 1) {
-      const sent = log[edge.taken]!.changes.flatMap(({ sent: one, wanted }, at) => {
-        if (one !== null && (wanted === null || ((reread >> at) & 1) === 0)) return one;
+      const sent = log[edge.taken]!.changes.flatMap(({ sent: captured, wanted }, at) => {
+        if (captured !== null && (wanted === null || ((reread >> at) & 1) === 0)) return captured;
         // The key has no version if an old part of the log is read again after a purge.
         return edge.from.versions.has(wanted!.key[0]!) ? this.#read(edge.from, wanted!) : [];
       });
@@ -139,13 +139,13 @@ export class Network {
   deliver(edge: Edge, count: number, waits: boolean): void {
     const batch = edge.underWay.slice(0, count);
     if (batch.length === 0) return;
-    const isFree = batch.length > 1 && !batch.some((one) => isBehind(one, edge.parked));
+    const isFree = batch.length > 1 && !batch.some((transaction) => isBehind(transaction, edge.parked));
     const all = batch.flatMap(({ sent }) => sent);
     const isApplied = isFree && this.#world.apply(edge, all).length === 0;
-    for (const one of batch) {
-      if (!isApplied && !this.#applyOrPark(edge, one, waits)) return;
+    for (const transaction of batch) {
+      if (!isApplied && !this.#applyOrPark(edge, transaction, waits)) return;
       edge.underWay.shift();
-      edge.stored = Math.max(edge.stored, one.at + 1);
+      edge.stored = Math.max(edge.stored, transaction.at + 1);
     }
   }
 
@@ -174,7 +174,8 @@ export class Network {
   unpark(edge: Edge, first: SimNode): void {
     if (!this.isReachable(edge.to)) return;
     const left: Transaction[] = [];
-    for (const one of edge.parked) if (isBehind(one, left) || !this.#finish(edge, one, first)) left.push(one);
+    for (const transaction of edge.parked)
+      if (isBehind(transaction, left) || !this.#finish(edge, transaction, first)) left.push(transaction);
     edge.parked = left;
   }
 
@@ -186,10 +187,10 @@ export class Network {
       if (needed.length === 0) break;
       const fetched = new Map(needed.map(({ change }) => [change, this.#fetch(edge, change, first)]));
       if (this.away.size > 0 && [...fetched.values()].includes(null)) return false;
-      changes = changes.flatMap((one) => {
-        const state = one.change.kind === 'write' ? fetched.get(one.change) : undefined;
-        if (state === null) dead.push(one);
-        return state === undefined ? one : (state ?? []);
+      changes = changes.flatMap((sentChange) => {
+        const state = sentChange.change.kind === 'write' ? fetched.get(sentChange.change) : undefined;
+        if (state === null) dead.push(sentChange);
+        return state === undefined ? sentChange : (state ?? []);
       });
     }
     if (dead.length === 0) return true;
@@ -220,8 +221,8 @@ export class Network {
     const [first] = edge.underWay;
     const sent = [...(first?.sent ?? [])];
     if (step.reversed) sent.reverse();
-    for (const one of sent.slice(0, step.part))
-      this.#applyOrPark(edge, { at: first!.at, sent: [one] }, false);
+    for (const sentChange of sent.slice(0, step.part))
+      this.#applyOrPark(edge, { at: first!.at, sent: [sentChange] }, false);
     edge.underWay = [];
     edge.taken = Math.max(0, edge.stored - step.back);
     this.#world.trace.push(

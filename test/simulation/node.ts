@@ -268,11 +268,14 @@ export class SimNode {
    */
   apply(changes: readonly DataChange[]): { needed: NeededRow[]; published: ConflictEntry[] } {
     const works = [...Map.groupBy(changes, keyOf)].map(([key, list]) => {
-      const given = list.filter((change) => change.kind === 'write');
-      const writes = given.map((write) => this.#mistaken(write));
+      const originals = list.filter((change) => change.kind === 'write');
+      const writes = originals.map((write) => this.#mistaken(write));
       const heard = this.#faults.has('requests-forgotten') ? [] : requestsOf(writes);
       const planned = this.#plan(key, writes, heard);
-      const needed = planned.needed.map((one) => ({ ...one, change: given[writes.indexOf(one.change)]! }));
+      const needed = planned.needed.map((neededRow) => ({
+        ...neededRow,
+        change: originals[writes.indexOf(neededRow.change)]!,
+      }));
       return { key, list, writes, heard, planned, needed };
     });
     const needed = works.flatMap((work) => work.needed);
@@ -342,12 +345,12 @@ export class SimNode {
       const records = [...writes.flatMap(({ losers }) => losers), ...this.recordsOf(key).values()];
       return records.find(({ loser }) => sameDot(loser.dot, row.dot))!.row;
     };
-    const found = plan.newLosers.map((one) =>
+    const found = plan.newLosers.map((newLoser) =>
       this.#recordOf(key, {
-        kind: one.kind,
-        loser: one.loser.version,
-        winner: one.winner,
-        row: rowOf(one.loser),
+        kind: newLoser.kind,
+        loser: newLoser.loser.version,
+        winner: newLoser.winner,
+        row: rowOf(newLoser.loser),
       }),
     );
     const row = plan.winner === null ? null : rowOf(plan.winner);
@@ -365,7 +368,7 @@ export class SimNode {
       const record = this.recordsOf(key).get(dotText(dot))!;
       this.#keep(key, { ...record, state: 'superseded' });
     }
-    return plan.returned.map((one) => this.#keepReturned(key, one.version, rowOf(one)));
+    return plan.returned.map((returned) => this.#keepReturned(key, returned.version, rowOf(returned)));
   }
 
   /**
@@ -390,7 +393,7 @@ export class SimNode {
 
   #hear(key: string, { request, dot, hlc, clock }: RememberedRequest): void {
     const writes = this.requestsOf(key).get(request) ?? [];
-    if (!writes.some((one) => sameDot(one.dot, dot)))
+    if (!writes.some((write) => sameDot(write.dot, dot)))
       this.requestsOf(key).set(request, [...writes, { dot, hlc, clock }]);
   }
 

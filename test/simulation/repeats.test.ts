@@ -47,12 +47,12 @@ function stage() {
         return dotText(changes[0]!.version.dot);
       }),
     copy: (from: MemoryStore, ...to: MemoryStore[]) =>
-      to.forEach((one) => one.merge(from.state('docs', item)!)),
+      to.forEach((store) => store.merge(from.state('docs', item)!)),
     winnerOn: (store: MemoryStore) => dotText(store.key('docs', 'k').winner!.version.dot),
     writesOfRequest: () =>
       cluster.stores
         .flatMap(({ log }) => log.flat())
-        .filter((one) => one.kind === 'write' && one.version.request === request.id).length,
+        .filter((change) => change.kind === 'write' && change.version.request === request.id).length,
     upsert: async (isRetry: boolean) => {
       const row = { ...item, embedding: null, metadata: '{}' };
       return (await gateway.writer.upsert(contextOf(isRetry), [{ ok: true, item: row }])).results[0]!;

@@ -108,7 +108,7 @@ test('the histories contain conflicts, repeated requests, calls, purges, deltas,
   });
   const happened = Object.keys(counts[0]!).map((what) => [
     what,
-    counts.filter((one) => one[what as keyof World['counts']] > 0).length >= 3,
+    counts.filter((seedCounts) => seedCounts[what as keyof World['counts']] > 0).length >= 3,
   ]);
   expect(happened).toEqual(happened.map(([what]) => [what, true]));
 });

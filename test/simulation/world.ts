@@ -299,7 +299,7 @@ export class World {
         return { sent: { change: conflictChange(entry.record), model: null }, wanted: null };
       const { key, version, seen } = entry;
       const wanted = { collection, key: [key], version, seen };
-      const change = changes.find((one) => keyOf(one) === key);
+      const change = changes.find((candidate) => keyOf(candidate) === key);
       if (change === undefined) return { sent: null, wanted };
       if (change.kind === 'write' && change.delta !== undefined) this.counts.deltas += 1;
       const model: ModelState = {

@@ -9,9 +9,9 @@ export function metricIn(
   const wanted = Object.entries(labels).map(([label, value]) => `${label}="${value}"`);
   const values = text
     .split('\n')
-    .filter((line) => line.startsWith(`${name}{`) && wanted.every((one) => line.includes(one)))
+    .filter((line) => line.startsWith(`${name}{`) && wanted.every((label) => line.includes(label)))
     .map((line) => Number(line.split(' ').at(-1)));
-  return values.length === 0 ? null : values.reduce((sum, one) => sum + one, 0);
+  return values.length === 0 ? null : values.reduce((sum, value) => sum + value, 0);
 }
 
 export const metricsAt = async (port: number): Promise<string> =>

@@ -39,8 +39,8 @@ export function doorViolations(files: readonly ProjectFile[]): string[] {
 export function unusedOffers(files: readonly ProjectFile[]): string[] {
   const namesIn = (file: ProjectFile, statement: RegExp) =>
     [...file.text.matchAll(statement)].flatMap(([, names, from]) =>
-      names!.split(',').flatMap((one) => {
-        const name = /^\s*(?:type )?(\w+)/.exec(one)?.[1];
+      names!.split(',').flatMap((specifier) => {
+        const name = /^\s*(?:type )?(\w+)/.exec(specifier)?.[1];
         return name === undefined ? [] : { name, from: target(file, from!) };
       }),
     );

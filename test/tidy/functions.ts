@@ -38,7 +38,7 @@ export function longFunctions({ path, text }: ProjectFile, linesMax: number): Fu
   const bytes = Buffer.from(text);
   const found: FunctionLength[] = [];
   const visit = (value: unknown, around: string): void => {
-    if (Array.isArray(value)) return value.forEach((one) => visit(one, around));
+    if (Array.isArray(value)) return value.forEach((child) => visit(child, around));
     if (typeof value !== 'object' || value === null) return;
     const node = value as Node;
     const name = node.identifier?.value ?? node.key?.value ?? node.id?.value ?? around;

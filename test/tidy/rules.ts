@@ -25,7 +25,7 @@ const pureFiles = [
   /^libs\/core\/src\/(postgres\/(identifier|cluster-node)|platform\/(wrapped|backoff)|jobs\/job)\.ts$/,
 ];
 const isPure = (path: string): boolean =>
-  !isTest(path) && !isTesting(path) && pureFiles.some((one) => one.test(path));
+  !isTest(path) && !isTesting(path) && pureFiles.some((pattern) => pattern.test(path));
 const isTesting = (path: string): boolean => path.startsWith('libs/testing/') || path.endsWith('.testing.ts');
 
 /** Packages and Node modules that only compute. */

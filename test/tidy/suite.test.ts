@@ -77,15 +77,15 @@ test('any four runs of CI in a row have every file but the soaks, and each has t
 });
 
 test('CI fills its time with changed tests, then with changed subjects, and then with other files', () => {
-  const some = jobs.filter(({ group }) => group === 'others').map((job) => ({ ...job, seconds: 3 }));
-  const notDue = pathsOf(some.filter((job) => suite.dueJobs([job], 0).length === 0));
+  const otherJobs = jobs.filter(({ group }) => group === 'others').map((job) => ({ ...job, seconds: 3 }));
+  const notDue = pathsOf(otherJobs.filter((job) => suite.dueJobs([job], 0).length === 0));
   const backups = notDue.filter((path) => path.startsWith('test/backup/'));
   const changed = [notDue.at(-1)!, 'libs/core/src/backup/take/backup-job.ts'];
-  const roomy = suite.furtherJobs(some, { run: 0, changed, seconds: 100 });
+  const roomy = suite.furtherJobs(otherJobs, { run: 0, changed, seconds: 100 });
   expect(roomy.chosen).toHaveLength(100);
   expect(pathsOf(roomy.chosen.slice(1, 1 + backups.length)).toSorted()).toEqual(backups);
   expect(roomy.unfitting).toEqual([]);
-  const tight = suite.furtherJobs(some, { run: 0, changed, seconds: 3 });
+  const tight = suite.furtherJobs(otherJobs, { run: 0, changed, seconds: 3 });
   expect(tight.chosen[0]!.path).toBe(changed[0]);
   expect(tight.unfitting).toHaveLength(backups.length - 2);
   expect(suite.furtherJobs(jobs, { run: 0, changed, seconds: -1 }).chosen).toEqual([]);

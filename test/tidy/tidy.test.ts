@@ -82,7 +82,7 @@ describe('doors', () => {
 /** The files that these files of the core load at run time. */
 function loadedBy(...first: string[]): string[] {
   const loaded = new Set(first.map((path) => `libs/core/src/${path}`));
-  for (const file of loaded.values().flatMap((path) => files.filter((one) => one.path === path)))
+  for (const file of loaded.values().flatMap((path) => files.filter((candidate) => candidate.path === path)))
     for (const { from, typeOnly } of importsOf(file)) if (!typeOnly) loaded.add(target(file, from));
   return [...loaded];
 }
@@ -288,7 +288,9 @@ describe('documents', () => {
       [
         ...[...text.matchAll(/\bPGQUORUM_[A-Z_]*[A-Z]\b/g)]
           .map(([name]) => name)
-          .filter((name) => !settings.includes(`\`${name}\``) && !code.some((one) => one.includes(name))),
+          .filter(
+            (name) => !settings.includes(`\`${name}\``) && !code.some((source) => source.includes(name)),
+          ),
         ...[...text.matchAll(/npm run ([a-z:]+)/g)]
           .map(([, name]) => name!)
           .filter((name) => scripts[name] === undefined),

@@ -36,7 +36,7 @@ let proxy: FaultyProxy;
 let client: PgquorumClient;
 let grpc: GrpcClient;
 
-const urlOf = (one: TestGateway): string => `http://127.0.0.1:${one.gateway.httpPort}`;
+const urlOf = (target: TestGateway): string => `http://127.0.0.1:${target.gateway.httpPort}`;
 
 beforeAll(async () => {
   cluster = await startCluster({ count: 1, env, tuning: { requestsWaitMs: 60_000 }, started: 'gateways' });
@@ -55,7 +55,7 @@ afterEach(() => {
 });
 afterAll(async () => {
   grpc?.[Symbol.dispose]();
-  for (const one of [proxy, cluster]) await one?.[Symbol.asyncDispose]();
+  for (const resource of [proxy, cluster]) await resource?.[Symbol.asyncDispose]();
 });
 
 let keys = 0;

@@ -85,7 +85,9 @@ async function inTransaction(ids: string[], write: (balances: Balances) => Balan
       { op: 'get', collection: 'bank', ids, forUpdate: true },
       me,
     );
-    const balances = vectors!.map((one) => [one.id, (one.metadata as { balance: number }).balance] as const);
+    const balances = vectors!.map(
+      (vector) => [vector.id, (vector.metadata as { balance: number }).balance] as const,
+    );
     await transactions.execute(id, setting(write(Object.fromEntries(balances))), me);
     await transactions.commit(id, me);
     return id.split('.')[0]!;
@@ -134,7 +136,7 @@ async function restored(request: RestoreRequest) {
     logger,
     signal,
   });
-  const warnings = result.warnings.filter((one) => one.includes('transactions'));
+  const warnings = result.warnings.filter((warning) => warning.includes('transactions'));
   return { ...result, warnings, balances: await balancesOn(fresh, 0) };
 }
 
@@ -190,7 +192,7 @@ const available = !('missing' in found);
       place: () => Array.from({ length: testDefinition.shards }, (_, shard) => pairs[shard % 3]!),
     });
     const gateway = await cluster.startGateway(env);
-    operations = held.adopt(await openOperations(settings, logger), (one) => one.close());
+    operations = held.adopt(await openOperations(settings, logger), (opened) => opened.close());
     await inTransaction(accounts, () => Object.fromEntries(accounts.map((id) => [id, 100])));
     schedule = async () => {
       const body = { everyMs: 3_600_000, keep: { count: 100 }, verify: 'off' };
@@ -235,7 +237,9 @@ const available = !('missing' in found);
     });
     await archivesHaveThePresent();
     const count = isLong ? 20 : 1;
-    const moments = Array.from({ length: count }, (_, one) => at(fromMs + (one * (toMs - fromMs)) / count));
+    const moments = Array.from({ length: count }, (_, index) =>
+      at(fromMs + (index * (toMs - fromMs)) / count),
+    );
     for (const request of [{ backup: scheduled.id, to: 'snapshot' }, ...moments, { backup: scheduled.id }]) {
       const { balances, warnings } = await restored(request);
       expect([request, sumOf(balances), warnings]).toEqual([request, total, []]);

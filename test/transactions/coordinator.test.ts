@@ -42,7 +42,7 @@ beforeAll(async () => {
   coordinator = await open();
 });
 afterAll(async () => {
-  for (const one of opened) await one.close();
+  for (const resource of opened) await resource.close();
   await cluster?.[Symbol.asyncDispose]();
 });
 
@@ -125,7 +125,9 @@ describe('on one node', () => {
         and application_name like 'pgquorum transaction%' and state = 'idle in transaction'`,
     );
     await eventually('the coordinator has noticed the loss', async () =>
-      coordinator.listOpen().some((one) => id.startsWith(one.id) && one.nodes.length === 0),
+      coordinator
+        .listOpen()
+        .some((transaction) => id.startsWith(transaction.id) && transaction.nodes.length === 0),
     );
     await expect(coordinator.commit(id, me)).rejects.toMatchObject(abortedFor('node'));
     await expect(coordinator.commit(id, me)).rejects.toMatchObject(abortedFor('node'));

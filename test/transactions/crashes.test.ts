@@ -216,7 +216,7 @@ test('a committed marker on another node wins over an abort, and over the lack o
     await cluster.everywhere('select id from pgquorum.transaction_decision where not is_committed')
   )
     .flat()
-    .map((one) => (one as { id: string }).id);
+    .map((decision) => (decision as { id: string }).id);
   for (const id of [aborted!, randomUUID()]) {
     const row = rowOn(2);
     await prepareByHand(2, id, row);
@@ -313,7 +313,9 @@ test('a new Raft group keeps the decisions', async () => {
   await replicator.start();
   await commitsAgain();
   // Proposes to abort a committed transaction. The commit stands only if the new Raft group still knows it.
-  const { id } = (before[0] as { id: string; is_committed: boolean }[]).find((one) => one.is_committed)!;
+  const { id } = (before[0] as { id: string; is_committed: boolean }[]).find(
+    (decision) => decision.is_committed,
+  )!;
   await proposeAbort(id);
   await hasLeader();
   expect(await cluster.everywhere(kept)).toEqual(before);
@@ -322,7 +324,7 @@ test('a new Raft group keeps the decisions', async () => {
 test('when the leader is killed too, the other replicators settle all nodes', async () => {
   await replicator.stop();
   const own = places.map((beside) => cluster.program('replicator', { beside, isChild: true }));
-  await Promise.all(own.map((one) => one.start()));
+  await Promise.all(own.map((program) => program.start()));
   await commitsAgain();
   const undecided = places.map(rowOn);
   const decided = places.map(rowOn);

@@ -85,7 +85,7 @@ const metric = async (name: string, node: string) =>
   metricIn(await metricsAt(gateway.gateway.httpPort), name, { node });
 const listed = (id: string) =>
   eventually('it is listed', async () =>
-    (await client.transactions.list()).inDoubt.find((one) => one.id === id),
+    (await client.transactions.list()).inDoubt.find((transaction) => transaction.id === id),
   );
 const eventsOf = async (at: number, id: string): Promise<string[]> => {
   const select = `select body ->> 'happened' as one from pgquorum.event where body ->> 'transaction' = $1 order by 1`;
@@ -95,7 +95,8 @@ const eventsOf = async (at: number, id: string): Promise<string[]> => {
 test('the command line runs a list of operations, or one on each line, as a whole', async () => {
   const upsert = (id: string) => ({ op: 'upsert', collection: 'docs', vectors: [{ id, embedding: [1] }] });
   const check = { op: 'check', collection: 'docs', id: 'none', exists: true };
-  const lines = (...operations: object[]): string => operations.map((one) => JSON.stringify(one)).join('\n');
+  const lines = (...operations: object[]): string =>
+    operations.map((operation) => JSON.stringify(operation)).join('\n');
   const run = (input: string) => cli(['transactions', 'run', '-', '--consistency', 'all'], input);
   const [list, each, refused, broken] = await Promise.all([
     run(JSON.stringify([upsert('list 1'), upsert('list 2')], null, 2)),

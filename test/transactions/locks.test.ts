@@ -154,7 +154,7 @@ describe('if the node fails with a commit that no other node has', () => {
     let id = '';
     const committing = client.transaction(async (transaction) => {
       id = transaction.id;
-      for (const one of ids) await add(transaction, name, one, 100);
+      for (const key of ids) await add(transaction, name, key, 100);
     }, patient);
     void committing.catch(() => undefined); // the test repeats the commit
     const sql = `select from ${name} where id = 'b' and metadata -> 'balance' = '100'`;

@@ -16,7 +16,7 @@ beforeAll(async () => {
   other = await openRelayed(cluster.nodes, cluster.name);
 });
 afterAll(async () => {
-  for (const one of [owner, other, cluster]) await one?.[Symbol.asyncDispose]();
+  for (const resource of [owner, other, cluster]) await resource?.[Symbol.asyncDispose]();
 });
 
 const sql = (text: string, values?: unknown[]) => cluster.query(0, text, values);
@@ -131,7 +131,7 @@ test('another role cannot read or send messages, or pass for a gateway', async (
         async () => !(await sql(sessionsSql)).some(({ name }) => name === address),
       );
       const heard: unknown[] = [];
-      client.on('notification', (one) => heard.push(one));
+      client.on('notification', (notification) => heard.push(notification));
       await client.query(`set application_name = '${address}'; listen "${address}"`);
       expect(await hasty.relay.commit(id, me)).toEqual(answer);
       await client.query('select');

@@ -23,7 +23,7 @@ const settings = () => loadSettings(cluster.env());
 const sql = (place: number, text: string, values?: unknown[]) => cluster.query(place, text, values);
 const doctor = async (check: string) =>
   (await preflight({ nodes: settings().nodes!, ...needsOf(settings()) })).findings.filter(
-    (one) => one.check === check,
+    (finding) => finding.check === check,
   );
 
 const atQuorum = { ...me, consistency: 'quorum' } as const;
@@ -41,7 +41,7 @@ beforeAll(async () => {
   other = await openRelayed(cluster.nodes, cluster.name);
 });
 afterAll(async () => {
-  for (const one of [other, cluster]) await one?.[Symbol.asyncDispose]();
+  for (const resource of [other, cluster]) await resource?.[Symbol.asyncDispose]();
 });
 
 /**
@@ -70,7 +70,9 @@ async function behindProxies() {
 const listensEverywhere = ({ coordinator }: Relayed) =>
   eventually('the gateway listens on all nodes', async () => {
     const sessions = await Promise.all([0, 1, 2].map((place) => sql(place, sessionsSql)));
-    return sessions.every((some) => some.some(({ name }) => name === `pgquorum relay ${coordinator.owner}`));
+    return sessions.every((nodeSessions) =>
+      nodeSessions.some(({ name }) => name === `pgquorum relay ${coordinator.owner}`),
+    );
   });
 
 async function expectNoTrace(collection: string, ids: string[]): Promise<void> {
@@ -272,7 +274,7 @@ describe('requests that are passed on', () => {
       await other.relay.commit(id, me);
       await behind.relay.commit((await behind.relay.begin(me)).id, me);
     } finally {
-      for (const one of poolers) await one[Symbol.asyncDispose]();
+      for (const pooler of poolers) await pooler[Symbol.asyncDispose]();
     }
   });
 
@@ -365,10 +367,10 @@ test('doctor names a transaction in doubt', async () => {
   await sql(1, `begin; prepare transaction 'pgquorum:${id}:n2'`);
   const needs = needsOf(settings());
   const inspections = await inspectNodes({ nodes: settings().nodes!, ...needs });
-  const aged = inspections.map((one) => {
-    if (!one.reached) return one;
-    const inDoubt = one.facts.inDoubt.map((fact) => ({ ...fact, seconds: fact.seconds + 60 }));
-    return { ...one, facts: { ...one.facts, inDoubt } };
+  const aged = inspections.map((inspection) => {
+    if (!inspection.reached) return inspection;
+    const inDoubt = inspection.facts.inDoubt.map((fact) => ({ ...fact, seconds: fact.seconds + 60 }));
+    return { ...inspection, facts: { ...inspection.facts, inDoubt } };
   });
   expect(preflightReport(aged, needs).findings).toContainEqual(
     expect.objectContaining({

@@ -67,7 +67,7 @@ export class Steps {
   async open(...operations: object[]): Promise<string> {
     const { id } = this.coordinator.begin(me);
     this.#undo.push(() => this.coordinator.rollback(id, me).catch(() => undefined)); // it may have committed
-    for (const one of operations) await this.coordinator.execute(id, one, me);
+    for (const operation of operations) await this.coordinator.execute(id, operation, me);
     return id;
   }
 

@@ -21,7 +21,7 @@ beforeAll(async () => {
 afterEach(() => steps.release());
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
-const send: Cluster['gateway']['send'] = (...given) => cluster.gateway.send(...given);
+const send: Cluster['gateway']['send'] = (...args) => cluster.gateway.send(...args);
 const entryOf = async (shard: number) => (await cluster.map('bank'))[shard]!;
 const placeOf = (name: string): number => Number(name.slice(1)) - 1;
 
@@ -256,7 +256,7 @@ test('a leased shard is handed over after its open transaction, which does not s
 
 test('a drop leaves no prepared part, and the rows of the transaction in other collections stay', async () => {
   await cluster.create('kept', { replicationFactor: 1, shards: 1 });
-  const { shard, replicas } = (await cluster.map('bank')).find((one) => one.replicas[0] !== 'n1')!;
+  const { shard, replicas } = (await cluster.map('bank')).find((entry) => entry.replicas[0] !== 'n1')!;
   const place = placeOf(replicas[0]!);
   const release = await steps.holdPreparing(0);
   const committing = isCommitted(await steps.open(put('bank', keyIn(shard), 1), put('kept', 'a', 1)));

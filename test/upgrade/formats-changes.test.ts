@@ -52,9 +52,9 @@ async function readWal(messages: readonly Buffer[]) {
       types.set(ownTypes.get(message.oid)!, message.name);
     } else if (message.kind === 'relation') {
       const { id, schema, name } = message.relation;
-      const columns = message.relation.columns.map((one) => ({
-        ...one,
-        typeOid: ownTypes.get(one.typeOid) ?? one.typeOid,
+      const columns = message.relation.columns.map((column) => ({
+        ...column,
+        typeOid: ownTypes.get(column.typeOid) ?? column.typeOid,
       }));
       const role = await catalog.roleOf(
         { id: await oidOf(`${schema}.${name}`, 'regclass'), schema, name, columns },

@@ -45,7 +45,7 @@ async function applyGolden({ client, machine }: Member) {
   );
   const { entries } = (await new PostgresRaftStorage({ client }, 1).open())!;
   const snapshots: Uint8Array[] = [];
-  for (const entry of entries.filter((one) => one.kind === 'data')) {
+  for (const entry of entries.filter((candidate) => candidate.kind === 'data')) {
     await machine.apply(entry.data, entry.index);
     snapshots.push(machine.snapshot());
   }

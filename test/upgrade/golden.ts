@@ -16,7 +16,7 @@ export function plain(value: unknown): unknown {
   if (typeof value === 'bigint') return { $bigint: String(value) };
   if (value instanceof Uint8Array) return { $hex: Buffer.from(value).toString('hex') };
   if (Array.isArray(value))
-    return Array.from(value, (one) => (one === undefined ? { $gap: true } : plain(one)));
+    return Array.from(value, (element) => (element === undefined ? { $gap: true } : plain(element)));
   return withFields(value, plain);
 }
 
@@ -41,7 +41,7 @@ export async function golden<T>(
   const path = goldenPath(name);
   if (isToRecord(name)) {
     mkdirSync(dirname(path), { recursive: true });
-    writeFileSync(path, (await record()).map((one) => `${JSON.stringify(plain(one))}\n`).join(''));
+    writeFileSync(path, (await record()).map((value) => `${JSON.stringify(plain(value))}\n`).join(''));
   }
   const lines = readFileSync(path, 'utf8').trimEnd().split('\n');
   return lines.map((line) => revived(JSON.parse(line)) as T);

@@ -38,9 +38,9 @@ class Load {
       write: (client, id, count) => write(client, id, (['one', 'quorum', 'all'] as const)[count % 3]!),
       search: (client) => client.vectors.search('docs', { embedding: [1, 2, 3], k: 3 }, patient),
       transaction: async (client, id) => {
-        const vectors = [`${id} a`, `${id} b`].map((one) => ({ id: one, embedding: [1, 2, 3] }));
+        const vectors = [`${id} a`, `${id} b`].map((key) => ({ id: key, embedding: [1, 2, 3] }));
         await client.transactions.run([{ op: 'upsert', collection: 'docs', vectors }], patient);
-        this.written.push(...vectors.map((one) => one.id));
+        this.written.push(...vectors.map((vector) => vector.id));
       },
       // Each change of the throttle is an entry of the Raft log.
       decision: (client, _, count) => client.replication.setThrottle({ bytesPerSecond: 1e9 + count }),

@@ -7,7 +7,7 @@ export async function createSample(cluster: Cluster): Promise<void> {
   await cluster.create('sample', { conflicts: crdtRules });
   await cluster.everywhere(`alter table sample add body text, add flag boolean, add small int2, add whole int4,
     add large int8, add single float4, add double float8, add exact numeric, add day date, add at timestamptz,
-    add token uuid, add raw bytea, add tags text[], add half halfvec(2), add sparse sparsevec(4), add bits bit(3)`);
+    add ticket uuid, add raw bytea, add tags text[], add half halfvec(2), add sparse sparsevec(4), add bits bit(3)`);
 }
 
 /** Leaves a value of each type, a tombstone, a remembered request, CRDT fields and an open conflict. */

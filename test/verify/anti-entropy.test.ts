@@ -86,7 +86,7 @@ test('the nodes share the shards, compare each once per interval, and merge and 
     verifyDue(
       as(cluster, place, {
         intervalMs: 3_600_000,
-        onShard: (_collection, one) => found.push(one),
+        onShard: (_collection, result) => found.push(result),
         onVerified: (_collection, at) => since.push(at),
         ...more,
       }),
@@ -94,9 +94,9 @@ test('the nodes share the shards, compare each once per interval, and merge and 
     );
   const compared = [await compare(0), await compare(1), await compare(2)];
   expect(compared.toSorted(byNumber)).toEqual([2, 3, 3]);
-  expect(found.map((one) => one.shard).toSorted(byNumber)).toEqual([0, 1, 2, 3, 4, 5, 6, 7]);
-  expect(found.reduce((sum, one) => sum + one.differences, 0)).toBe(40);
-  expect(found.every((one) => one.repaired === one.differences)).toBe(true);
+  expect(found.map((result) => result.shard).toSorted(byNumber)).toEqual([0, 1, 2, 3, 4, 5, 6, 7]);
+  expect(found.reduce((sum, result) => sum + result.differences, 0)).toBe(40);
+  expect(found.every((result) => result.repaired === result.differences)).toBe(true);
   expect(since.every((at) => at !== null)).toBe(true);
   await expectAlike(cluster);
   const events = [];
@@ -107,7 +107,7 @@ test('the nodes share the shards, compare each once per interval, and merge and 
         `select (body ->> 'repaired')::int as n from pgquorum.event where type = 'difference'`,
       )),
     );
-  expect(events.reduce((sum, one) => sum + one.n, 0)).toBe(40);
+  expect(events.reduce((sum, event) => sum + event.n, 0)).toBe(40);
   expect([await compare(0), await compare(1), await compare(2)]).toEqual([0, 0, 0]);
   // After a replicator has checked all nodes, it does not connect to them again while no shard of its own is due.
   const looks = since.length;
@@ -299,9 +299,11 @@ test('a parked change, a running resync and an open transaction each delay purgi
   const waits = (expected: PurgeBlocker) =>
     eventually(`it says ${expected.detail}`, async () => {
       const reported: (PurgeBlocker | null)[] = [];
-      const onPurging = (_collection: string, one: PurgeBlocker | null) => void reported.push(one);
+      const onPurging = (_collection: string, blocker: PurgeBlocker | null) => void reported.push(blocker);
       expect(await rounds(cluster, 1, { catchUpMs: 1000, onPurging })).toBe(0);
-      return reported.some((one) => one?.detail === expected.detail && one.waits === expected.waits);
+      return reported.some(
+        (blocker) => blocker?.detail === expected.detail && blocker.waits === expected.waits,
+      );
     });
 
   const user = await cluster.session(1);
@@ -335,8 +337,8 @@ test('a parked change, a running resync and an open transaction each delay purgi
   );
   await eventually('it says so', async () => {
     let open = false;
-    const onPurging = (_collection: string, one: PurgeBlocker | null) =>
-      void (open ||= one?.detail === detail);
+    const onPurging = (_collection: string, blocker: PurgeBlocker | null) =>
+      void (open ||= blocker?.detail === detail);
     await verifyDue(as(cluster, k!.shard % 2, { onPurging }), signal);
     return open;
   });

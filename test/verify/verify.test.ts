@@ -22,7 +22,8 @@ const expectAlike = async (cluster: Cluster): Promise<void> => {
 };
 
 const byText = (a: unknown, b: unknown): number => (String(a) < String(b) ? -1 : 1);
-const kinds = (report: Report) => report.listed.map((one) => [one.key, one.kind, one.outcome]).sort(byText);
+const kinds = (report: Report) =>
+  report.listed.map((difference) => [difference.key, difference.kind, difference.outcome]).sort(byText);
 
 test('nodes that agree differ in nothing, on two majors, deep or not', async () => {
   await using cluster = await initialized();
@@ -70,7 +71,7 @@ test('a dry run reports each difference with what every node has, and changes no
     1,
     `select origin || '.' || counter as dot from pgquorum.version_docs`,
   );
-  expect(report.listed.find((one) => one.key === 'k3')!.nodes).toMatchObject({
+  expect(report.listed.find((difference) => difference.key === 'k3')!.nodes).toMatchObject({
     n2: { version: dots!.dot, deleted: false, row: true, openConflicts: [] },
     n3: { version: null, deleted: false, row: false, openConflicts: [] },
   });
@@ -133,7 +134,7 @@ test('deep finds what was changed behind the triggers, and only the operator dec
     ['k9', 'unexpected-row', 'found'],
   ]);
   expect(JSON.stringify(dry)).not.toContain('secret');
-  const digests = dry.listed.find((one) => one.key === 'k1')!.nodes;
+  const digests = dry.listed.find((difference) => difference.key === 'k1')!.nodes;
   expect(digests['n1']!.rowDigest).toBe(digests['n3']!.rowDigest);
   expect(digests['n1']!.rowDigest).not.toBe(digests['n2']!.rowDigest);
   expect(await cluster.states('docs')).toEqual(before);

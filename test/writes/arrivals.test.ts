@@ -99,7 +99,10 @@ test('a write with an idempotency key counts only where its request is remembere
   await cluster.query(0, `update docs set metadata = '{"later": true}' where id = 'replaced'`);
   const writes = {
     collection,
-    keys: [request, keyedRequestId(randomBytes(16))].map((one) => ({ ...keys[0]!, request: one })),
+    keys: [request, keyedRequestId(randomBytes(16))].map((requestId) => ({
+      ...keys[0]!,
+      request: requestId,
+    })),
   };
   const arrived = await eventually('the node answers in time', async () => {
     const found = await watcher.wait(writes, new LogLatency(() => 0));

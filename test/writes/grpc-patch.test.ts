@@ -110,8 +110,11 @@ test('a repeat is known again whatever the order of its fields is', async () => 
     ['views', { increment: '5' }],
     ['stock', { increment: '7' }],
   ];
-  for (const given of [fields, fields.toReversed()])
-    await patch('ordered', { crdt: Object.fromEntries(given), options: { idempotencyKey: 'ordered' } });
+  for (const orderedFields of [fields, fields.toReversed()])
+    await patch('ordered', {
+      crdt: Object.fromEntries(orderedFields),
+      options: { idempotencyKey: 'ordered' },
+    });
   const { crdtJson } = (await read('ordered')) as { crdtJson: string };
   expect(JSON.parse(crdtJson)).toMatchObject({ views: 5, stock: 7 });
 });

@@ -58,7 +58,7 @@ const held = (id: string, collection = 'notes') =>
 
 test('what one node has is found at QUORUM, and on a majority afterwards', async () => {
   const { coordinator, version } = await put('a', 1, '?consistency=one');
-  expect((await held('a')).filter((one) => one !== null)).toEqual([{ n: 1 }]);
+  expect((await held('a')).filter((metadata) => metadata !== null)).toEqual([{ n: 1 }]);
   // The primary is normally asked first. If it is slow at this moment, the two other nodes are a majority and do not
   // have the row.
   const found = await eventually('the node that has it is one of those that are asked', async () => {
@@ -71,7 +71,7 @@ test('what one node has is found at QUORUM, and on a majority afterwards', async
   });
   const now = await held('a');
   expect(now[at(coordinator)]).toEqual({ n: 1 });
-  expect(now.filter((one) => one !== null).length).toBeGreaterThanOrEqual(2);
+  expect(now.filter((metadata) => metadata !== null).length).toBeGreaterThanOrEqual(2);
   expect((await get('a', '?consistency=all')).status).toBe(200);
   expect(await held('a')).toEqual([{ n: 1 }, { n: 1 }, { n: 1 }]);
 });
@@ -145,7 +145,8 @@ test('many keys at once, of shards on two of three nodes', async () => {
   };
   expect(items.slice(0, -1).map(({ metadata }) => metadata?.n)).toEqual(ids.map((_, place) => place));
   expect(items.at(-1)).toMatchObject({ id: 'none', error: { code: 'vector_not_found' } });
-  for (const id of ids) expect((await held(id, 'spread')).filter((one) => one !== null)).toHaveLength(2);
+  for (const id of ids)
+    expect((await held(id, 'spread')).filter((metadata) => metadata !== null)).toHaveLength(2);
 });
 
 test('a delete and a patch beyond ONE find what the primary does not have', async () => {

@@ -84,8 +84,8 @@ test('an increment that is repeated under its key on a second node counts once o
     ]);
     expect(await cluster.query(place, `select id from pgquorum.conflict where state = 'open'`)).toEqual([]);
   }
-  const [one, other] = await cluster.states('docs');
-  expect(other).toEqual(one);
+  const [firstState, other] = await cluster.states('docs');
+  expect(other).toEqual(firstState);
   // After replication, every node recognizes a repetition.
   for (const gateway of [first, second]) {
     await send(gateway, 'a', both, 'a');
@@ -109,7 +109,7 @@ test('a repeated compare-and-set that has lost is refused, and no other write is
   const sql = `select id, origin || '.' || counter as text from pgquorum.version_docs where id <> 'plain'`;
   const versions = await cluster.query<{ id: string; text: string }>(0, sql);
   const send = async (gateway: TestGateway, id: string, by: string) => {
-    const ifMatch = versions.find((one) => one.id === id)?.text;
+    const ifMatch = versions.find((version) => version.id === id)?.text;
     const headers = { 'idempotency-key': `${id} ${by}`, ...(ifMatch ? { 'if-match': ifMatch } : {}) };
     return (await gateway.send('PATCH', `${vectors}/${id}`, { body: { metadata: { by } }, headers })).status;
   };

@@ -207,7 +207,7 @@ test('a repeated delete of many, one of which was found elsewhere, is named as a
   const holder = await cluster.session(behind);
   await holder.query(`begin; select from docs where id = 'gone0' for update`);
   const primary = await primaryOf('late');
-  for (const place of [0, 1, 2].filter((one) => one !== primary))
+  for (const place of [0, 1, 2].filter((candidate) => candidate !== primary))
     await cluster.query(place, `insert into docs (id, embedding) values ('late', '[1,2,3]')`);
   await remove(false);
   // Without the header, the repeat would ask only the primary, which the delete of `late` need not have reached.

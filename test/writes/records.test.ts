@@ -38,7 +38,7 @@ test('without the change log, the gateway brings a record to as many nodes as th
     for (const body of [{ ids: [level] }, { filter: { level } }]) {
       const before = (await recordsOf(cluster)).flat();
       await remove(gateway, body, level);
-      const added = (await recordsOf(cluster)).flat().filter((one) => !before.includes(one));
+      const added = (await recordsOf(cluster)).flat().filter((record) => !before.includes(record));
       expect(added.length).toBeGreaterThanOrEqual(least);
     }
   // A repeated request that says `idempotency-retry: false` is looked up only on its coordinator.

@@ -177,7 +177,7 @@ test('a node that skips a shard does not count for it', async () => {
   await cluster.create('pairs', { replicationFactor: 2 });
   const map = await cluster.map('pairs');
   const ids = Array.from({ length: 50 }, (_, at) => `p${at}`);
-  const id = ids.find((one) => !map[shardOf(one, testDefinition)]!.replicas.includes('n2'))!;
+  const id = ids.find((candidate) => !map[shardOf(candidate, testDefinition)]!.replicas.includes('n2'))!;
   await whileStopped(2, async () => {
     await write(id, 'pairs');
     await expectFailure('quorum', 'Node n3 is behind');

@@ -45,10 +45,10 @@ function actionText({ action, table, collection }: PlannedTable): string {
 
 export function planText({ from, tables, nodes, notes }: SchemaPlan, fix: boolean, cli: Cli): string {
   const list = cli.table(tables, {
-    TABLE: (one) => one.table,
-    ROWS: (one) => one.rows,
+    TABLE: (table) => table.table,
+    ROWS: (table) => table.rows,
     PLAN: actionText,
-    NOTES: (one) => one.notes.join(', '),
+    NOTES: (table) => table.notes.join(', '),
   });
   const gets = nodes
     .filter(({ creates }) => creates.length > 0)
@@ -56,7 +56,7 @@ export function planText({ from, tables, nodes, notes }: SchemaPlan, fix: boolea
       ({ node, creates }) =>
         `${node} gets from ${from}: ${creates.map(({ kind, count }) => plural(count, kind)).join(', ')}`,
     );
-  const fixes = tables.flatMap((one) => (fix && one.action === 'local' ? [] : one.fixes));
+  const fixes = tables.flatMap((table) => (fix && table.action === 'local' ? [] : table.fixes));
   const offered =
     fixes.length === 0 ? [] : [fix ? '--fix runs:' : '--fix would run:', ...fixes.map((sql) => `  ${sql};`)];
   return [[list], gets, offered, notes]
@@ -69,20 +69,20 @@ export const qualified = (
   tables: readonly string[] | undefined,
   schemas: readonly string[],
 ): string[] | undefined =>
-  tables?.map((one) => (one.includes('.') ? one : `"${schemas[0]!.replaceAll('"', '""')}".${one}`));
+  tables?.map((table) => (table.includes('.') ? table : `"${schemas[0]!.replaceAll('"', '""')}".${table}`));
 
 export async function attachSchemas(
-  given: Given,
+  args: Given,
   cli: Cli,
   refusalsText: (refusals: SchemaPlan['refusals']) => string,
 ): Promise<void> {
-  if (Object.entries(given).some(([name, value]) => ofOneTable.includes(name) && value !== undefined))
+  if (Object.entries(args).some(([name, value]) => ofOneTable.includes(name) && value !== undefined))
     throw usageError(
       '--schema takes no table, and no option for one',
       'Attach such a table first, and then its schema.',
     );
-  const { schema: schemas, from, merge, fix, allowTrigger: allowTriggers } = given;
-  const exclude = qualified(given.exclude, schemas);
+  const { schema: schemas, from, merge, fix, allowTrigger: allowTriggers } = args;
+  const exclude = qualified(args.exclude, schemas);
   const request = { schemas, exclude, from, merge, fix, allowTriggers };
   // A long deadline: if several nodes have rows, the gateway compares these rows before it answers.
   const plan = await cli.client.collections.planSchemas(request, { deadlineMs: 3_600_000 });
@@ -93,14 +93,14 @@ export async function attachSchemas(
     ),
   ];
   const text = [planText(plan, fix, cli), ...obstacles].join('\n\n');
-  if (given.dryRun || obstacles.length > 0)
+  if (args.dryRun || obstacles.length > 0)
     cli.print(plan, obstacles.length > 0 ? `${text}\n\nNothing was changed.` : text);
   else if (!cli.options.json) cli.note(`${text}\n`);
   if (obstacles.length > 0)
     throw new CommandError('attach_refused', 'the schema cannot be attached yet', {
       hint: 'Follow the advice above, and repeat the command. --exclude leaves a table local.',
     });
-  if (given.dryRun) return;
+  if (args.dryRun) return;
   if (merge?.startsWith('only:') === true)
     await cli.confirm(
       `This deletes the rows of the tables that it attaches, on all nodes except ${plan.from}.`,

@@ -62,8 +62,8 @@ export const command = <const Use extends string, Declared extends Options = Rec
 
 /** Declares a command with subcommands. Without a subcommand, it runs `list` if it has one, or prints its help. */
 export function group(use: string, about: string, commands: readonly Command[]): Command {
-  const { options, run } = commands.find((one) => one.use === 'list') ?? {};
-  const examples = commands.flatMap((one) => one.examples.slice(0, 1));
+  const { options, run } = commands.find((subcommand) => subcommand.use === 'list') ?? {};
+  const examples = commands.flatMap((subcommand) => subcommand.examples.slice(0, 1));
   return { use, about, commands, examples, options, run };
 }
 

@@ -12,7 +12,10 @@ type Candidate = readonly [word: string, about?: string];
 
 const optionsOf = (command: Command) =>
   new Map(
-    [...ownOptions(command), ...Object.entries(globalOptions)].map(([name, one]) => [longOf(name), one]),
+    [...ownOptions(command), ...Object.entries(globalOptions)].map(([name, option]) => [
+      longOf(name),
+      option,
+    ]),
   );
 
 async function valuesOf(kind: string | undefined, url: string | undefined): Promise<Candidate[]> {
@@ -37,15 +40,16 @@ async function candidates(catalog: Catalog, before: readonly string[], typed: st
     if (word === '--') return [];
     const option = optionsOf(command).get(word);
     if (option?.value !== undefined && ++at === before.length)
-      return option.choices?.map((one) => [one]) ?? valuesOf(option.value, url);
+      return option.choices?.map((choice) => [choice]) ?? valuesOf(option.value, url);
     if (word.startsWith('-')) continue;
-    const inner = position === 0 ? command.commands?.find((one) => nameOf(one) === word) : undefined;
+    const inner =
+      position === 0 ? command.commands?.find((subcommand) => nameOf(subcommand) === word) : undefined;
     if (inner === undefined) position++;
     else command = inner;
   }
   if (typed.startsWith('-')) return [...optionsOf(command)].map(([name, { about }]) => [name, about]);
   if (command.commands !== undefined && position === 0)
-    return shown(command.commands).map((one) => [nameOf(one), one.about]);
+    return shown(command.commands).map((subcommand) => [nameOf(subcommand), subcommand.about]);
   return valuesOf(command.use.split(' ')[position + 1]?.replaceAll(/\W/g, ''), url);
 }
 

@@ -13,13 +13,13 @@ export class CommandError extends Error {
   constructor(
     code: string,
     detail: string,
-    given: Partial<Pick<CommandError, 'hint' | 'exitCode' | 'more'>> = {},
+    options: Partial<Pick<CommandError, 'hint' | 'exitCode' | 'more'>> = {},
   ) {
     super(detail);
     this.code = code;
-    this.hint = given.hint ?? '';
-    this.exitCode = given.exitCode ?? exitCodes.failed;
-    this.more = given.more ?? {};
+    this.hint = options.hint ?? '';
+    this.exitCode = options.exitCode ?? exitCodes.failed;
+    this.more = options.more ?? {};
   }
 }
 

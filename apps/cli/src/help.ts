@@ -10,7 +10,7 @@ export const ownOptions = ({ options, destroys, startsJob }: Command): NamedOpti
   Object.entries({ ...options, ...(startsJob === true && { noWait }), ...(destroys === true && { yes }) });
 
 export const longOf = (name: string): string =>
-  `--${name.replaceAll(/[A-Z]/g, (one) => `-${one.toLowerCase()}`)}`;
+  `--${name.replaceAll(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)}`;
 
 export const flagsOf = ([name, { short, value }]: NamedOption): string =>
   `${short === undefined ? '' : `-${short}, `}${longOf(name)}${value === undefined ? '' : ` <${value}>`}`;
@@ -42,7 +42,7 @@ const section = (title: string, lines: readonly string[]): string[] =>
   lines.length === 0 ? [] : ['', bold(title), ...lines.map((line) => `  ${line}`)];
 
 const optionLines = (options: readonly NamedOption[]): string[] =>
-  terms(options.map((one) => [flagsOf(one), aboutOption(one[1])]));
+  terms(options.map((option) => [flagsOf(option), aboutOption(option[1])]));
 
 /** `parents` has the words before the command's own name. */
 export function commandHelp(parents: readonly string[], command: Command): string {
@@ -56,7 +56,7 @@ export function commandHelp(parents: readonly string[], command: Command): strin
   return [
     ...folded(`${about}. ${details ?? ''}`.trim(), width),
     ...section('Usage', usage),
-    ...section('Commands', terms(shown(commands).map((one) => [one.use, one.about]))),
+    ...section('Commands', terms(shown(commands).map((subcommand) => [subcommand.use, subcommand.about]))),
     ...section('Options', optionLines(options)),
     ...section('Examples', examples),
     '',

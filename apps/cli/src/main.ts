@@ -59,7 +59,7 @@ async function run({ command, path, given }: Call): Promise<number> {
     debuglog('pgquorum')('%O', cause);
     const words = Object.values(given)
       .flat()
-      .filter((one) => typeof one === 'string');
+      .filter((argument) => typeof argument === 'string');
     const failure = await explained(cause, cli, words);
     const isBare = ['usage', 'invalid_request'].includes(failure.code) && failure.hint === '';
     printFailure(isBare ? { ...failure, hint: helpHint(path) } : failure, given.json);

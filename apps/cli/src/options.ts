@@ -42,27 +42,27 @@ export const option = <Value>(
 export const flag = (about: string): Option<boolean> => ({ about, fallback: false, read: () => true });
 
 export const text = (value: string, about: string): Optional<string> =>
-  option(value, about, (given) => given);
+  option(value, about, (input) => input);
 
 export const names = (about: string): Optional<string[]> =>
-  option('a,b', about, (given) =>
-    given
+  option('a,b', about, (input) =>
+    input
       .split(',')
-      .map((one) => one.trim())
+      .map((name) => name.trim())
       .filter(Boolean),
   );
 
-export function readInteger(given: string, min = 0, max = Number.MAX_SAFE_INTEGER): number {
-  if (/^-?\d+$/.test(given) && Number(given) >= min && Number(given) <= max) return Number(given);
+export function readInteger(input: string, min = 0, max = Number.MAX_SAFE_INTEGER): number {
+  if (/^-?\d+$/.test(input) && Number(input) >= min && Number(input) <= max) return Number(input);
   throw new Error(`write a whole number from ${min}${max === Number.MAX_SAFE_INTEGER ? '' : ` to ${max}`}`);
 }
 
 export const integer = (about: string, min?: number, max?: number): Optional<number> =>
-  option('n', about, (given) => readInteger(given, min, max));
+  option('n', about, (input) => readInteger(input, min, max));
 
 export const decimal = (about: string): Optional<number> =>
-  option('number', about, (given) => {
-    if (given.trim() !== '' && Number.isFinite(Number(given))) return Number(given);
+  option('number', about, (input) => {
+    if (input.trim() !== '' && Number.isFinite(Number(input))) return Number(input);
     throw new Error('write a number');
   });
 
@@ -70,8 +70,8 @@ export const choice = <const Value extends string>(
   about: string,
   choices: readonly Value[],
 ): Optional<Value> => ({
-  ...option(choices.join('|'), about, (given) => {
-    const found = choices.find((one) => one === given);
+  ...option(choices.join('|'), about, (input) => {
+    const found = choices.find((candidate) => candidate === input);
     if (found === undefined) throw new Error(`write one of ${choices.join(', ')}`);
     return found;
   }),
@@ -80,8 +80,8 @@ export const choice = <const Value extends string>(
 
 export const unitsMs = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1000, ms: 1 } as const;
 
-export function readDuration(given: string): number {
-  const [, number, unit] = /^(\d+(?:\.\d+)?)(ms|[dhms])$/.exec(given) ?? [];
+export function readDuration(input: string): number {
+  const [, number, unit] = /^(\d+(?:\.\d+)?)(ms|[dhms])$/.exec(input) ?? [];
   if (unit === undefined) throw new Error('write a time such as 500ms, 30s, 5m, 6h or 7d');
   return Math.round(Number(number) * unitsMs[unit as keyof typeof unitsMs]);
 }
@@ -90,17 +90,17 @@ export function readDuration(given: string): number {
 export const duration = (about: string): Optional<number> => option('time', about, readDuration);
 
 /** Reads a file for `@file`, and standard input for `@-`. This keeps secrets out of the command line. */
-export function readIndirect(given: string): string {
-  if (!given.startsWith('@')) return given;
+export function readIndirect(input: string): string {
+  if (!input.startsWith('@')) return input;
   try {
-    return readFileSync(given === '@-' ? 0 : given.slice(1), 'utf8').trim();
+    return readFileSync(input === '@-' ? 0 : input.slice(1), 'utf8').trim();
   } catch (cause) {
-    throw usageError(`the file ${given.slice(1)} cannot be read (${(cause as NodeJS.ErrnoException).code})`);
+    throw usageError(`the file ${input.slice(1)} cannot be read (${(cause as NodeJS.ErrnoException).code})`);
   }
 }
 
-function readJson(given: string): unknown {
-  const content = readIndirect(given);
+function readJson(input: string): unknown {
+  const content = readIndirect(input);
   let value: unknown;
   try {
     value = parseLossless(content);
@@ -114,8 +114,8 @@ function readJson(given: string): unknown {
 }
 
 /** Parses `name=value`, where the value may be `@file`. */
-export function readPair(given: string): readonly [name: string, value: string] {
-  const [, name, value] = /^([^=:/]+)=(.+)$/s.exec(given) ?? [];
+export function readPair(input: string): readonly [name: string, value: string] {
+  const [, name, value] = /^([^=:/]+)=(.+)$/s.exec(input) ?? [];
   if (name === undefined || value === undefined)
     throw new Error("write the node's name, then =, then the value");
   return [name, readIndirect(value)];
@@ -126,22 +126,22 @@ export const json = <Value>(about: string): Optional<Value> => ({
   about,
   value: 'json',
   fallback: undefined,
-  read: (given, before) => {
+  read: (input, before) => {
     // Refuses a repeated option. If the last of two filters silently won, a delete could match too many rows.
     if (before !== undefined) throw new Error('it is given twice; put everything into one');
-    return readJson(given) as Value;
+    return readJson(input) as Value;
   },
 });
 
 export const required = <Value>(base: Optional<Value>): Option<Value> =>
   ({ ...base, isRequired: true }) as Option<Value>;
 
-/** Gives an option a default. `given` is the default as the user would type it. */
-export const withDefault = <Value>(base: Optional<Value>, given: string): Option<Value> =>
+/** Gives an option a default. `defaultText` is the default as the user would type it. */
+export const withDefault = <Value>(base: Optional<Value>, defaultText: string): Option<Value> =>
   ({
     ...base,
-    about: `${base.about} (default: ${given})`,
-    fallback: base.read(given, undefined),
+    about: `${base.about} (default: ${defaultText})`,
+    fallback: base.read(defaultText, undefined),
   }) as Option<Value>;
 
 /** Allows an option to be given several times. Its value is then a list. */
@@ -149,7 +149,7 @@ export const repeated = <Value>(base: Optional<Value>): Optional<Value[]> => ({
   ...base,
   about: `${base.about} (repeatable)`,
   fallback: undefined,
-  read: (given, before) => [...((before as Value[] | undefined) ?? []), base.read(given, undefined)!],
+  read: (input, before) => [...((before as Value[] | undefined) ?? []), base.read(input, undefined)!],
 });
 
 export const consistency = choice('How many replicas must answer', ['one', 'quorum', 'all']);

@@ -55,8 +55,9 @@ export function parse(catalog: Catalog, args: readonly string[]): Parsed {
       parsed = callOf(parser, command, path) ?? { kind: 'help', text: helpOf(path, command) };
     });
     // Only the commands that the arguments name are built, which saves time at each start.
-    for (const one of command.commands ?? [])
-      if (args.includes(nameOf(one))) add(parser.command(nameOf(one)), one, [...path, nameOf(one)]);
+    for (const subcommand of command.commands ?? [])
+      if (args.includes(nameOf(subcommand)))
+        add(parser.command(nameOf(subcommand)), subcommand, [...path, nameOf(subcommand)]);
   };
   const program = new Parser('pgquorum').enablePositionalOptions().version('');
   add(program, root, []);
@@ -121,9 +122,9 @@ function callOf(parser: Parser, command: Command, path: readonly string[]): Call
       throw usageError(`${longOf(name)} is missing`, helpHint(path));
     return [name, values[name] ?? fallback];
   });
-  const named = parser.registeredArguments.map((one, at) => [one.name(), parser.processedArgs[at]]);
-  const given = Object.fromEntries([...options, ...named]) as Call['given'];
-  if (command.serves === true && given.timeout !== undefined)
+  const named = parser.registeredArguments.map((argument, at) => [argument.name(), parser.processedArgs[at]]);
+  const commandArgs = Object.fromEntries([...options, ...named]) as Call['given'];
+  if (command.serves === true && commandArgs.timeout !== undefined)
     throw usageError(`${path.join(' ')} runs until it is stopped, and takes no --timeout`, helpHint(path));
-  return { kind: 'call', command, path, given };
+  return { kind: 'call', command, path, given: commandArgs };
 }

@@ -33,18 +33,18 @@ export class Progress implements Disposable {
   }
 
   /**
-   * May be called often. Estimates the rate and the time left if `given` lacks them. If `state` is set, it is shown
+   * May be called often. Estimates the rate and the time left if `reported` lacks them. If `state` is set, it is shown
    * instead of the numbers.
    */
-  update(given: JobProgress, state?: string): void {
+  update(reported: JobProgress, state?: string): void {
     const nowMs = monotonicMs();
-    const secondsLeft = this.#timeLeft.seconds(given.done, given.total ?? 0, nowMs) ?? undefined;
+    const secondsLeft = this.#timeLeft.seconds(reported.done, reported.total ?? 0, nowMs) ?? undefined;
     if (nowMs < this.#nextAtMs) return;
     this.#nextAtMs = nowMs + (this.#hasBar ? barEveryMs : lineEveryMs);
     const progress = {
-      ...given,
-      perSecond: given.perSecond ?? this.#timeLeft.perSecond ?? undefined,
-      secondsLeft: given.secondsLeft ?? (given.total === null ? undefined : secondsLeft),
+      ...reported,
+      perSecond: reported.perSecond ?? this.#timeLeft.perSecond ?? undefined,
+      secondsLeft: reported.secondsLeft ?? (reported.total === null ? undefined : secondsLeft),
     };
     const { stderr } = process;
     const text = oneLine(state ?? progressText(progress));

@@ -8,13 +8,15 @@ import { globalOptions, type Option } from './options.ts';
 const prose = (text: string): string => text.replaceAll(/(?<![\w`])(--[a-z-]+|@file|@-|\S*<\w+>)/g, '`$1`');
 
 const optionList = (options: readonly (readonly [string, Option<unknown>])[]): string =>
-  options.map((one) => wrapped(`- \`${flagsOf(one)}\`: ${prose(aboutOption(one[1]))}.`, '  ')).join('\n');
+  options
+    .map((option) => wrapped(`- \`${flagsOf(option)}\`: ${prose(aboutOption(option[1]))}.`, '  '))
+    .join('\n');
 
 function sections(command: Command, parents: readonly string[]): string[] {
   const { use, about, details, examples, commands = [], run } = command;
-  const inner = shown(commands).flatMap((one) => sections(one, [...parents, nameOf(command)]));
+  const inner = shown(commands).flatMap((subcommand) => sections(subcommand, [...parents, nameOf(command)]));
   // A group shows no options or examples of its own: they would repeat those of its subcommands.
-  const isGroup = run === undefined || commands.some((one) => one.run === run);
+  const isGroup = run === undefined || commands.some((subcommand) => subcommand.run === run);
   const own = isGroup ? [] : [optionList(ownOptions(command)), ['```sh', ...examples, '```'].join('\n')];
   const heading = `${parents.length === 0 ? '###' : '####'} \`${[...parents, use].join(' ')}\``;
   return [heading, wrapped(prose(`${about}. ${details ?? ''}`.trim()), ''), ...own, ...inner].filter(
@@ -25,7 +27,7 @@ function sections(command: Command, parents: readonly string[]): string[] {
 export function commandsDocument(catalog: Catalog): string {
   const parts = Object.entries(catalog).flatMap(([title, commands]) => [
     `## ${title}`,
-    ...shown(commands).flatMap((one) => sections(one, [])),
+    ...shown(commands).flatMap((command) => sections(command, [])),
   ]);
   return `# Commands
 

@@ -63,7 +63,7 @@ function heading(
   } = health;
   const byStatus = [...Map.groupBy(nodes, (node) => node.status)]
     .toSorted(([a], [b]) => Number(a === 'alive') - Number(b === 'alive'))
-    .map(([state, some]) => `${some.map(({ id }) => id).join(', ')} ${stateText(state)}`);
+    .map(([state, group]) => `${group.map(({ id }) => id).join(', ')} ${stateText(state)}`);
   return [
     `${bold(stateText(status))}: ${healthyNodes} of ${totalNodes} nodes are alive`,
     ...unavailableLines(health, most),
@@ -149,7 +149,7 @@ function inFull(
     lines(text, width - 9, most).map(
       (line, at) => `  ${dim((at === 0 ? `${name}:` : '').padEnd(6))} ${line}`,
     );
-  const command = actions.find((one) => !one.destroys && one.command !== 'pgquorum status')?.command;
+  const command = actions.find((action) => !action.destroys && action.command !== 'pgquorum status')?.command;
   return [
     '',
     ...lines(`${what} (${agoText(since, nowMs)})`, width, 2).map(bold),

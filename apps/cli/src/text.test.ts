@@ -30,9 +30,9 @@ test('a table fits its width, also with wide characters, and keeps the column th
     { id: 'b', count: 7, note: red('x'.repeat(90)) },
   ];
   const columns: Columns<(typeof rows)[number]> = {
-    ID: (one) => one.id,
-    N: (one) => one.count,
-    NOTE: (one) => one.note,
+    ID: (row) => row.id,
+    N: (row) => row.count,
+    NOTE: (row) => row.note,
   };
   expect(plain(tableText(rows, columns, 40)).split('\n')).toEqual([
     'ID                       N  NOTE',

@@ -26,14 +26,14 @@ export function stateText(state: string): string {
 
 /** Control characters, and the Unicode characters that change the direction of text. */
 const controls = /[\p{Cc}\u202A-\u202E\u2066-\u2069]/gu;
-const escaped = (one: string): string => `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`;
+const escaped = (character: string): string => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`;
 
 export const oneLine = (text: string): string =>
-  text.replaceAll(controls, (one) => (one === '\n' ? '\\n' : escaped(one)));
+  text.replaceAll(controls, (character) => (character === '\n' ? '\\n' : escaped(character)));
 
 export const forTerminal = (text: string, hasColor: boolean): string =>
   text
-    .replaceAll(controls, (one) => (one === '\n' ? one : escaped(one)))
+    .replaceAll(controls, (character) => (character === '\n' ? character : escaped(character)))
     .replaceAll(placeholders, (placeholder) =>
       hasColor ? `\u001B[${styleCodes[placeholder.charCodeAt(0) - 0xfdd0]}m` : '',
     );
@@ -88,7 +88,7 @@ const wide =
 export function widthOf(text: string): number {
   if (/^[ -~]*$/.test(text)) return text.length;
   let width = 0;
-  for (const one of text) width += narrow.test(one) ? 0 : wide.test(one) ? 2 : 1;
+  for (const character of text) width += narrow.test(character) ? 0 : wide.test(character) ? 2 : 1;
   return width;
 }
 
@@ -96,9 +96,9 @@ export function shortened(text: string, width: number): string {
   if (widthOf(text) <= width) return text;
   let kept = '';
   let left = width - 1;
-  for (const one of text) {
-    if ((left -= widthOf(one)) < 0) break;
-    kept += one;
+  for (const character of text) {
+    if ((left -= widthOf(character)) < 0) break;
+    kept += character;
   }
   return `${kept}…${kept.search(placeholders) < 0 ? '' : '\uFDD0'}`;
 }
@@ -142,7 +142,7 @@ export function tableText<Row>(rows: readonly Row[], columns: Columns<Row>, widt
       texts.reduce((most, row) => Math.max(most, widthOf(row[at]!)), 0),
     ),
   );
-  for (let over = widths.reduce((sum, one) => sum + one + 2, -2) - width; over > 0; over--) {
+  for (let over = widths.reduce((sum, columnWidth) => sum + columnWidth + 2, -2) - width; over > 0; over--) {
     const widest = Math.max(...widths.slice(1));
     const at = widest > columnMin ? widths.indexOf(widest, 1) : widths.indexOf(Math.max(...widths));
     if (widths[at]! > 1) widths[at]!--;

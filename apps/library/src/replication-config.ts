@@ -48,7 +48,7 @@ export interface ReplicationConfig {
 /** Reads neither the environment nor a file. The program that embeds replication provides all settings. */
 export function settingsOf(config: ReplicationConfig): Settings {
   const { nodes, discovery, replicationFactor, compression } = config;
-  const given: Record<string, string | undefined> = {
+  const variables: Record<string, string | undefined> = {
     PGQUORUM_NODES: nodes && JSON.stringify(nodes),
     PGQUORUM_DISCOVERY: discovery?.url,
     PGQUORUM_DISCOVERY_INITIAL_NODES: discovery?.initialNodes?.toString(),
@@ -63,12 +63,12 @@ export function settingsOf(config: ReplicationConfig): Settings {
     PGQUORUM_REPLICATOR_NODES: config.serves?.join(','),
     PGQUORUM_LOG_LEVEL: config.logLevel ?? 'silent',
   };
-  return loadSettings({ ...config.settings, ...withoutUndefined(given) });
+  return loadSettings({ ...config.settings, ...withoutUndefined(variables) });
 }
 
-const withoutUndefined = (given: Readonly<Record<string, string | undefined>>): Record<string, string> =>
+const withoutUndefined = (variables: Readonly<Record<string, string | undefined>>): Record<string, string> =>
   Object.fromEntries(
-    Object.entries(given).filter((entry): entry is [string, string] => entry[1] !== undefined),
+    Object.entries(variables).filter((entry): entry is [string, string] => entry[1] !== undefined),
   );
 
 export const loggerOf = (app: string, { onLog }: ReplicationConfig, { logLevel }: Settings): Logger =>

@@ -158,13 +158,13 @@ export class TransactionCoordinator {
 
   /** Runs the operations in one transaction and commits. Retries use an idempotency key, so it commits at most once. */
   async run(
-    given: readonly TransactionOperation[],
+    requested: readonly TransactionOperation[],
     options: CommitOptions = {},
   ): Promise<TransactionResults> {
     const operations = await this.#open();
     const idempotencyKey = options.idempotencyKey ?? randomKey();
     const call = { ...commitCall(operations, { ...options, idempotencyKey }), signal: options.signal };
-    const all = given.map((operation) => checked(resolved(operations, operation)));
+    const all = requested.map((operation) => checked(resolved(operations, operation)));
     const attempt = () => operations.transactions.run(all, call) as Promise<TransactionResults>;
     return repeatRun(errors, this.#untilClosed(options), attempt);
   }

@@ -44,7 +44,10 @@ export const writeShards =
         },
         canServe: (name, collections) => {
           const peer = r.view.nodes.byName(name);
-          return peer?.takesWrites === true && !collections.some((one) => r.view.nodes.lacks(peer, one));
+          return (
+            peer?.takesWrites === true &&
+            !collections.some((collection) => r.view.nodes.lacks(peer, collection))
+          );
         },
         ttlMs: ttlMsOf(settings),
         logger: r.logger.child({ node: node.name }),

@@ -351,7 +351,7 @@ export function wantedLoops(r: Replication): Map<string, LoopOptions> {
     }),
   );
   const ownNodes = served.map((node): [ClusterNode] => [node]);
-  const witnesses = servedOf(witnessesOf(r.topology), r.settings).map((one): [TopologyNode] => [one]);
+  const witnesses = servedOf(witnessesOf(r.topology), r.settings).map((witness): [TopologyNode] => [witness]);
   return new Map([
     ...loopsOf(r, ofProcess, [[]]),
     ...loopsOf(r, ofNode, ownNodes),

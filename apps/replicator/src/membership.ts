@@ -34,7 +34,7 @@ export const admitNodes: ProcessLoop =
   ({ signal, healthy }) => {
     healthy?.();
     const isIn = (now: typeof waiting): boolean =>
-      waiting.some(({ name }) => !now.some((one) => one.name === name));
+      waiting.some(({ name }) => !now.some((node) => node.name === name));
     return admitWaiting({ opening, onWaiting: (now) => void (isIn(now) && nodesChanged()) }, signal);
   };
 

@@ -60,10 +60,10 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
   async #ready(response: ServerResponse): Promise<void> {
     const { metrics, served, topology, settings } = this.#replication;
     const running = await metrics.running.get();
-    const waiting = running.values.filter((one) => one.value !== 1).map((one) => one.labels.loop);
+    const waiting = running.values.filter((sample) => sample.value !== 1).map((sample) => sample.labels.loop);
     const gaps = (await metrics.resyncing.get()).values
-      .filter((one) => one.value === 1)
-      .map((one) => one.labels);
+      .filter((sample) => sample.value === 1)
+      .map((sample) => sample.labels);
     const works = [
       ...served.map(
         ({ name }) =>

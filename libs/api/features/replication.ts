@@ -79,7 +79,7 @@ const bytesPerSecond = wire(integer(1024, 1e12).nullable().optional(), {
 });
 export const throttleRequest = z
   .strictObject({ bytesPerSecond, totalBytesPerSecond: bytesPerSecond })
-  .refine((given) => Object.keys(given).length > 0, { path: ['bytesPerSecond'], error: 'is required' })
+  .refine((request) => Object.keys(request).length > 0, { path: ['bytesPerSecond'], error: 'is required' })
   .meta({ id: 'ThrottleRequest', minProperties: 1 });
 const revision = z.object({
   'If-Match': z.string().optional().describe('The `revision` that the limits must have for this change.'),

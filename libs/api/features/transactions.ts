@@ -107,8 +107,10 @@ const committedFields = {
 type Fields = Readonly<Record<string, unknown>>;
 
 /** Whether an operation is a delete by filter. Accepts its HTTP or gRPC form, even if it is not valid. */
-export const deletesByFilter = (one: unknown): one is Fields =>
-  isObject(one) && one['op'] === 'delete' && ['filter', 'filterJson', 'all'].some((name) => name in one);
+export const deletesByFilter = (candidate: unknown): candidate is Fields =>
+  isObject(candidate) &&
+  candidate['op'] === 'delete' &&
+  ['filter', 'filterJson', 'all'].some((name) => name in candidate);
 
 const audit = {
   action: 'transactions.delete-where',

@@ -112,7 +112,7 @@ function methodOf(
     return { part, text: `${part}: ${apiType(schema)}${isOptional ? ' = {}' : ''}` };
   });
   const taken = [
-    ...path.map((one) => `${one}: string`),
+    ...path.map((parameter) => `${parameter}: string`),
     ...parts.map(({ text }) => text),
     'options?: CallOptions',
   ];
@@ -145,8 +145,8 @@ function declarationOf(name: string, schema: Schema): string {
 function oneOf({ fields, orOnly }: Alternatives, { properties = {}, ...schema }: Schema): string {
   const others = Object.entries(properties).filter(([name]) => !fields.includes(name));
   const none = Object.fromEntries(fields.map((name) => [name, { type: 'never' }]));
-  const either = (orOnly === undefined ? fields : [...fields, orOnly]).map((given) =>
-    objectType({ properties: { ...none, [given]: properties[given]! }, required: [given] }),
+  const either = (orOnly === undefined ? fields : [...fields, orOnly]).map((field) =>
+    objectType({ properties: { ...none, [field]: properties[field]! }, required: [field] }),
   );
   return `${objectType({ ...schema, properties: Object.fromEntries(others) })} & (${either.join(' | ')})`;
 }
@@ -158,9 +158,10 @@ function typeOf(schema: Schema): string {
     return ownTypes[name] ?? name;
   }
   if (anyOf !== undefined) return anyOf.map(typeOf).join(' | ');
-  if (values !== undefined) return values.map((one) => JSON.stringify(one)).join(' | ');
+  if (values !== undefined) return values.map((member) => JSON.stringify(member)).join(' | ');
   if (value !== undefined) return JSON.stringify(value);
-  if (typeof type !== 'string') return type.map((one) => typeOf({ ...schema, type: one })).join(' | ');
+  if (typeof type !== 'string')
+    return type.map((typeName) => typeOf({ ...schema, type: typeName })).join(' | ');
   if (type === 'array') return `readonly (${typeOf(schema.items ?? {})})[]`;
   if (type === 'object') return objectType(schema);
   return type === 'integer' ? 'number' : type;

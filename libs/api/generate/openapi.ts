@@ -60,9 +60,9 @@ const contentOf = ({ schema, type }: Answer, components: Components): Json =>
 function operationOf(route: Operation, components: Components): Json {
   const parameters = parametersOf(route, components);
   const responses: Json = Object.fromEntries(
-    Object.entries(route.answers).map(([status, given]: [string, Answer]) => [
+    Object.entries(route.answers).map(([status, answer]: [string, Answer]) => [
       status,
-      { description: given.description, ...contentOf(given, components) },
+      { description: answer.description, ...contentOf(answer, components) },
     ]),
   );
   return {

@@ -68,13 +68,13 @@ export function protoFiles(
   // Existing methods come first, so that new ones reuse the message names of their schemas.
   const isNew = (operation: Operation): number => Number(schema.methodBefore(operation) === undefined);
   const lines = new Map(
-    served.toSorted((a, b) => isNew(a) - isNew(b)).map((one) => [one, schema.method(one)]),
+    served.toSorted((a, b) => isNew(a) - isNew(b)).map((operation) => [operation, schema.method(operation)]),
   );
   return new Map(
     [...Map.groupBy(served, ({ rpc }) => rpc!.split('/')[0]!)].map(([service, methods]) => {
       const file = protoFileOf(service);
       const own = before.get(file)?.split(ownLine)[1];
-      const rpcs = methods.map((one) => lines.get(one)).join('');
+      const rpcs = methods.map((operation) => lines.get(operation)).join('');
       const parts = [
         `${header}\nsyntax = "proto3";`,
         `package ${protoPackage};`,
@@ -259,7 +259,7 @@ function messageText(name: string, { before, fields }: Message): string {
   const unused = numbersOf(before).filter((number) => !sorted.some((field) => field.number === number));
   const linesOf = (group: readonly WrittenField[], indent: string): string =>
     group
-      .map((one) => `${commentOf(one.comment, indent)}${indent}${one.declaration} = ${one.number};\n`)
+      .map((field) => `${commentOf(field.comment, indent)}${indent}${field.declaration} = ${field.number};\n`)
       .join('');
   const groups = [...Map.groupBy(sorted, ({ oneof }) => oneof)].map(([oneof, group]) =>
     oneof === undefined ? linesOf(group, '  ') : `  oneof ${oneof} {\n${linesOf(group, '    ')}  }\n`,

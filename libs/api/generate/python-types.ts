@@ -44,14 +44,14 @@ export function fitted(indent: number, [before, expression, after = '']: readonl
 export function docstring(text: string | undefined, indent: number, args: readonly string[] = []): string[] {
   if (text === undefined) return [];
   const space = ' '.repeat(indent);
-  const escaped = (one: string): string => one.replaceAll('\\', '\\\\').replaceAll(/"(?="|$)/g, '\\"');
+  const escaped = (raw: string): string => raw.replaceAll('\\', '\\\\').replaceAll(/"(?="|$)/g, '\\"');
   const first = wrapped(`"""${escaped(text)}`, indent);
   if (args.length === 0) return [first.includes('\n') ? `${first}\n${space}"""` : `${first}"""`];
   return [
     first,
     '',
     `${space}Args:`,
-    ...args.map((one) => wrapped(escaped(one), indent + 4, 4)),
+    ...args.map((argument) => wrapped(escaped(argument), indent + 4, 4)),
     `${space}"""`,
   ];
 }
@@ -88,7 +88,7 @@ export class PythonTypes {
 
   isNullable(schema: Schema): boolean {
     const { anyOf = [], type } = this.resolved(schema);
-    return [type].flat().includes('null') || anyOf.some((one) => this.isNullable(one));
+    return [type].flat().includes('null') || anyOf.some((variant) => this.isNullable(variant));
   }
 
   /** The paths to the embeddings in a value, as field names joined by dots. Arrays add nothing to a path. */
@@ -96,8 +96,12 @@ export class PythonTypes {
     if (schema.$ref !== undefined && nameOf(schema.$ref) in ownTypes) return [path.join('.')];
     const { anyOf = [], items, properties = {} } = this.resolved(schema);
     const found = [
-      ...[...anyOf, ...(items === undefined ? [] : [items])].flatMap((one) => this.embeddingsIn(one, path)),
-      ...Object.entries(properties).flatMap(([name, one]) => this.embeddingsIn(one, [...path, name])),
+      ...[...anyOf, ...(items === undefined ? [] : [items])].flatMap((inner) =>
+        this.embeddingsIn(inner, path),
+      ),
+      ...Object.entries(properties).flatMap(([name, property]) =>
+        this.embeddingsIn(property, [...path, name]),
+      ),
     ];
     return [...new Set(found)];
   }
@@ -109,14 +113,14 @@ export class PythonTypes {
   typeOf(schema: Schema, wanted: string, module = ''): string {
     const { $ref, anyOf, enum: values, type, items = {}, properties, additionalProperties: others } = schema;
     const union = (parts: readonly Schema[]): string =>
-      [...new Set(parts.map((one) => this.typeOf(one, wanted, module)))].join(' | ');
+      [...new Set(parts.map((part) => this.typeOf(part, wanted, module)))].join(' | ');
     if ($ref !== undefined) return module + (ownTypes[nameOf($ref)] ?? this.#named(nameOf($ref)));
-    if (anyOf?.map((one) => one.type).join() === 'string,integer') return `${module}Id`;
+    if (anyOf?.map((variant) => variant.type).join() === 'string,integer') return `${module}Id`;
     if (anyOf !== undefined) return union(anyOf);
     if (values !== undefined) return `Literal[${values.map(literal).join(', ')}]`;
     if (schema.const !== undefined) return `Literal[${literal(schema.const)}]`;
     if (type === undefined) return 'Any';
-    if (typeof type !== 'string') return union(type.map((one) => ({ ...schema, type: one })));
+    if (typeof type !== 'string') return union(type.map((typeName) => ({ ...schema, type: typeName })));
     if (type === 'array') return `Sequence[${this.typeOf(items, `${wanted}Item`, module)}]`;
     if (type !== 'object') return scalars[type]!;
     if (properties !== undefined) return module + this.#anonymous(schema, wanted);
@@ -153,9 +157,13 @@ export class PythonTypes {
   }
 
   #typedDict(name: string, { properties = {}, required = [], ...schema }: Schema): string[] {
-    const fields = Object.entries(properties).map(([field, one]) => {
-      const type = this.typeOf(one, name + pascalCase(field));
-      return { field, type: required.includes(field) ? type : `NotRequired[${type}]`, text: one.description };
+    const fields = Object.entries(properties).map(([field, property]) => {
+      const type = this.typeOf(property, name + pascalCase(field));
+      return {
+        field,
+        type: required.includes(field) ? type : `NotRequired[${type}]`,
+        text: property.description,
+      };
     });
     if (fields.some(({ field }) => keywords.has(field) || /\W/.test(field))) {
       const entries = fields.map(({ field, type }) => fitted(8, [`"${field}": `, type, ',']));

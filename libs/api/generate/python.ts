@@ -164,9 +164,9 @@ const isWhole = ({ client }: Operation): boolean => typeof client === 'object' &
 
 function argumentsOf(operation: Operation, types: PythonTypes): Argument[] {
   const all = (['params', 'query', 'body', 'headers'] as const).flatMap((part) => {
-    const given = operation[part];
-    if (given === undefined) return [];
-    const { properties = {}, required = [] } = types.resolved(jsonSchema(given));
+    const partSchema = operation[part];
+    if (partSchema === undefined) return [];
+    const { properties = {}, required = [] } = types.resolved(jsonSchema(partSchema));
     return Object.entries(properties).map(([field, schema]) => ({
       part,
       field,
@@ -183,7 +183,9 @@ function argumentsOf(operation: Operation, types: PythonTypes): Argument[] {
   });
   const isPaging = ({ field }: Argument): boolean => isWhole(operation) && /^(limit|cursor)$/.test(field);
   // A field that the query and the body both take is sent in the query.
-  return all.filter((one, at) => !isPaging(one) && all.findIndex(({ name }) => name === one.name) === at);
+  return all.filter(
+    (argument, at) => !isPaging(argument) && all.findIndex(({ name }) => name === argument.name) === at,
+  );
 }
 
 /**
@@ -204,7 +206,7 @@ function signature(
     );
   };
   const early = args.filter(({ isRequired, field }) => isRequired || field === positional);
-  const late = args.filter((one) => !early.includes(one));
+  const late = args.filter((argument) => !early.includes(argument));
   const lines = [
     '        self,',
     ...early.map(line),
@@ -212,7 +214,7 @@ function signature(
     ...late.map(line),
   ];
   const short = `    async def ${name}(${lines
-    .map((one) => one.trim())
+    .map((parameter) => parameter.trim())
     .join(' ')
     .slice(0, -1)}) -> ${result}:`;
   return short.length <= 120
@@ -228,10 +230,12 @@ function requestOf(
 ): string[] {
   const { id, method, path, body, repeatable = method === 'get', stream, inTransaction } = operation;
   const parts = (['params', 'query', 'headers', 'body'] as const).flatMap((part) => {
-    const entries = args.filter((one) => one.part === part).map(({ field, name }) => `"${field}": ${name}`);
+    const entries = args
+      .filter((argument) => argument.part === part)
+      .map(({ field, name }) => `"${field}": ${name}`);
     if (entries.length === 0) return [];
     const line = `${part}={${entries.join(', ')}},`;
-    return line.length <= 108 ? [line] : [`${part}={`, ...entries.map((one) => `    ${one},`), '},'];
+    return line.length <= 108 ? [line] : [`${part}={`, ...entries.map((entry) => `    ${entry},`), '},'];
   });
   const lists = {
     nullable: args.filter(({ isNullable }) => isNullable).map(({ field }) => field),
@@ -244,7 +248,7 @@ function requestOf(
     `"${path}",`,
     ...parts,
     ...Object.entries(lists).flatMap(([name, all]) =>
-      all.length === 0 ? [] : `${name}=[${all.map((one) => `"${one}"`).join(', ')}],`,
+      all.length === 0 ? [] : `${name}=[${all.map((element) => `"${element}"`).join(', ')}],`,
     ),
     ...(repeatable ? ['repeat="always",'] : inTransaction === 'continues' ? ['repeat="never",'] : []),
     ...(waits === undefined ? [] : [`waits_ms=${waits},`]),
@@ -265,7 +269,9 @@ function methodsOf(name: string, operation: Operation, types: PythonTypes): stri
   const typeOf = (schema: Schema): string =>
     types.typeOf(schema, `${pascalCase(operation.id)}Answer`, 'api.');
   const result = typeOf(field === undefined ? { anyOf: answers } : fields[field]!);
-  const described = args.flatMap((one) => (one.text === undefined ? [] : `${one.name}: ${one.text}`));
+  const described = args.flatMap((argument) =>
+    argument.text === undefined ? [] : `${argument.name}: ${argument.text}`,
+  );
   const call = 'await self._transport.json(request)';
   const value = field === undefined ? call : `(${call})["${field}"]`;
   const method = [
@@ -274,7 +280,7 @@ function methodsOf(name: string, operation: Operation, types: PythonTypes): stri
     ...requestOf(operation, args, types, { anyOf: answers }),
     result === 'None' ? `        ${call}` : fitted(8, ['return cast', `(${result}, ${value})`]),
   ];
-  const hasPages = name === 'list' && args.some((one) => one.field === 'cursor');
+  const hasPages = name === 'list' && args.some((argument) => argument.field === 'cursor');
   return [...method, ...(hasPages ? allOf(args, typeOf(fields['items']!.items!)) : [])].join('\n');
 }
 

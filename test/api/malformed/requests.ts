@@ -110,8 +110,8 @@ export function changeValue(prng: Prng, value: unknown): unknown {
 }
 
 /** Changes, inserts or removes some bytes, or cuts off the rest. */
-export function changeBytes(prng: Prng, given: Buffer): Buffer {
-  let bytes = Buffer.from(given);
+export function changeBytes(prng: Prng, original: Buffer): Buffer {
+  let bytes = Buffer.from(original);
   for (let times = prng.between(1, 4); times > 0; times--) {
     const at = prng.below(bytes.length + 1);
     switch (prng.below(4)) {

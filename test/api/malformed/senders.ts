@@ -84,7 +84,7 @@ export interface GrpcMethod {
 
 /** Methods with a single response. */
 export const grpcMethods: readonly GrpcMethod[] = Object.values(definition)
-  .filter((one) => !('format' in one))
+  .filter((declaration) => !('format' in declaration))
   .flatMap((service) => Object.values(service as Record<string, MethodDefinition<object, object>>))
   .filter(({ responseStream }) => !responseStream)
   // A valid request for one of these methods waits for a replicator, and no replicator runs in this test.

@@ -126,15 +126,15 @@ export class ModelledTable {
     const states = new Map(this.#model.states);
     const requests = new Set(this.#model.requests);
     for (const key of planned.touched) {
-      const given = found.get(key);
-      if (given === undefined) throw new Error(`${JSON.stringify(key)} was written and has no version`);
-      const hlc = BigInt(given.hlc) as HlcValue;
+      const stored = found.get(key);
+      if (stored === undefined) throw new Error(`${JSON.stringify(key)} was written and has no version`);
+      const hlc = BigInt(stored.hlc) as HlcValue;
       const { state } = writeLocally<null>(states.get(key) ?? absentState, {
         node: me,
         // The exact time at which the node read its clock is unknown. It must be between `began` and `ended`, otherwise
         // the value does not come from the clock.
         now: hlc >= began && hlc <= ended ? hlc : began,
-        drawn: Number(given.counter),
+        drawn: Number(stored.counter),
         deleted: !planned.rows.has(key),
         row: null,
         request,

@@ -42,7 +42,7 @@ export async function pauses(
   reason: RegExp,
 ): Promise<void> {
   await eventually(`${collection} pauses at ${place}: ${reason}`, async () =>
-    (await reasonsOn(cluster, place, collection)).some((one) => reason.test(one)),
+    (await reasonsOn(cluster, place, collection)).some((reported) => reason.test(reported)),
   );
 }
 

@@ -166,19 +166,24 @@ export class Callers implements Disposable {
     const headers: Record<string, string> = prng.chance(40)
       ? { 'idempotency-key': `request${prng.below(2000)}` }
       : {};
-    const one = `${vectors}/${this.#id()}${options}`;
+    const vectorPath = `${vectors}/${this.#id()}${options}`;
     return pick<Request>(prng, [
       { method: 'POST', path: vectors + options, headers, body: { vectors: this.#items(1) } },
       { method: 'POST', path: vectors + options, headers, body: { vectors: this.#items(20) } },
-      { method: 'PATCH', path: one, headers, body: { metadata: { seen: prng.below(9) } } },
-      { method: 'PATCH', path: one, headers: { ...headers, 'if-match': '1.1' }, body: { metadata: {} } },
+      { method: 'PATCH', path: vectorPath, headers, body: { metadata: { seen: prng.below(9) } } },
+      {
+        method: 'PATCH',
+        path: vectorPath,
+        headers: { ...headers, 'if-match': '1.1' },
+        body: { metadata: {} },
+      },
       {
         method: 'PATCH',
         path: `/v1/collections/tallies/vectors/${this.#id()}${options}`,
         headers,
         body: { crdt: { views: { increment: 1 } } },
       },
-      { method: 'DELETE', path: one, headers },
+      { method: 'DELETE', path: vectorPath, headers },
     ]);
   }
 

@@ -10,7 +10,7 @@ process.on('message', (message) => {
     // Leave out the heap spaces for compiled code, which grow whenever a code path runs for the first time.
     const data = getHeapSpaceStatistics().filter(({ space_name: name }) => !/code|trusted/.test(name));
     const resources = process.getActiveResourcesInfo();
-    const count = (name) => resources.filter((one) => one === name).length;
+    const count = (name) => resources.filter((resource) => resource === name).length;
     process.send({
       kind: 'usage',
       heapBytes: data.reduce((sum, space) => sum + space.space_used_size, 0),

@@ -84,4 +84,5 @@ const placeOf: Readonly<Record<Failpoint, Place>> = {
   'backup-manifest-written': 'backup',
 };
 
-export const failpointsOf = (place: Place): Failpoint[] => failpoints.filter((one) => placeOf[one] === place);
+export const failpointsOf = (place: Place): Failpoint[] =>
+  failpoints.filter((failpoint) => placeOf[failpoint] === place);

@@ -97,7 +97,7 @@ export const slotsHaveReaders: Checker = async ({ cluster }) => {
  */
 export const programsStopInOrder: Checker = async ({ cluster }) => {
   for (const programs of [cluster.gateways, cluster.replicators])
-    await Promise.all(programs.map((one) => one.stop()));
+    await Promise.all(programs.map((program) => program.stop()));
   await noRows(
     cluster,
     'no connection is left',

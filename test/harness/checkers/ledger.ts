@@ -88,19 +88,19 @@ export class Ledger {
         ? []
         : [`${key}: under version ${dot} stands row ${marker}, written was ${write.marker}`];
     }
-    const record = records.find((one) => dotOf(one) === dot);
+    const record = records.find((candidate) => dotOf(candidate) === dot);
     if (record !== undefined)
       return record.marker === write.marker
         ? []
         : [`${key}: the record of ${dot} keeps row ${record.marker}, written was ${write.marker}`];
     const [origin, counter] = dot.split('.') as [string, string];
     const seen = (clock: Record<string, number>): boolean => (clock[origin] ?? 0) >= Number(counter);
-    if (seen(version.clock) || records.some((one) => seen(one.clock))) return [];
+    if (seen(version.clock) || records.some((conflict) => seen(conflict.clock))) return [];
     return [
       `${key}: write ${dot} was acknowledged and is neither current nor seen by what is, nor in a conflict record`,
     ];
   }
 }
 
-const dotOf = (one: { readonly origin: number; readonly counter: string }): string =>
-  `${one.origin}.${one.counter}`;
+const dotOf = (version: { readonly origin: number; readonly counter: string }): string =>
+  `${version.origin}.${version.counter}`;

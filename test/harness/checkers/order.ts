@@ -79,7 +79,7 @@ function anomaliesOfRow(writes: readonly Write[], reads: readonly Read[]): strin
 
   return reads.flatMap((read) => {
     if (read.last === null)
-      return deletes.some((one) => isPossible(one, read)) ? [] : `${tell(read)} finds no row`;
+      return deletes.some((deletion) => isPossible(deletion, read)) ? [] : `${tell(read)} finds no row`;
     const last = byName.get(read.last);
     if (last === undefined || last.began > read.ended) return `${tell(read)} invents ${read.last}`;
     const later = replacing(last, read);

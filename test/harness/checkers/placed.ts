@@ -56,9 +56,9 @@ function misplaced(
     }
   }
   const states = new Map<string, string>();
-  for (const key of new Set([...held.values()].flatMap((one) => [...one.states.keys()]))) {
+  for (const key of new Set([...held.values()].flatMap((holding) => [...holding.states.keys()]))) {
     const { replicas } = first!.map[shardOf(key, definition)]!;
-    const found = [...held].flatMap(([name, one]) => (one.states.has(key) ? [name] : []));
+    const found = [...held].flatMap(([name, holding]) => (holding.states.has(key) ? [name] : []));
     if (found.toSorted().join() !== replicas.toSorted().join())
       wrong.push(`${key} of ${replicas.join()} is on ${found.join()}`);
     const different = new Set(replicas.map((name) => held.get(name)!.states.get(key)));

@@ -98,8 +98,11 @@ export function problemsOf(history: readonly Event[]): string[] {
 /** Whether the key may be deleted: a delete that may have happened had not ended before `event` began. */
 const mayBeGone = (read: ReadEvent, event: Event, writes: readonly WriteEvent[]): boolean =>
   writes.some(
-    (one) =>
-      one.kind === 'delete' && one.outcome !== 'fail' && one.began < read.ended && one.ended > event.began,
+    (write) =>
+      write.kind === 'delete' &&
+      write.outcome !== 'fail' &&
+      write.began < read.ended &&
+      write.ended > event.began,
   );
 
 function showsNoLess(read: ReadEvent, write: WriteEvent, writes: readonly WriteEvent[]): boolean {
@@ -116,7 +119,9 @@ function showsNoLess(read: ReadEvent, write: WriteEvent, writes: readonly WriteE
 const isBefore = (shown: Shown, write: WriteEvent, writes: readonly WriteEvent[]): boolean =>
   dotOf(shown.text)[0] === dotOf(write.version!.text)[0] ||
   (isStrong(write) &&
-    writes.some((one) => one.version?.text === shown.text && isStrong(one) && one.ended < write.began));
+    writes.some(
+      (earlier) => earlier.version?.text === shown.text && isStrong(earlier) && earlier.ended < write.began,
+    ));
 
 function goesOn(read: ReadEvent, earlier: ReadEvent, writes: readonly WriteEvent[]): boolean {
   if (earlier.version === null) return true;

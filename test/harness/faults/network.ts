@@ -49,7 +49,7 @@ export function partition(links: readonly FaultProxy[]): Heal {
 
 export const regionCutOff: Fault = ({ run, cluster, place }) => {
   const region = cluster.regionOf(place);
-  const at = [...new Set(cluster.places.map((one) => cluster.regionOf(one)))].indexOf(region);
+  const at = [...new Set(cluster.places.map((otherPlace) => cluster.regionOf(otherPlace)))].indexOf(region);
   const heals = [partition(cluster.regions.linksOf(region))];
   // Brokers connect to each other without proxies. So freeze the broker of this region: to the other brokers, that
   // looks like a partition.
@@ -65,8 +65,10 @@ export const regionCutOff: Fault = ({ run, cluster, place }) => {
  */
 export const twoNodesLostOneWay: Fault<'cluster' | 'place' | 'choice'> = ({ cluster, place, choice }) => {
   const region = cluster.regionOf(place);
-  const others = cluster.places.filter((one) => cluster.regionOf(one) !== region);
-  const links = choice.some(others, 2).map((one) => cluster.regions.link(region, cluster.nodes[one]!.name));
+  const others = cluster.places.filter((otherPlace) => cluster.regionOf(otherPlace) !== region);
+  const links = choice
+    .some(others, 2)
+    .map((otherPlace) => cluster.regions.link(region, cluster.nodes[otherPlace]!.name));
   const restore = remember(links);
   links.forEach(refuse);
   return restore;
@@ -87,7 +89,7 @@ export const connectionsReset: Fault<'cluster' | 'place'> = ({ cluster, place })
 
 const afflictions: readonly ((link: FaultProxy, choice: Choice) => unknown)[] = [
   ({ toServer, toClient }) =>
-    [toServer, toClient].map((one) => Object.assign(one, { delayMs: 150, jitterMs: 150 })),
+    [toServer, toClient].map((direction) => Object.assign(direction, { delayMs: 150, jitterMs: 150 })),
   ({ toServer, toClient }) => (toServer.bytesPerSecond = toClient.bytesPerSecond = 20_000),
   (link) => link.reset(),
   refuse,

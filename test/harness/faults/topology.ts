@@ -50,7 +50,7 @@ export const nodeLeaves: Fault = async ({ run, cluster, place, server, replicato
   );
   return async () => {
     await done();
-    cluster.places = cluster.places.filter((one) => one !== place);
+    cluster.places = cluster.places.filter((otherPlace) => otherPlace !== place);
     await replicator.stop();
   };
 };
@@ -80,7 +80,7 @@ export const nodeRestored =
 export const diskDestroyed: Fault = async ({ run, cluster, place, server, replicator }) => {
   await Promise.all([server.kill9(), replicator.kill()]);
   rmSync(server.dataDir, { recursive: true, maxRetries: 5 });
-  cluster.places = cluster.places.filter((one) => one !== place);
+  cluster.places = cluster.places.filter((otherPlace) => otherPlace !== place);
   return async () => {
     await eventually('the gateway has lost it', async () =>
       (await cluster.client().cluster.nodes()).some(
@@ -101,7 +101,7 @@ export const shardMoves =
   async ({ run, cluster, server }) => {
     const collection = await run.collection(layout);
     const map = await cluster.map(collection);
-    const { shard, replicas } = map.find((one) => one.replicas.includes(server.name)) ?? map[0]!;
+    const { shard, replicas } = map.find((entry) => entry.replicas.includes(server.name)) ?? map[0]!;
     const from = replicas.includes(server.name) ? server.name : replicas[0]!;
     const to = cluster.members.findLast(({ name }) => !replicas.includes(name))!.name;
     return startJob(run, 'move-shard', (api) => api.cluster.moveShard(collection, shard, { from, to }));

@@ -32,7 +32,7 @@ export const backups: Workload = async (run) => {
   const api = cluster.client();
   const notes = 'notes';
   const banks = await Promise.all(
-    (['everywhere', 'parts', 'leased', 'single'] as const).map((one) => run.collection(one)),
+    (['everywhere', 'parts', 'leased', 'single'] as const).map((layout) => run.collection(layout)),
   );
   const collections = [notes, ...banks];
   await run.create(notes, {});
@@ -99,7 +99,7 @@ export const backups: Workload = async (run) => {
     const { node, complete, warnings } = await restored({ ...request, collections });
     if (complete) expect(await query(node, `select id from ${notes}`)).toContainEqual({ id: saved!.id });
     else expect(warnings).not.toEqual([]);
-    if (warnings.some((one) => one.includes('transactions'))) return;
+    if (warnings.some((warning) => warning.includes('transactions'))) return;
     for (const bank of banks) {
       const sql = `select count(*)::int, sum((metadata -> 'balance')::int)::int from ${bank} where id ~ '^account'`;
       const whole = { count: accountsOfBank, sum: accountsOfBank * opening };

@@ -100,7 +100,7 @@ export const bank =
         for (const { from, to, amount } of entries.values())
           expected.set(from, expected.get(from)! - amount).set(to, expected.get(to)! + amount);
         const reported = (outcome: Outcome) =>
-          [...outcomes].flatMap(([id, one]) => (one === outcome ? id : []));
+          [...outcomes].flatMap(([id, actual]) => (actual === outcome ? id : []));
         const conflictsSql = 'select key from pgquorum.conflict where collection = $1 and key = any ($2)';
         expect({
           lost: reported('committed').filter((id) => !entries.has(id)),

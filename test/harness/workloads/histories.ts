@@ -119,7 +119,7 @@ export const orderedWrites: Workload = async (run) => {
     clients: 3,
     check: async () => {
       const client = run.client();
-      for (const key of new Set(history.map((one) => one.key)))
+      for (const key of new Set(history.map((operation) => operation.key)))
         await (key === 'counter' ? count(client) : read(client, key));
       expect(anomaliesOf(history)).toEqual([]);
       expect(lostAnswers).toBeGreaterThan(0);

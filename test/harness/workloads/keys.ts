@@ -68,7 +68,9 @@ export const keys: Workload = async (run) => {
   ) {
     const isOrdered = options.consistency !== 'one';
     const at =
-      isOrdered && choice.chance(50) ? ordered.findIndex((one) => collections.includes(one.collection)) : -1;
+      isOrdered && choice.chance(50)
+        ? ordered.findIndex((candidate) => collections.includes(candidate.collection))
+        : -1;
     if (at < 0) rows.push({ collection: choice.of(collections), id: `key ${rows.length}`, markers: [null] });
     const row = at < 0 ? rows.at(-1)! : ordered.splice(at, 1)[0]!;
     const { collection, id } = row;

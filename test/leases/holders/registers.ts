@@ -43,12 +43,17 @@ export class Registers implements AsyncDisposable {
   async goOn(gateways = this.#gateways): Promise<void> {
     const since = microseconds();
     const hasWritten = (history: readonly Operation[], gateway: TestGateway): boolean =>
-      history.some((one) => this.#gateways[one.client] === gateway && one.write !== null && one.call > since);
+      history.some(
+        (operation) =>
+          this.#gateways[operation.client] === gateway && operation.write !== null && operation.call > since,
+      );
     const writing = eventually(
       'the clients write',
       () =>
         this.#isOver ||
-        [...this.#histories.values()].every((history) => gateways.every((one) => hasWritten(history, one))),
+        [...this.#histories.values()].every((history) =>
+          gateways.every((gateway) => hasWritten(history, gateway)),
+        ),
     );
     await Promise.race([writing, this.#clients]);
   }

@@ -133,7 +133,9 @@ export class ManagedServer implements AsyncDisposable {
       ? /^(create event trigger|(create|alter) extension) .*;$/gm
       : /^(create|alter) extension .*;$/gm;
     const text =
-      group === null ? script : script.replaceAll(hooked, (one) => `select provider.run(${quoteText(one)});`);
+      group === null
+        ? script
+        : script.replaceAll(hooked, (statement) => `select provider.run(${quoteText(statement)});`);
     await psql({ superUrl: this.urlOf('admin') }, text);
     if (!isRds) return;
     await withClient(withDatabase(this.server.superUrl, 'postgres'), (client) =>

@@ -91,10 +91,10 @@ export class PoolingProxy implements AsyncDisposable {
     socket.on('close', release);
     socket.on('data', (data) => {
       if (!started) {
-        const given = data.subarray(8).toString().split('\0');
-        if (given.includes('replication'))
+        const parameters = data.subarray(8).toString().split('\0');
+        if (parameters.includes('replication'))
           return refuse(socket, 'unsupported startup parameter: replication');
-        if (this.#refusesOptions && given.includes('options'))
+        if (this.#refusesOptions && parameters.includes('options'))
           return refuse(socket, 'unsupported startup parameter: options');
         started = true;
         const madeUp = message('K', int(1_999_999_999), int(7));

@@ -83,7 +83,7 @@ export class MergingWorld {
     const name = String(this.trace.length);
     const isDelete = old !== null && this.#deletes && random.below(8) === 0;
     const isWhole = old === null || isDelete;
-    const set = isWhole ? columns : columns.filter((one) => one !== 'count' && random.below(6) === 0);
+    const set = isWhole ? columns : columns.filter((column) => column !== 'count' && random.below(6) === 0);
     const amount = isWhole || random.below(4) === 0 ? 0n : 1n << BigInt(this.#increments++);
     const count = old === null ? startUnit * BigInt(name + '1') : BigInt(old.count) + amount;
     const values = Object.fromEntries(set.map((column) => [column, name]));
@@ -123,7 +123,7 @@ export class MergingWorld {
   #restore(node: MergingNode): void {
     const copy = this.#copies.get(node);
     if (copy === undefined) return;
-    const others = this.#nodes.filter((one) => one !== node);
+    const others = this.#nodes.filter((peer) => peer !== node);
     const kept = [copy, ...others].map(({ stored }) => stored?.seen ?? {});
     this.#writes = this.#writes.filter(({ dot }) => kept.some((seen) => covers(seen, dot)));
     const number = (this.#numbers += 1) as NodeNumber;
@@ -162,24 +162,24 @@ export class MergingWorld {
     const row = this.#nodes[0]!.stored?.row ?? null;
     const records = this.#nodes.flatMap((node) => [...node.records.values()]);
     const isRecorded = ({ dot }: UserWrite): boolean => records.some(({ loser }) => covers(loser.clock, dot));
-    const isReplaced = (one: UserWrite, column: Column): boolean =>
+    const isReplaced = (write: UserWrite, column: Column): boolean =>
       this.#writes.some(
-        (later) => later !== one && later.set.includes(column) && covers(later.clock, one.dot),
+        (later) => later !== write && later.set.includes(column) && covers(later.clock, write.dot),
       );
     const counted = BigInt(row?.count ?? 0) % startUnit;
     const found: string[] = [];
-    for (const one of this.#writes) {
-      const isMissing = (counted & one.amount) !== one.amount;
-      if (isMissing && (this.counts.deletes === 0 || !(isReplaced(one, 'count') || isRecorded(one))))
-        found.push(`the increment of ${dotText(one.dot)} is lost`);
-      for (const column of one.set.filter((name) => name !== 'count'))
-        if (row?.[column] !== one.row?.[column] && !isReplaced(one, column) && !isRecorded(one))
-          found.push(`${column} of ${dotText(one.dot)} is lost in silence`);
+    for (const write of this.#writes) {
+      const isMissing = (counted & write.amount) !== write.amount;
+      if (isMissing && (this.counts.deletes === 0 || !(isReplaced(write, 'count') || isRecorded(write))))
+        found.push(`the increment of ${dotText(write.dot)} is lost`);
+      for (const column of write.set.filter((name) => name !== 'count'))
+        if (row?.[column] !== write.row?.[column] && !isReplaced(write, column) && !isRecorded(write))
+          found.push(`${column} of ${dotText(write.dot)} is lost in silence`);
     }
     const all = this.#writes.reduce((sum, { amount }) => sum + amount, 0n);
     if ((counted & all) !== counted) found.push('the counter has an amount that nobody has added');
     const asOne = this.#mergesRows ? columns.slice(1) : tied;
-    if (row && !this.#writes.some((one) => asOne.every((column) => one.row?.[column] === row[column])))
+    if (row && !this.#writes.some((write) => asOne.every((column) => write.row?.[column] === row[column])))
       found.push(`no user has left ${asOne.join(', ')} with these values together`);
     return found;
   }

@@ -105,11 +105,11 @@ export const faults = {
     const { nodes } = world;
     const apart = new Set(Array.from({ length: (nodes.length - 1) >> 1 }, () => world.pick(nodes)));
     const others = nodes.filter((node) => !apart.has(node));
-    const separate = (one: string, other: string): void => {
-      cut(world, one, other, forMs);
-      cut(world, other, one, forMs);
+    const separate = (name: string, other: string): void => {
+      cut(world, name, other, forMs);
+      cut(world, other, name, forMs);
     };
-    for (const one of apart) for (const other of others) separate(one.name, other.name);
+    for (const isolated of apart) for (const other of others) separate(isolated.name, other.name);
     for (const process of world.processes)
       for (const { name } of world.random.chance(30) ? others : apart) {
         world.laws.trouble(process, name, forMs);

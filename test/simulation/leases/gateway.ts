@@ -51,7 +51,7 @@ export class Gateway {
     if ((await this.process.within(writtenWithinMs, commit)) !== true) return false;
     const holders = new Set([coordinator]);
     const met = Promise.withResolvers<true>();
-    for (const name of replicas.filter((one) => one !== coordinator))
+    for (const name of replicas.filter((replica) => replica !== coordinator))
       void this.#world
         .ask<void>(this.process, name, (answer) => answer(laws.stored(write, name)))
         .then(() => isMet('quorum', [replicas], holders.add(name)) && met.resolve(true));

@@ -205,7 +205,9 @@ export class Laws {
       `session ${session} loses ${resource}, and has always reached most nodes`,
     );
     const { lease } =
-      this.#beliefs.find((one) => one.lease.resource === resource && one.lease.epoch === `${epoch}`) ?? {};
+      this.#beliefs.find(
+        (belief) => belief.lease.resource === resource && belief.lease.epoch === `${epoch}`,
+      ) ?? {};
     if (lease === undefined || hasLostLock || this.#haveNodesChanged) return;
     process.run(() => {
       this.#world.note('loss by the TTL', session);

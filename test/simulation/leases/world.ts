@@ -118,8 +118,8 @@ export class World {
     await this.#requireProgress();
   }
 
-  pick<T>(some: readonly T[]): T {
-    return some[this.random.below(some.length)]!;
+  pick<T>(choices: readonly T[]): T {
+    return choices[this.random.below(choices.length)]!;
   }
 
   /** Counts an event. An event with a detail is also added to the log that is printed on failure. */
@@ -270,7 +270,8 @@ export class World {
       await this.time.run(0);
     };
     const leases = () => this.laws.decided.leases.leases;
-    await require('all calls return', () => ![...this.holders, this.operator].some((one) => one.isWorking));
+    await require('all calls return', () =>
+      ![...this.holders, this.operator].some((caller) => caller.isWorking));
     await require('leases that nobody wants end', () => leases().size === 0);
     // Retry, because a client may lose its lease while the gateways are still detecting their dead connections.
     const client = new RenewingHolder(this);

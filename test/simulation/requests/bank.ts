@@ -165,7 +165,7 @@ export class Bank implements Workload {
     const found = JSON.stringify(Object.fromEntries(lists));
     this.#history.say(`an audit finds ${found}`);
     for (const [name, ids] of this.#transfers) {
-      const times = ids.map((id) => lists.get(id)!.filter((one) => one === name).length);
+      const times = ids.map((id) => lists.get(id)!.filter((transfer) => transfer === name).length);
       const violated = (guarantee: string) =>
         this.#history.violations.push(`${guarantee}: ${name} in ${found}`);
       if (times.some((count) => count > 1)) violated('once only');

@@ -72,8 +72,8 @@ export class MemoryCluster {
     );
   }
 
-  create(name: string, given: Partial<CollectionDefinition> = {}): CollectionRow {
-    const definition = { ...testDefinition, shards: 4, ...given };
+  create(name: string, overrides: Partial<CollectionDefinition> = {}): CollectionRow {
+    const definition = { ...testDefinition, shards: 4, ...overrides };
     const { shards, replicationFactor } = definition;
     const map = newReplicas(this.control.topology, { name, definition }, placementSettings).map(
       (replicas, shard) => ({
@@ -110,9 +110,11 @@ export class MemoryCluster {
     return this.stores.filter(({ name }) => replicas?.includes(name) ?? true);
   }
 
-  connects(one: string, other: string): boolean {
+  connects(name: string, other: string): boolean {
     const { cut, down } = this;
-    return !down.has(one) && !down.has(other) && !cut.has(`${one} ${other}`) && !cut.has(`${other} ${one}`);
+    return (
+      !down.has(name) && !down.has(other) && !cut.has(`${name} ${other}`) && !cut.has(`${other} ${name}`)
+    );
   }
 
   /** Calls `arrive` after the time that a message takes, unless the message is lost. */
@@ -128,7 +130,7 @@ export class MemoryCluster {
   replicate(share = 1): boolean {
     let isDone = true;
     for (const origin of this.stores)
-      for (const target of this.stores.filter((one) => one !== origin)) {
+      for (const target of this.stores.filter((store) => store !== origin)) {
         const edge = `${origin.name} ${target.name}`;
         const isOpen =
           origin.isConfirmed &&

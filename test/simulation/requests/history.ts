@@ -71,8 +71,8 @@ export class History {
     return { violations: this.violations, counts: this.#counts, trace: this.#trace };
   }
 
-  oneOf<T>(some: readonly T[]): T {
-    return some[this.prng.below(some.length)]!;
+  oneOf<T>(choices: readonly T[]): T {
+    return choices[this.prng.below(choices.length)]!;
   }
 
   say(text: string): void {
@@ -173,7 +173,9 @@ export class History {
       .holdersOf({ collection: collection.name, ...itemOf(collection, key) })
       .map((store) => {
         const { winner, losers } = store.key(collection.name, key);
-        return [winner, ...losers].map((one) => one && `${dotText(one.version.dot)} ${one.row}`).join();
+        return [winner, ...losers]
+          .map((write) => write && `${dotText(write.version.dot)} ${write.row}`)
+          .join();
       });
     if (new Set(states).size > 1) this.violations.push(`convergent: ${key} is ${states.join(' and ')}`);
   }

@@ -95,12 +95,12 @@ export class Rows implements Workload {
     };
   }
 
-  #patch(id: string, given: { metadata?: string; operations?: string; ifMatch?: string }): Send {
+  #patch(id: string, patch: { metadata?: string; operations?: string; ifMatch?: string }): Send {
     return async ({ writer }, context) => {
       const empty = { metadata: null, embedding: undefined, operations: null, ifMatch: null };
       const result = await writer.patch(
         { ...context, coordinator: 'primary' },
-        { ...itemOf(context.collection, id), ...empty, ...given },
+        { ...itemOf(context.collection, id), ...empty, ...patch },
       );
       return { result, token: decodeToken(result.token) };
     };

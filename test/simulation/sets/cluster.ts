@@ -108,7 +108,7 @@ export class SetCluster {
     const reconcile = async (): Promise<void> => {
       const { topology } = this;
       await Promise.allSettled(
-        this.members.map(({ name }) => this.callFrom(leader)(name, (one) => one.adopt(topology))),
+        this.members.map(({ name }) => this.callFrom(leader)(name, (node) => node.adopt(topology))),
       );
     };
     return {
@@ -123,11 +123,13 @@ export class SetCluster {
       },
       reconcile,
       reach: async (names) => {
-        const asked = [...new Set(names)].filter((name) => this.members.some((one) => one.name === name));
-        const found = await Promise.allSettled(
-          asked.map((name) => call(name, (one) => this.replicaOf(one, call))),
+        const asked = [...new Set(names)].filter((name) =>
+          this.members.some((member) => member.name === name),
         );
-        const live = found.flatMap((one) => (one.status === 'fulfilled' ? one.value : []));
+        const found = await Promise.allSettled(
+          asked.map((name) => call(name, (node) => this.replicaOf(node, call))),
+        );
+        const live = found.flatMap((outcome) => (outcome.status === 'fulfilled' ? outcome.value : []));
         return { live, [Symbol.asyncDispose]: () => Promise.resolve() };
       },
       withTravel: (_, ms) => ms,
@@ -142,22 +144,23 @@ export class SetCluster {
       name,
       number,
       barrier: () => on((node) => node.barrier()),
-      lacking: (barriers) => on((node) => barriers.filter((one) => !node.hasApplied(one))),
+      lacking: (barriers) => on((node) => barriers.filter((barrier) => !node.hasApplied(barrier))),
       expedite: () => on(() => undefined),
       flush: () => on(() => undefined),
       hasUnapplied: ({ collections, away = [] }) =>
         on(({ tables }) =>
           [...tables.sources].some(
             ([origin, { missed }]) =>
-              !away.includes(this.nodes.get(origin)!.number) && collections.some((one) => missed.has(one)),
+              !away.includes(this.nodes.get(origin)!.number) &&
+              collections.some((collection) => missed.has(collection)),
           ),
         ),
       openSources: () =>
         on(
           ({ tables }) =>
             new Map(
-              [...tables.sources].flatMap(([origin, one]) =>
-                one.state === 'new' ? [] : [[origin, one.readKind]],
+              [...tables.sources].flatMap(([origin, source]) =>
+                source.state === 'new' ? [] : [[origin, source.readKind]],
               ),
             ),
         ),
@@ -217,7 +220,9 @@ export class SetCluster {
     await this.tries(() =>
       this.callFrom(leader)(node.name, () => random() < 0.5 && node.adopt(this.topology)),
     );
-    const origins = [...node.tables.sources.keys()].filter((one) => !this.stalled.has(`${one} ${node.name}`));
+    const origins = [...node.tables.sources.keys()].filter(
+      (origin) => !this.stalled.has(`${origin} ${node.name}`),
+    );
     await Promise.all([
       ...guardiansOf(node.topology, node.name).map((name) => this.tries(() => call(name, () => undefined))),
       ...origins.map((origin) => this.tries(() => node.follow(origin, call))),
@@ -232,7 +237,7 @@ export class SetCluster {
     for (const place of node.leftovers) await this.tries(() => node.clean(entryOf(topology, place), call));
     for (const from of [...shardMaps(topology).values()].flat()) {
       if (!from.replicas.includes(name) || node.stateOf(from)!.role !== 'joining') continue;
-      const replicas = from.replicas.filter((one) => one !== name);
+      const replicas = from.replicas.filter((replica) => replica !== name);
       await this.tries(() => changeEntry(port, { from, to: { replicas, next: null } }));
     }
     await reconcileHolder(port, { own: this.replicaOf(node, call), topology, signal: this.signal });

@@ -91,7 +91,7 @@ export class History {
         () => !isFormerHolder(cluster.topology, node.name) && node.leftovers.length === 0,
         patience,
       );
-      const logs = cluster.members.map((one) => cluster.replicaOf(one, cluster.callFrom(leader)));
+      const logs = cluster.members.map((member) => cluster.replicaOf(member, cluster.callFrom(leader)));
       await this.#insist(() =>
         cutover({
           origins: logs.filter(({ name }) => name === node.name),

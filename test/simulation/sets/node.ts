@@ -73,13 +73,13 @@ export class SetNode {
   get isComplete(): boolean {
     const { sources } = this.tables;
     return [...sources.values()].every(
-      (one) => one.state === 'valid' && one.missed.size === 0 && one.kind === one.readKind,
+      (source) => source.state === 'valid' && source.missed.size === 0 && source.kind === source.readKind,
     );
   }
 
   get leftovers(): (ShardPlace & ShardState)[] {
     return [...this.tables.roles.values()].filter(
-      (one) => one.role === 'leaving' || (one.role === 'none' && this.rowsOf(one).size > 0),
+      (state) => state.role === 'leaving' || (state.role === 'none' && this.rowsOf(state).size > 0),
     );
   }
 
@@ -159,14 +159,14 @@ export class SetNode {
       source.position += 1;
     }
     for (const collection of Array.from(source.missed)) {
-      const places = this.#applied.filter((one) => one.collection === collection);
+      const places = this.#applied.filter((applied) => applied.collection === collection);
       await call(origin, () => undefined);
       // Copy the rows and clear `missed` in one step, so that no new miss can be recorded in between.
       await call(origin, (from) => {
         if (!isCurrent() || source.state !== 'valid') return;
-        const now = this.#applied.filter((one) => one.collection === collection);
+        const now = this.#applied.filter((applied) => applied.collection === collection);
         for (const place of places) for (const id of from.rowsOf(place)) this.rowsOf(place).add(id);
-        if (now.every((one) => places.some(({ shard }) => shard === one.shard)))
+        if (now.every((applied) => places.some(({ shard }) => shard === applied.shard)))
           source.missed.delete(collection);
       });
     }
@@ -178,7 +178,7 @@ export class SetNode {
 
   #ends(origin: string, source: Source, call: Call): EdgeEnds<number> {
     const held = (): HeldShards[] =>
-      [...Map.groupBy(this.#applied, (one) => one.collection)].map(([collection, places]) => ({
+      [...Map.groupBy(this.#applied, (applied) => applied.collection)].map(([collection, places]) => ({
         collection,
         shards: places.map(({ shard }) => shard),
       }));

@@ -13,10 +13,10 @@ const list = command({
     cli.list(
       { items: await cli.client.aliases.list() },
       {
-        ALIAS: (one) => one.name,
-        COLLECTION: (one) => one.collection,
-        SINCE: (one) => one.since,
-        NOTE: (one) => (one.hidesCollection ? `hides the collection ${one.name}` : ''),
+        ALIAS: (alias) => alias.name,
+        COLLECTION: (alias) => alias.collection,
+        SINCE: (alias) => alias.since,
+        NOTE: (alias) => (alias.hidesCollection ? `hides the collection ${alias.name}` : ''),
       },
       'There is no alias yet. To make one: pgquorum aliases set docs docs_v1',
     ),
@@ -51,10 +51,11 @@ const change = command({
   details:
     'Each change is alias=collection, or alias=from:collection. Without a collection it removes the alias.',
   examples: ['pgquorum aliases change docs=docs_v1:docs_v2 notes=notes_v2 trial='],
-  run: async (given, cli) => {
-    const changes = given.changes.map((one) => {
-      const [, alias, before, collection] = /^(\w+)=(?:(\w+):)?(\w*)$/.exec(one) ?? [];
-      if (alias === undefined) throw usageError(`${one} is not alias=collection or alias=from:collection`);
+  run: async (args, cli) => {
+    const changes = args.changes.map((changeText) => {
+      const [, alias, before, collection] = /^(\w+)=(?:(\w+):)?(\w*)$/.exec(changeText) ?? [];
+      if (alias === undefined)
+        throw usageError(`${changeText} is not alias=collection or alias=from:collection`);
       return { alias, from: before, collection: collection === '' ? null : collection! };
     });
     const lines = changes.map(({ alias, collection }) =>

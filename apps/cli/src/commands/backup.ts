@@ -24,19 +24,19 @@ const list = command({
   about: 'List the backups, newest first',
   options: { target },
   examples: ['pgquorum backup list'],
-  run: async (given, cli) => {
-    const page = await cli.client.backups.list({ target: given.target });
+  run: async (args, cli) => {
+    const page = await cli.client.backups.list({ target: args.target });
     for (const id of page.damaged) cli.warn(`the manifest of ${id} cannot be read`);
     const table = cli.table(
       page.items,
       {
-        ID: (one) => one.id,
-        TIME: (one) => one.at,
-        SIZE: (one) => bytesText(one.bytes),
-        ROWS: (one) => rowsOf(one.collections),
-        ARCHIVE: (one) => one.archive,
-        COLLECTIONS: (one) => namesOf(one.collections),
-        WARNINGS: (one) => one.warnings.join('; '),
+        ID: (listed) => listed.id,
+        TIME: (listed) => listed.at,
+        SIZE: (listed) => bytesText(listed.bytes),
+        ROWS: (listed) => rowsOf(listed.collections),
+        ARCHIVE: (listed) => listed.archive,
+        COLLECTIONS: (listed) => namesOf(listed.collections),
+        WARNINGS: (listed) => listed.warnings.join('; '),
       },
       `${page.target} has no backup`,
     );
@@ -53,7 +53,7 @@ const verify = command({
   run: async ({ id, target, restore }, cli) => {
     if (id === undefined) {
       const page = await cli.client.backups.list({ target, limit: 1 });
-      id = [...page.items.map((one) => one.id), ...page.damaged].toSorted().at(-1);
+      id = [...page.items.map((listed) => listed.id), ...page.damaged].toSorted().at(-1);
       if (id === undefined) throw new CommandError('backup_not_found', `${page.target} has no backup`);
     }
     const found = await cli.follow<BackupVerified>(await cli.client.backups.verify(id, { target, restore }));
@@ -72,7 +72,7 @@ const verify = command({
 });
 
 function intervalText(ms: number): string {
-  const [unit, unitMs] = Object.entries(unitsMs).find(([, one]) => ms % one === 0)!;
+  const [unit, unitMs] = Object.entries(unitsMs).find(([, lengthMs]) => ms % lengthMs === 0)!;
   return `${ms / unitMs}${unit}`;
 }
 
@@ -91,8 +91,8 @@ function scheduleText({ schedule, running, nextAt, last, failure }: BackupSchedu
   });
 }
 
-const readLimit = (given: string) =>
-  /^\d+$/.test(given) ? (['count', Number(given)] as const) : (['ageMs', readDuration(given)] as const);
+const readLimit = (limit: string) =>
+  /^\d+$/.test(limit) ? (['count', Number(limit)] as const) : (['ageMs', readDuration(limit)] as const);
 
 const schedule = command({
   use: 'schedule',
@@ -134,8 +134,8 @@ export const backup = command({
   startsJob: true,
   commands: [list, verify, schedule],
   examples: ['pgquorum backup', 'pgquorum backup --collection docs', 'pgquorum backup list'],
-  run: async (given, cli) => {
-    const started = await cli.client.backups.create({ target: given.target, collections: given.collection });
+  run: async (args, cli) => {
+    const started = await cli.client.backups.create({ target: args.target, collections: args.collection });
     const made = await cli.follow<BackupResult>(started);
     for (const warning of made.warnings) cli.warn(warning);
     const rows = `${counted(rowsOf(made.collections), 'row')} of ${namesOf(made.collections)}`;

@@ -22,13 +22,13 @@ interface Phase {
   send(at: number): Promise<unknown>;
 }
 
-function phasesOf(client: PgquorumClient, name: string, given: Given<typeof options>): Phase[] {
-  const { rows, batch, requests } = given;
-  const vector = (): Float32Array => Float32Array.from({ length: given.dimension }, () => random() - 0.5);
+function phasesOf(client: PgquorumClient, name: string, args: Given<typeof options>): Phase[] {
+  const { rows, batch, requests } = args;
+  const vector = (): Float32Array => Float32Array.from({ length: args.dimension }, () => random() - 0.5);
   const write = async (first: number, count: number): Promise<void> => {
     const items = Array.from({ length: count }, (_, at) => ({ id: `r${first + at}`, embedding: vector() }));
-    const { results } = await client.vectors.upsert(name, items, { consistency: given.consistency });
-    const failed = results.find((one) => 'error' in one);
+    const { results } = await client.vectors.upsert(name, items, { consistency: args.consistency });
+    const failed = results.find((result) => 'error' in result);
     if (failed !== undefined) throw new CommandError(failed.error.code, failed.error.detail);
   };
   const single = { requests, rows: requests };
@@ -73,7 +73,7 @@ export const bench = command({
   details: 'The vectors are random, which is the hardest case for an index. The rate of batches counts rows.',
   options,
   examples: ['pgquorum bench', 'pgquorum bench --rows 100000 --dimension 768 --consistency all'],
-  run: async (given, cli) => {
+  run: async (args, cli) => {
     const name = `bench_${randomId().slice(0, 8)}`;
     const stop = new AbortController();
     using _ = cli.onInterrupt(() =>
@@ -83,12 +83,11 @@ export const bench = command({
     // `client` is never aborted, so the command always knows whether it has created the collection, and can drop it.
     const client = cli.connect();
     cli.graceMs = 60_000;
-    await client.collections.put(name, { dimension: given.dimension });
+    await client.collections.put(name, { dimension: args.dimension });
     const items = [];
     try {
       cli.note(`measuring with the collection ${name}`);
-      for (const phase of phasesOf(load, name, given))
-        items.push(await measure(phase, given.concurrency, cli));
+      for (const phase of phasesOf(load, name, args)) items.push(await measure(phase, args.concurrency, cli));
     } finally {
       stop.abort();
       await client.collections
@@ -98,13 +97,13 @@ export const bench = command({
     cli.list(
       { items },
       {
-        PHASE: (one) => one.name,
-        REQUESTS: (one) => one.requests,
-        'PER SECOND': (one) => one.perSecond,
-        'P50 MS': (one) => one.p50Ms,
-        'P95 MS': (one) => one.p95Ms,
-        'P99 MS': (one) => one.p99Ms,
-        'MAX MS': (one) => one.maxMs,
+        PHASE: (phase) => phase.name,
+        REQUESTS: (phase) => phase.requests,
+        'PER SECOND': (phase) => phase.perSecond,
+        'P50 MS': (phase) => phase.p50Ms,
+        'P95 MS': (phase) => phase.p95Ms,
+        'P99 MS': (phase) => phase.p99Ms,
+        'MAX MS': (phase) => phase.maxMs,
       },
       'none',
     );

@@ -12,11 +12,11 @@ const list = command({
     cli.list(
       await cli.client.clashes.list({ collection }),
       {
-        ID: (one) => one.id,
-        COLLECTION: (one) => one.collection,
-        INDEX: (one) => one.index,
-        KEYS: (one) => one.keys.join(' and '),
-        SINCE: (one) => agoText(one.since),
+        ID: (clash) => clash.id,
+        COLLECTION: (clash) => clash.collection,
+        INDEX: (clash) => clash.index,
+        KEYS: (clash) => clash.keys.join(' and '),
+        SINCE: (clash) => agoText(clash.since),
       },
       'no clash',
     ),

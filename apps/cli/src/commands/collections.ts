@@ -66,18 +66,18 @@ const changeable = {
 };
 
 /** Merges options such as `--index` into the JSON of `--definition`. If both set a value, the option wins. */
-function changeOf(given: Given<typeof changeable>): Partial<CollectionRequest> {
-  const { definition, index, textSearch, metadataIndex, rangeFields, conflicts, writes, coordinator } = given;
+function changeOf(args: Given<typeof changeable>): Partial<CollectionRequest> {
+  const { definition, index, textSearch, metadataIndex, rangeFields, conflicts, writes, coordinator } = args;
   return {
     ...definition,
     ...(index && { index: { ...definition?.index, type: index } }),
-    ...(given.quantization && { quantization: given.quantization }),
+    ...(args.quantization && { quantization: args.quantization }),
     ...(conflicts && { conflicts: { ...definition?.conflicts, strategy: conflicts } }),
     ...(textSearch && { textSearch: { language: definition?.textSearch?.language, field: textSearch } }),
     ...(metadataIndex && { metadataIndex }),
-    ...(given.noMetadataIndex && { metadataIndex: false }),
+    ...(args.noMetadataIndex && { metadataIndex: false }),
     ...(rangeFields && { rangeFields }),
-    ...(given.consistency && { consistency: given.consistency }),
+    ...(args.consistency && { consistency: args.consistency }),
     ...(writes && { writes }),
     ...(coordinator && { coordinator }),
   };
@@ -100,16 +100,17 @@ const list = command({
     cli.list(
       { items: await cli.client.collections.sizes() },
       {
-        NAME: (one) => one.name,
-        ROWS: (one) => one.size?.rows,
-        SIZE: (one) => one.size && bytesText(one.size.bytes),
+        NAME: (collection) => collection.name,
+        ROWS: (collection) => collection.size?.rows,
+        SIZE: (collection) => collection.size && bytesText(collection.size.bytes),
         VECTORS: vectorsText,
-        METRIC: (one) => one.definition.metric,
+        METRIC: (collection) => collection.definition.metric,
         INDEX: ({ definition }) => [definition.index.type, definition.quantization ?? []].flat().join(', '),
-        SHARDS: (one) => one.shards,
-        REPLICAS: (one) => String(one.definition.replicationFactor ?? 'all'),
-        CONFLICTS: (one) => one.definition.conflicts.strategy,
-        WRITES: (one) => (one.definition.readOnly === true ? 'read-only' : one.definition.writes),
+        SHARDS: (collection) => collection.shards,
+        REPLICAS: (collection) => String(collection.definition.replicationFactor ?? 'all'),
+        CONFLICTS: (collection) => collection.definition.conflicts.strategy,
+        WRITES: (collection) =>
+          collection.definition.readOnly === true ? 'read-only' : collection.definition.writes,
       },
       'There is no collection yet. To make one: pgquorum collections create docs --dimension 768',
     ),
@@ -117,15 +118,15 @@ const list = command({
 
 const indexStatesText = (states: readonly VectorIndexState[], cli: Cli): string =>
   cli.table(states, {
-    NODE: (one) => one.node,
-    QUANTIZATION: (one) => one.quantization ?? 'no graph yet',
-    'WAITING ROWS': (one) => one.waiting,
-    LIMIT: (one) => one.waitingMax,
+    NODE: (state) => state.node,
+    QUANTIZATION: (state) => state.quantization ?? 'no graph yet',
+    'WAITING ROWS': (state) => state.waiting,
+    LIMIT: (state) => state.waitingMax,
     BUILD: ({ buildProgress, buildWaits }) =>
       buildProgress === null
         ? null
         : `${Math.floor(100 * buildProgress)} %${buildWaits ? ', waits for older transactions' : ''}`,
-    PROBLEM: (one) => one.problem,
+    PROBLEM: (state) => state.problem,
   });
 
 const show = command({
@@ -134,28 +135,29 @@ const show = command({
   examples: ['pgquorum collections show docs'],
   run: async ({ collection }, cli) => {
     const found = await cli.client.collections.get(collection);
-    const { definition: one } = found;
+    const { definition } = found;
     const fields = fieldsText({
       name: found.name,
       rows: found.rows,
       size: bytesText(found.bytes),
-      vectors: `${vectorsText(found)}, ${one.metric}`,
-      index: partsText(one.index),
-      quantization: one.quantization ?? (one.index.type === 'async' ? 'each node chooses' : undefined),
-      'metadata index': one.metadataIndex,
-      'range fields': one.rangeFields?.join(', '),
-      'text search': one.textSearch && partsText(one.textSearch),
-      embedder: one.embedder && partsText({ ...one.embedder }),
-      'moving to': one.nextEmbedder?.model,
-      tenant: one.tenant && partsText(one.tenant),
-      shards: `${found.shards}, each on ${one.replicationFactor ?? 'all'} nodes`,
-      partitioning: one.partitioning && partsText(one.partitioning),
-      writes: one.writes,
-      'read-only': one.readOnly,
-      coordinator: one.coordinator,
-      consistency: one.consistency,
-      conflicts: partsText(one.conflicts),
-      attached: one.attached && partsText(one.attached),
+      vectors: `${vectorsText(found)}, ${definition.metric}`,
+      index: partsText(definition.index),
+      quantization:
+        definition.quantization ?? (definition.index.type === 'async' ? 'each node chooses' : undefined),
+      'metadata index': definition.metadataIndex,
+      'range fields': definition.rangeFields?.join(', '),
+      'text search': definition.textSearch && partsText(definition.textSearch),
+      embedder: definition.embedder && partsText({ ...definition.embedder }),
+      'moving to': definition.nextEmbedder?.model,
+      tenant: definition.tenant && partsText(definition.tenant),
+      shards: `${found.shards}, each on ${definition.replicationFactor ?? 'all'} nodes`,
+      partitioning: definition.partitioning && partsText(definition.partitioning),
+      writes: definition.writes,
+      'read-only': definition.readOnly,
+      coordinator: definition.coordinator,
+      consistency: definition.consistency,
+      conflicts: partsText(definition.conflicts),
+      attached: definition.attached && partsText(definition.attached),
       created: found.createdAt,
     });
     const { vectorIndex = [], embedding = [] } = found;
@@ -182,23 +184,23 @@ const create = command({
     ...changeable,
   },
   examples: ['pgquorum collections create docs --dimension 768 --text-search title'],
-  run: async (given, cli) => {
-    const rest = changeOf(given);
-    const dimension = given.dimension ?? rest.dimension;
-    const { embed: field, endpoint: at = rest.embedder?.endpoint } = given;
+  run: async (args, cli) => {
+    const rest = changeOf(args);
+    const dimension = args.dimension ?? rest.dimension;
+    const { embed: field, endpoint: at = rest.embedder?.endpoint } = args;
     const embedder = field === undefined ? rest.embedder : { ...rest.embedder, field, endpoint: at };
     if ((dimension ?? embedder) === undefined)
       throw usageError('--dimension is missing', 'For a collection of texts, give --embed instead.');
-    if (field === undefined && given.endpoint !== undefined) throw usageError('--endpoint needs --embed');
-    const made = await cli.client.collections.put(given.name, {
+    if (field === undefined && args.endpoint !== undefined) throw usageError('--endpoint needs --embed');
+    const made = await cli.client.collections.put(args.name, {
       ...rest,
       dimension,
       embedder,
-      metric: given.metric ?? rest.metric,
-      vectorType: given.vectorType ?? rest.vectorType,
-      shards: given.shards ?? rest.shards,
-      replicationFactor: given.replicationFactor ?? rest.replicationFactor,
-      tenant: given.tenantField === undefined ? rest.tenant : { field: given.tenantField },
+      metric: args.metric ?? rest.metric,
+      vectorType: args.vectorType ?? rest.vectorType,
+      shards: args.shards ?? rest.shards,
+      replicationFactor: args.replicationFactor ?? rest.replicationFactor,
+      tenant: args.tenantField === undefined ? rest.tenant : { field: args.tenantField },
     });
     cli.print(made, `collection ${made.name} is ready: ${vectorsText(made)}, ${made.definition.metric}`);
   },
@@ -220,18 +222,18 @@ const change = command({
     'pgquorum collections change docs --quantization halfvec --range-fields price,year',
     'pgquorum collections change accounts --counters balance --merge-columns on',
   ],
-  run: async (given, cli) => {
-    const common = changeOf(given);
-    const { clashes, lostWrites } = given;
-    const rules = { ...(clashes && { clashes }), ...(lostWrites && { lostWrites }), ...mergingOf(given) };
+  run: async (args, cli) => {
+    const common = changeOf(args);
+    const { clashes, lostWrites } = args;
+    const rules = { ...(clashes && { clashes }), ...(lostWrites && { lostWrites }), ...mergingOf(args) };
     const request: CollectionChange = {
       ...common,
       ...(Object.keys(rules).length > 0 && { conflicts: { ...common.conflicts, ...rules } }),
-      ...(given.replicationFactor !== undefined && { replicationFactor: given.replicationFactor }),
-      ...(given.readOnly && { readOnly: given.readOnly === 'on' }),
+      ...(args.replicationFactor !== undefined && { replicationFactor: args.replicationFactor }),
+      ...(args.readOnly && { readOnly: args.readOnly === 'on' }),
     };
     if (Object.keys(request).length === 0) throw usageError('name what is to change');
-    const { job, ...changed } = await cli.client.collections.change(given.collection, request);
+    const { job, ...changed } = await cli.client.collections.change(args.collection, request);
     if (job !== undefined) await cli.follow({ job });
     cli.print(changed, `collection ${changed.name} is changed`);
   },
@@ -278,16 +280,16 @@ export const collections = group('collections', 'List, create, change and drop c
 
 function rowsText(rows: NonNullable<AttachPreview['rows']>, cli: Cli): string {
   const nodes = cli.table(rows.nodes, {
-    NODE: (one) => one.node,
-    ROWS: (one) => one.rows,
-    'ONLY HERE': (one) => one.onlyHere,
-    'WOULD WIN': (one) => one.wins,
+    NODE: (node) => node.node,
+    ROWS: (node) => node.rows,
+    'ONLY HERE': (node) => node.onlyHere,
+    'WOULD WIN': (node) => node.wins,
   });
   const sum = `Keys on several nodes: ${countText(rows.shared)}, of which ${countText(rows.differing)} differ.`;
   const samples = cli.table(rows.samples, {
-    KEY: (one) => one.key,
-    NODES: (one) => one.nodes,
-    WINNER: (one) => one.winner,
+    KEY: (sample) => sample.key,
+    NODES: (sample) => sample.nodes,
+    WINNER: (sample) => sample.winner,
   });
   return [nodes, sum, ...(rows.samples.length === 0 ? [] : [samples])].join('\n');
 }
@@ -379,27 +381,26 @@ export const attach = command({
     'pgquorum attach --schema public --fix',
     'pgquorum attach public.papers --merge all --updated-at updated_at --dry-run',
   ],
-  run: async (given, cli) => {
-    if (given.schema !== undefined && Object.keys(mergingOf(given)).length > 0)
+  run: async (args, cli) => {
+    if (args.schema !== undefined && Object.keys(mergingOf(args)).length > 0)
       throw usageError(
         '--counters, --merge-columns and --together are for one table',
         'Attach the schema first. Then use pgquorum collections change for each such table.',
       );
-    if (given.schema !== undefined)
-      return attachSchemas({ ...given, schema: given.schema }, cli, refusalsText);
-    if (given.table === undefined || given.fix || given.exclude !== undefined || given.from !== undefined)
+    if (args.schema !== undefined) return attachSchemas({ ...args, schema: args.schema }, cli, refusalsText);
+    if (args.table === undefined || args.fix || args.exclude !== undefined || args.from !== undefined)
       throw usageError(
         'name a table, or a schema with --schema',
         '--exclude, --from and --fix need --schema.',
       );
-    const { merge, embedding, metadata, shards } = given;
-    const table = given.table.includes('.') ? given.table : `public.${given.table}`;
-    const name = given.as ?? table.slice(table.indexOf('.') + 1);
-    const conflicts = { strategy: given.conflicts, ...mergingOf(given) };
+    const { merge, embedding, metadata, shards } = args;
+    const table = args.table.includes('.') ? args.table : `public.${args.table}`;
+    const name = args.as ?? table.slice(table.indexOf('.') + 1);
+    const conflicts = { strategy: args.conflicts, ...mergingOf(args) };
     const allow = {
-      uniqueConstraints: given.allowUniqueConstraints,
-      sequences: given.allowSequences,
-      triggers: given.allowTrigger,
+      uniqueConstraints: args.allowUniqueConstraints,
+      sequences: args.allowSequences,
+      triggers: args.allowTrigger,
     };
     const request = {
       table,
@@ -409,12 +410,12 @@ export const attach = command({
       shards,
       conflicts,
       allow,
-      metric: given.metric,
-      updatedAtColumn: given.updatedAt,
-      tenant: given.tenantColumn === undefined ? undefined : { column: given.tenantColumn },
+      metric: args.metric,
+      updatedAtColumn: args.updatedAt,
+      tenant: args.tenantColumn === undefined ? undefined : { column: args.tenantColumn },
     };
     const { client } = cli;
-    if (given.dryRun) return previewAttach(name, request, cli);
+    if (args.dryRun) return previewAttach(name, request, cli);
     if (merge?.startsWith('only:') === true)
       await cli.confirm(
         `This deletes the rows of ${table} on all nodes except ${merge.slice('only:'.length)}.`,
@@ -436,7 +437,7 @@ export const attach = command({
  * the plain table is left without a vector index.
  */
 async function confirmLossOfIndex(name: string, cli: Cli): Promise<void> {
-  const found = (await cli.client.collections.list()).find((one) => one.name === name);
+  const found = (await cli.client.collections.list()).find((collection) => collection.name === name);
   if (found?.definition.index.type !== 'async') return;
   const remedy =
     found.definition.attached === undefined

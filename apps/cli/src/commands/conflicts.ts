@@ -12,8 +12,8 @@ import { embedding, metadata } from './vectors.ts';
 
 /** An option for a point in time. A duration means "that long ago". Other texts go to the gateway unchanged. */
 const moment = (about: string) =>
-  option('time', about, (given) =>
-    /^[\d.]+[a-z]+$/.test(given) ? new Date(wallClockMs() - readDuration(given)).toISOString() : given,
+  option('time', about, (time) =>
+    /^[\d.]+[a-z]+$/.test(time) ? new Date(wallClockMs() - readDuration(time)).toISOString() : time,
   );
 
 const filters = {
@@ -37,17 +37,17 @@ const list = command({
   about: 'List conflicts, newest first',
   options: { ...selecting, ...pageOptions },
   examples: ['pgquorum conflicts', 'pgquorum conflicts list --collection docs --state open --since 2h'],
-  run: async (given, cli) =>
+  run: async (args, cli) =>
     cli.list(
-      await cli.client.conflicts.list({ ...selectionOf(given), limit: given.limit, cursor: given.cursor }),
+      await cli.client.conflicts.list({ ...selectionOf(args), limit: args.limit, cursor: args.cursor }),
       {
-        ID: (one) => one.id,
-        COLLECTION: (one) => one.collection,
-        KEY: (one) => one.key,
-        KIND: (one) => one.kind,
-        STATE: (one) => one.state,
-        LOSER: (one) => one.loser.version.origin,
-        FOUND: (one) => agoText(one.foundAt),
+        ID: (conflict) => conflict.id,
+        COLLECTION: (conflict) => conflict.collection,
+        KEY: (conflict) => conflict.key,
+        KIND: (conflict) => conflict.kind,
+        STATE: (conflict) => conflict.state,
+        LOSER: (conflict) => conflict.loser.version.origin,
+        FOUND: (conflict) => agoText(conflict.foundAt),
       },
       'no conflict',
     ),
@@ -86,10 +86,10 @@ const show = command({
 });
 
 /** Returns the filter that selects several conflicts, or null if the user gave the id of a single conflict. */
-function manyOf(given: Given<typeof selecting> & { readonly id?: string }): ConflictSelection | null {
-  const selection = selectionOf(given);
-  if (given.id !== undefined && Object.values(selection).every((value) => value === undefined)) return null;
-  if (given.id !== undefined || selection.collection === undefined)
+function manyOf(args: Given<typeof selecting> & { readonly id?: string }): ConflictSelection | null {
+  const selection = selectionOf(args);
+  if (args.id !== undefined && Object.values(selection).every((value) => value === undefined)) return null;
+  if (args.id !== undefined || selection.collection === undefined)
     throw usageError('give the id of one conflict, or select conflicts with --collection');
   return { ...selection, collection: selection.collection };
 }
@@ -126,10 +126,10 @@ const restore = command({
   destroys: true,
   startsJob: true,
   examples: ['pgquorum conflicts restore $ID', 'pgquorum conflicts restore --collection docs --origin n1'],
-  run: async (given, cli) => {
-    const selection = manyOf(given);
+  run: async (args, cli) => {
+    const selection = manyOf(args);
     if (selection !== null) return decideMany('restore', selection, cli);
-    const done = await cli.client.conflicts.restore(given.id!);
+    const done = await cli.client.conflicts.restore(args.id!);
     const undo = done.replaced === null ? '' : `\nTo undo this: pgquorum conflicts restore ${done.replaced}`;
     return cli.print(done, `${done.key} of ${done.collection} is restored${undo}`);
   },
@@ -146,17 +146,17 @@ const resolve = command({
     `pgquorum conflicts resolve $ID --metadata '{"title": "Both"}'`,
     'pgquorum conflicts resolve --collection docs',
   ],
-  run: async (given, cli) => {
-    const selection = manyOf(given);
+  run: async (args, cli) => {
+    const selection = manyOf(args);
     const resolution = {
-      metadata: given.metadata,
-      embedding: given.embedding,
-      deleted: given.delete || undefined,
+      metadata: args.metadata,
+      embedding: args.embedding,
+      deleted: args.delete || undefined,
     };
     if (selection !== null && Object.values(resolution).some((value) => value !== undefined))
       throw usageError('--metadata, --embedding and --delete need the id of one conflict');
     if (selection !== null) return decideMany('resolve', selection, cli);
-    const done = await cli.client.conflicts.resolve(given.id!, resolution);
+    const done = await cli.client.conflicts.resolve(args.id!, resolution);
     return cli.print(
       done,
       `resolved ${counted(done.resolved.length, 'conflict')} of ${done.key} in ${done.collection}`,
@@ -195,12 +195,12 @@ const listLetters = command({
         cursor,
       }),
       {
-        ID: (one) => one.id,
-        EDGE: (one) => `${one.origin} to ${one.node}`,
-        COLLECTION: (one) => one.collection,
-        KEY: (one) => one.key,
-        SINCE: (one) => agoText(one.at),
-        REASON: (one) => one.message,
+        ID: (letter) => letter.id,
+        EDGE: (letter) => `${letter.origin} to ${letter.node}`,
+        COLLECTION: (letter) => letter.collection,
+        KEY: (letter) => letter.key,
+        SINCE: (letter) => agoText(letter.at),
+        REASON: (letter) => letter.message,
       },
       'no dead letter',
     ),

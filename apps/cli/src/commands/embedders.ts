@@ -18,17 +18,17 @@ const embedderOptions = {
   dimensions: integer('Asks the endpoint for shortened vectors', 1),
 };
 
-const embedderOf = (given: EmbedderRequest): EmbedderRequest =>
+const embedderOf = (request: EmbedderRequest): EmbedderRequest =>
   Object.fromEntries(
-    Object.entries(given).filter(([name, value]) => name in embedderOptions && value !== undefined),
+    Object.entries(request).filter(([name, value]) => name in embedderOptions && value !== undefined),
   );
 
 export const embeddingStatesText = (states: readonly EmbeddingState[], cli: Cli): string =>
   cli.table(states, {
-    NODE: (one) => one.node,
-    'WITHOUT EMBEDDING': (one) => one.waiting,
-    FAILED: (one) => one.failed,
-    PROBLEM: (one) => one.problem ?? (one.error && `row ${one.failedKey}: ${one.error}`),
+    NODE: (state) => state.node,
+    'WITHOUT EMBEDDING': (state) => state.waiting,
+    FAILED: (state) => state.failed,
+    PROBLEM: (state) => state.problem ?? (state.error && `row ${state.failedKey}: ${state.error}`),
   });
 
 export const embedders = command({
@@ -38,7 +38,7 @@ export const embedders = command({
   run: async (_, cli) =>
     cli.list(
       { items: await cli.client.collections.embedders() },
-      { NAME: (one) => one.name, MODEL: (one) => one.model },
+      { NAME: (embedder) => embedder.name, MODEL: (embedder) => embedder.model },
       'There is none. Set PGQUORUM_EMBEDDERS, or start pgquorum with --local-model.',
     ),
 });
@@ -50,12 +50,12 @@ export const embed = command({
     'Rows without an embedding then get one. Those that have one keep it, so it must be of the same model.',
   options: { ...embedderOptions, off: flag('Remove the embedder; the embeddings stay') },
   examples: ['pgquorum collections embed papers --column abstract', 'pgquorum collections embed docs --off'],
-  run: async (given, cli) => {
-    const embedder = embedderOf(given);
-    if (given.off === Object.keys(embedder).length > 0)
+  run: async (args, cli) => {
+    const embedder = embedderOf(args);
+    if (args.off === Object.keys(embedder).length > 0)
       throw usageError('give --field or --column, or only --off');
-    const changed = await cli.client.collections.change(given.collection, {
-      embedder: given.off ? null : embedder,
+    const changed = await cli.client.collections.change(args.collection, {
+      embedder: args.off ? null : embedder,
     });
     const now = changed.definition.embedder;
     cli.print(
@@ -80,10 +80,10 @@ export const reembed = command({
   },
   startsJob: true,
   examples: ['pgquorum collections reembed docs --model text-embedding-3-large'],
-  run: async (given, cli) => {
-    const { collection, into, allowMissing } = given;
+  run: async (args, cli) => {
+    const { collection, into, allowMissing } = args;
     const started = await cli.client.collections.reembed(collection, {
-      ...embedderOf(given),
+      ...embedderOf(args),
       into,
       allowMissing,
     });

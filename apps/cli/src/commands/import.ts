@@ -54,20 +54,19 @@ export const importFiles = command({
     'pgquorum import articles articles.csv --create --text body',
     'pgquorum import docs - < docs.ndjson',
   ],
-  run: async (given, cli) => {
-    if (given.rowNumbers && given.id !== undefined)
+  run: async (args, cli) => {
+    if (args.rowNumbers && args.id !== undefined)
       throw usageError('--id and --row-numbers exclude each other');
-    if (given.text !== undefined && given.embedding !== undefined)
+    if (args.text !== undefined && args.embedding !== undefined)
       throw usageError('--embedding and --text exclude each other');
-    if (given.with !== undefined && given.file.length > 1)
-      throw usageError('--with belongs to a single file');
+    if (args.with !== undefined && args.file.length > 1) throw usageError('--with belongs to a single file');
     for (const name of ['metric', 'endpoint'] as const)
-      if (given[name] !== undefined && !given.create) throw usageError(`--${name} needs --create`);
+      if (args[name] !== undefined && !args.create) throw usageError(`--${name} needs --create`);
     const { ColumnError, FileError } = await import('../../../../libs/files/table.ts');
     try {
       // Opens all files first, so that a misspelled file name is noticed before anything is written.
-      const files = await Promise.all(given.file.map(fileAt));
-      return await (given.dryRun ? preview(given, files, cli) : write(given, files, cli));
+      const files = await Promise.all(args.file.map(fileAt));
+      return await (args.dryRun ? preview(args, files, cli) : write(args, files, cli));
     } catch (cause) {
       if (!(cause instanceof FileError)) throw cause;
       const more =
@@ -100,13 +99,13 @@ async function fileAt(path: string): Promise<DataFile> {
 const webStream = (chunks: AsyncIterable<Uint8Array>): ReadableStream<Uint8Array> =>
   ReadableStream.from(chunks);
 
-async function open(given: ImportOptions, file: DataFile, into?: Collection): Promise<Source> {
+async function open(args: ImportOptions, file: DataFile, into?: Collection): Promise<Source> {
   const { openSource } = await import('../../../../libs/files/source.ts');
-  const { embedding, metadata, idPrefix } = given;
-  const side = given.with === undefined ? undefined : await fileAt(given.with);
-  const texts = { text: given.text, field: into?.definition.embedder?.field };
+  const { embedding, metadata, idPrefix } = args;
+  const side = args.with === undefined ? undefined : await fileAt(args.with);
+  const texts = { text: args.text, field: into?.definition.embedder?.field };
   return openSource(file, {
-    id: given.rowNumbers ? null : given.id,
+    id: args.rowNumbers ? null : args.id,
     embedding,
     metadata,
     idPrefix,
@@ -122,14 +121,14 @@ const described = ({ name, format, id, embedding, text: texts, shape }: Source):
       (shape?.dimension === undefined ? '' : ` (${counted(shape.dimension, 'dimension')})`),
   );
 
-async function preview(given: ImportOptions, files: readonly DataFile[], cli: Cli): Promise<void> {
+async function preview(args: ImportOptions, files: readonly DataFile[], cli: Cli): Promise<void> {
   for (const file of files) {
-    const source = await open(given, file);
+    const source = await open(args, file);
     await source.close();
     const { name, format, total, columns, id, embedding, shape } = source;
-    const rows = source.sample.slice(0, 5).map((one) => {
-      const { place, problem } = one;
-      return problem === undefined ? { id: one.item.id, metadata: one.item.metadata } : { place, problem };
+    const rows = source.sample.slice(0, 5).map((row) => {
+      const { place, problem } = row;
+      return problem === undefined ? { id: row.item.id, metadata: row.item.metadata } : { place, problem };
     });
     const table = cli.table(rows, { ID: (row) => row.id, METADATA: (row) => row.metadata ?? row.problem });
     cli.print(
@@ -170,25 +169,25 @@ async function confirmNumbers({ collection, idPrefix = '' }: ImportOptions, cli:
     );
 }
 
-async function write(given: ImportOptions, files: readonly DataFile[], cli: Cli): Promise<number> {
+async function write(args: ImportOptions, files: readonly DataFile[], cli: Cli): Promise<number> {
   const { importSource } = await import('../../../../libs/files/import.ts');
-  let collection = (await cli.client.collections.list()).find(({ name }) => name === given.collection);
+  let collection = (await cli.client.collections.list()).find(({ name }) => name === args.collection);
   let last: FileProgress | undefined;
   for (const [at, file] of files.entries()) {
-    const source = await open(given, file, collection);
+    const source = await open(args, file, collection);
     try {
       cli.note(described(source));
-      collection ??= await created(given, source, cli);
-      if (source.id === null && at === 0) await confirmNumbers(given, cli);
+      collection ??= await created(args, source, cli);
+      if (source.id === null && at === 0) await confirmNumbers(args, cli);
       using bar = cli.progress(files.length === 1 ? 'import' : `file ${at + 1} of ${files.length}`);
       bar.update({ done: 0, total: source.total, unit: 'rows' });
       const onProgress = (rows: Pick<FileProgress, 'done' | 'total'>) =>
         bar.update({ ...rows, unit: 'rows' });
-      const sent = { before: last, consistency: given.consistency, onProgress };
+      const sent = { before: last, consistency: args.consistency, onProgress };
       for await (const progress of importSource(cli.client, collection, source, sent)) {
         const { failures } = progress;
-        for (const one of cli.options.json ? [] : failures.slice(last?.failures.length))
-          cli.warn(oneLine(`${one.place}: ${one.problem}`));
+        for (const failure of cli.options.json ? [] : failures.slice(last?.failures.length))
+          cli.warn(oneLine(`${failure.place}: ${failure.problem}`));
         last = progress;
       }
     } catch (cause) {
@@ -200,7 +199,7 @@ async function write(given: ImportOptions, files: readonly DataFile[], cli: Cli)
     }
   }
   const { written, failed, failures } = last!;
-  const summary = `imported ${counted(written, 'row')} into ${given.collection}`;
+  const summary = `imported ${counted(written, 'row')} into ${args.collection}`;
   cli.print(
     { written, failed, failures },
     failed === 0 ? summary : `${summary}; ${countText(failed)} failed`,

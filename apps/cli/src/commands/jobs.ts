@@ -17,11 +17,11 @@ const list = command({
     cli.list(
       await cli.client.jobs.list({ state, kind, limit, cursor }),
       {
-        ID: (one) => one.id,
-        KIND: (one) => one.kind,
-        STATE: (one) => stateText(one.state),
-        STARTED: (one) => agoText(one.createdAt),
-        PROGRESS: (one) => one.error?.detail ?? progressText(one.progress),
+        ID: (job) => job.id,
+        KIND: (job) => job.kind,
+        STATE: (job) => stateText(job.state),
+        STARTED: (job) => agoText(job.createdAt),
+        PROGRESS: (job) => job.error?.detail ?? progressText(job.progress),
       },
       'no job',
     ),

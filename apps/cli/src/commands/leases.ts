@@ -16,15 +16,16 @@ export const leases = command({
     const items: LeaseInfo[] = cli.hasDatabases
       ? await (await import('../direct/leases.ts')).listLeases(prefix)
       : [];
-    if (!cli.hasDatabases) for await (const one of cli.client.leases.all({ prefix })) items.push(one);
+    if (!cli.hasDatabases)
+      for await (const leaseInfo of cli.client.leases.all({ prefix })) items.push(leaseInfo);
     const table = cli.table(
       items,
       {
-        RESOURCE: (one) => one.resource,
-        HOLDER: (one) => one.holder,
-        EPOCH: (one) => one.epoch,
-        SINCE: (one) => one.since,
-        WAITING: (one) => one.waiting.join(', '),
+        RESOURCE: (leaseInfo) => leaseInfo.resource,
+        HOLDER: (leaseInfo) => leaseInfo.holder,
+        EPOCH: (leaseInfo) => leaseInfo.epoch,
+        SINCE: (leaseInfo) => leaseInfo.since,
+        WAITING: (leaseInfo) => leaseInfo.waiting.join(', '),
       },
       prefix?.startsWith('pgquorum:')
         ? 'no lease is held'
@@ -48,10 +49,10 @@ const run = command({
     noWait: flag('Do not wait if somebody holds the lease'),
   },
   examples: ['pgquorum lease run nightly-report --no-wait -- ./report.sh'],
-  run: async ({ noWait, waitMs, ...given }, cli) => {
+  run: async ({ noWait, waitMs, ...args }, cli) => {
     if (noWait && waitMs !== undefined) throw usageError('--wait-ms and --no-wait exclude each other');
     const { runWithLease } = await import('../direct/leases.ts');
-    return runWithLease({ ...given, waitMs: noWait ? 0 : (waitMs ?? Infinity) }, cli);
+    return runWithLease({ ...args, waitMs: noWait ? 0 : (waitMs ?? Infinity) }, cli);
   },
 });
 

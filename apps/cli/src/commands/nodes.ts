@@ -21,7 +21,7 @@ const list = command({
   examples: ['pgquorum nodes'],
   run: async (_, cli) => {
     const [nodes, topology] = await Promise.all([cli.client.cluster.nodes(), cli.client.cluster.topology()]);
-    const decided = new Map(topology.nodes.map((one) => [one.name, one]));
+    const decided = new Map(topology.nodes.map((node) => [node.name, node]));
     const roleOf = (id: string) => ({
       role: decided.get(id)?.role,
       leader: topology.leader === id,
@@ -36,20 +36,20 @@ const list = command({
         zone,
         status: liveness === 'up' ? 'alive' : liveness,
       }));
-    const items = [...nodes, ...witnesses].map((one) => ({ ...one, ...roleOf(one.id) }));
-    const measured = (id: string) => nodes.find((one) => one.id === id);
+    const items = [...nodes, ...witnesses].map((node) => ({ ...node, ...roleOf(node.id) }));
+    const measured = (id: string) => nodes.find((node) => node.id === id);
     cli.list(
       { items },
       {
-        NAME: (one) => one.id,
-        ZONE: (one) => one.zone,
-        STATUS: (one) => stateText(one.status),
-        ROLE: (one) => (one.leader ? 'leader' : one.role),
-        LAG: (one) => (one.lagMs === null ? null : durationText(one.lagMs)),
-        ...(topology.sets.length > 0 && { PEERS: (one: (typeof items)[number]) => one.peers.length }),
-        SHARDS: (one) => measured(one.id)?.shards,
-        CONFLICTS: (one) => measured(one.id)?.openConflicts,
-        'DEAD LETTERS': (one) => measured(one.id)?.deadLetters,
+        NAME: (node) => node.id,
+        ZONE: (node) => node.zone,
+        STATUS: (node) => stateText(node.status),
+        ROLE: (node) => (node.leader ? 'leader' : node.role),
+        LAG: (node) => (node.lagMs === null ? null : durationText(node.lagMs)),
+        ...(topology.sets.length > 0 && { PEERS: (node: (typeof items)[number]) => node.peers.length }),
+        SHARDS: (node) => measured(node.id)?.shards,
+        CONFLICTS: (node) => measured(node.id)?.openConflicts,
+        'DEAD LETTERS': (node) => measured(node.id)?.deadLetters,
       },
       'no node',
     );
@@ -60,9 +60,9 @@ const roleText = ({ name, role }: NodeRole): string => `${name} is a ${role}`;
 
 const sequencesFlag = flag('Accept sequences that give the same numbers on several nodes');
 
-const joinOptions = (given: { readonly withoutShards?: boolean; readonly allowSequences: boolean }) => ({
-  ...(given.allowSequences && { allow: { sequences: true } }),
-  ...(given.withoutShards === true && { takesShards: false }),
+const joinOptions = (args: { readonly withoutShards?: boolean; readonly allowSequences: boolean }) => ({
+  ...(args.allowSequences && { allow: { sequences: true } }),
+  ...(args.withoutShards === true && { takesShards: false }),
 });
 
 const add = command({
@@ -182,9 +182,9 @@ const sets = command({
     cli.list(
       { items: topology.sets },
       {
-        FACTOR: (one) => one.replicationFactor,
-        SET: (one) => one.name,
-        NODES: (one) => one.nodes.map((node) => `${node} (${zoneOf(node)})`).join(', '),
+        FACTOR: (replicaSet) => replicaSet.replicationFactor,
+        SET: (replicaSet) => replicaSet.name,
+        NODES: (replicaSet) => replicaSet.nodes.map((node) => `${node} (${zoneOf(node)})`).join(', '),
       },
       'no collection has a replication factor, so every node holds everything',
     );
@@ -273,10 +273,13 @@ const history = command({
     cli.list(
       { items: await cli.client.cluster.history({ limit }) },
       {
-        INDEX: (one) => one.index,
-        AT: (one) => one.at,
-        BY: (one) => one.by,
-        WHAT: (one) => (one.refusal === null ? one.what : `${one.what} (refused: ${one.refusal.detail})`),
+        INDEX: (decision) => decision.index,
+        AT: (decision) => decision.at,
+        BY: (decision) => decision.by,
+        WHAT: (decision) =>
+          decision.refusal === null
+            ? decision.what
+            : `${decision.what} (refused: ${decision.refusal.detail})`,
       },
       'no decision',
     ),

@@ -23,11 +23,13 @@ function reportText({ keys, shards, differences, byOutcome, listed }: Report, cl
   const compared = `${counted(keys, 'key')} in ${counted(shards, 'shard')}`;
   if (differences === 0) return `${green('no differences')}: compared ${compared}`;
   const table = cli.table(listed.slice(0, differencesShown), {
-    COLLECTION: (one) => one.collection,
-    KEY: (one) => one.key,
-    KIND: (one) => one.kind,
-    OUTCOME: (one) => (one.reason === undefined ? one.outcome : `${one.outcome}: ${one.reason}`),
-    VERSIONS: (one) => Object.entries(one.nodes).map(([node, { version }]) => `${node} ${version ?? 'none'}`),
+    COLLECTION: (difference) => difference.collection,
+    KEY: (difference) => difference.key,
+    KIND: (difference) => difference.kind,
+    OUTCOME: (difference) =>
+      difference.reason === undefined ? difference.outcome : `${difference.outcome}: ${difference.reason}`,
+    VERSIONS: (difference) =>
+      Object.entries(difference.nodes).map(([node, { version }]) => `${node} ${version ?? 'none'}`),
   });
   const more = differences > differencesShown ? ['--json lists more of them.'] : [];
   const sum = `${counted(differences, 'difference')}, ${countText(byOutcome.repaired)} repaired`;
@@ -48,8 +50,8 @@ export const verify = command({
     repair: option(
       'merge|prefer:node',
       'Merge what differs, or overwrite it with the rows of one node',
-      (given) => {
-        if (/^(none|merge|prefer:.+)$/.test(given)) return given;
+      (mode) => {
+        if (/^(none|merge|prefer:.+)$/.test(mode)) return mode;
         throw new Error('write merge, or prefer:<node>');
       },
     ),
@@ -98,22 +100,22 @@ export const replicas = command({
     const [items, lag] = await Promise.all([cli.client.replication.replicas(), cli.client.replication.lag()]);
     const msText = (ms: number | null): string | null => (ms === null ? null : durationText(ms));
     const nodes = cli.table(items, {
-      NODE: (one) => one.id,
-      STATUS: (one) => stateText(one.status),
-      LAG: (one) => msText(one.lagMs),
-      'LAST SYNC': (one) => one.lastSync && agoText(one.lastSync),
+      NODE: (node) => node.id,
+      STATUS: (node) => stateText(node.status),
+      LAG: (node) => msText(node.lagMs),
+      'LAST SYNC': (node) => node.lastSync && agoText(node.lastSync),
     });
     const edges = cli.table(
       lag.edges,
       {
-        FROM: (one) => one.from,
-        TO: (one) => one.to,
-        STATE: (one) => stateText(one.state),
-        LAG: (one) => msText(one.ms),
-        CHANGES: (one) => one.changes,
-        PARKED: (one) => one.parked,
-        'WAL KEPT': (one) => (one.kept === null ? null : bytesText(one.kept)),
-        PROBLEM: (one) => one.problem,
+        FROM: (edge) => edge.from,
+        TO: (edge) => edge.to,
+        STATE: (edge) => stateText(edge.state),
+        LAG: (edge) => msText(edge.ms),
+        CHANGES: (edge) => edge.changes,
+        PARKED: (edge) => edge.parked,
+        'WAL KEPT': (edge) => (edge.kept === null ? null : bytesText(edge.kept)),
+        PROBLEM: (edge) => edge.problem,
       },
       'A single node has no edges.',
     );
@@ -121,10 +123,10 @@ export const replicas = command({
   },
 });
 
-function readRate(given: string): number {
-  const [, number, prefix = ''] = /^(\d+(?:\.\d+)?) ?([kmg]?)B?(?:\/s)?$/i.exec(given) ?? [];
-  if (number === undefined || given.includes('b'))
-    throw usageError(`${given}: write bytes per second, such as 500kB or 10MB`);
+function readRate(input: string): number {
+  const [, number, prefix = ''] = /^(\d+(?:\.\d+)?) ?([kmg]?)B?(?:\/s)?$/i.exec(input) ?? [];
+  if (number === undefined || input.includes('b'))
+    throw usageError(`${input}: write bytes per second, such as 500kB or 10MB`);
   return Math.round(Number(number) * 1000 ** ['', 'k', 'm', 'g'].indexOf(prefix.toLowerCase()));
 }
 

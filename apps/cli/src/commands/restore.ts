@@ -62,10 +62,10 @@ export const restore = command({
 });
 
 /** Reads a time, or words such as `10 minutes ago`. */
-export async function timeOf(given: string): Promise<string> {
+export async function timeOf(input: string): Promise<string> {
   const { parseMoment } = await import('#core/backup/restore/moment.ts');
   try {
-    return parseMoment(given, {
+    return parseMoment(input, {
       nowMs: wallClockMs(),
       zone: Intl.DateTimeFormat().resolvedOptions().timeZone,
     });
@@ -91,12 +91,12 @@ const resultText = (result: RestoreResult, { to }: RestoreRequest, cli: Cli): st
     ...(to?.time === undefined ? [] : [`asked for: ${momentText(to.time)}`]),
     `reached:   ${momentText(result.reached)}${result.complete ? '' : ', but earlier writes may be missing'}`,
     cli.table(result.collections, {
-      COLLECTION: (one) => one.name,
-      HOW: (one) => one.how,
-      ROWS: (one) => one.rows,
-      INSERTED: (one) => one.inserted,
-      UPDATED: (one) => one.updated,
-      DELETED: (one) => one.deleted,
+      COLLECTION: (collection) => collection.name,
+      HOW: (collection) => collection.how,
+      ROWS: (collection) => collection.rows,
+      INSERTED: (collection) => collection.inserted,
+      UPDATED: (collection) => collection.updated,
+      DELETED: (collection) => collection.deleted,
     }),
     ...completedLines(result),
   ].join('\n');

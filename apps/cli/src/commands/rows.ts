@@ -27,12 +27,12 @@ const list = command({
   about: 'List rows in the order of their ids',
   options: { filter, fields, embeddings: flag('With --json, also print the vectors'), ...pageOptions },
   examples: ['pgquorum rows list docs', `pgquorum rows list docs --filter '{"year": {"$lt": 2020}}' --json`],
-  run: async ({ collection, embeddings, limit, cursor, ...given }, cli) => {
+  run: async ({ collection, embeddings, limit, cursor, ...args }, cli) => {
     const include = ['metadata', 'crdt', 'version', ...(embeddings ? (['embedding'] as const) : [])] as const;
-    const request = { filter: given.filter, fields: given.fields, limit, cursor, include };
+    const request = { filter: args.filter, fields: args.fields, limit, cursor, include };
     cli.list(
       await cli.client.vectors.list(collection, request, patient),
-      { ID: (one) => one.id, METADATA: contentText },
+      { ID: (row) => row.id, METADATA: contentText },
       'no row matches',
     );
   },
@@ -43,8 +43,8 @@ const count = command({
   about: 'Count rows exactly',
   options: { filter },
   examples: [`pgquorum rows count docs --filter '{"lang": "en"}'`],
-  run: async (given, cli) => {
-    const answer = await cli.client.vectors.count(given.collection, { filter: given.filter }, patient);
+  run: async (args, cli) => {
+    const answer = await cli.client.vectors.count(args.collection, { filter: args.filter }, patient);
     cli.print(answer, String(answer.count));
   },
 });
@@ -54,24 +54,24 @@ const facets = command({
   about: 'Count rows by the values of fields',
   options: { filter, limit: withDefault(integer('How many values of each field', 1, 1000), '10') },
   examples: [`pgquorum rows facets docs topic year --filter '{"lang": "en"}'`],
-  run: async ({ collection, field, limit, ...given }, cli) => {
+  run: async ({ collection, field, limit, ...args }, cli) => {
     const answer = await cli.client.vectors.facets(
       collection,
-      { fields: field, filter: given.filter, limit },
+      { fields: field, filter: args.filter, limit },
       patient,
     );
     const rows = answer.facets.flatMap((facet) =>
-      facet.values.map((one) => ({ field: facet.field, ...one })),
+      facet.values.map((facetValue) => ({ field: facet.field, ...facetValue })),
     );
-    for (const one of answer.facets) {
-      if (one.hasMore) cli.note(`${one.field} has more than ${counted(limit, 'value')}`);
-      if (!one.exact) cli.warn(`${one.field} has so many values that its counts may be too low`);
+    for (const facet of answer.facets) {
+      if (facet.hasMore) cli.note(`${facet.field} has more than ${counted(limit, 'value')}`);
+      if (!facet.exact) cli.warn(`${facet.field} has so many values that its counts may be too low`);
     }
     cli.print(
       answer,
       cli.table(
         rows,
-        { FIELD: (one) => one.field, VALUE: (one) => JSON.stringify(one.value), ROWS: (one) => one.count },
+        { FIELD: (row) => row.field, VALUE: (row) => JSON.stringify(row.value), ROWS: (row) => row.count },
         'no row has these fields',
       ),
     );
@@ -83,20 +83,20 @@ const facets = command({
  * for that, waits for the job.
  */
 async function change(
-  given: Given<typeof changeOptions> & { readonly collection: string },
+  args: Given<typeof changeOptions> & { readonly collection: string },
   cli: Cli,
   done: 'deleted' | 'patched',
   send: (chosen: ChosenRows) => Promise<ChangedRows | StartedJob>,
 ): Promise<void> {
-  const { collection, all } = given;
-  if (all === (given.filter !== undefined)) throw usageError('give either --filter or --all');
-  if (!all && Object.keys(given.filter ?? {}).length === 0)
+  const { collection, all } = args;
+  if (all === (args.filter !== undefined)) throw usageError('give either --filter or --all');
+  if (!all && Object.keys(args.filter ?? {}).length === 0)
     throw usageError('the filter is empty, so every row would match', 'If you mean all rows, use --all.');
   if (cli.options.yes !== true) {
-    const matching = await cli.client.vectors.count(collection, { filter: given.filter }, patient);
+    const matching = await cli.client.vectors.count(collection, { filter: args.filter }, patient);
     await cli.confirm(`${counted(matching.count, 'row')} of ${collection} would be ${done}.`);
   }
-  const answer = await send({ filter: given.filter, all });
+  const answer = await send({ filter: args.filter, all });
   // Reading the job's result needs topology:read. Without that right, the count is taken from the job's progress.
   const result = 'job' in answer ? await cli.follow(answer, (job) => ({ count: job.progress.done })) : answer;
   cli.print(result, `${counted(result.count, 'row')} ${done}`);
@@ -113,9 +113,9 @@ const remove = command({
     `pgquorum rows delete docs --filter '{"source": "a.pdf"}'`,
     'pgquorum rows delete docs --all --yes',
   ],
-  run: (given, cli) =>
-    change(given, cli, 'deleted', (chosen) =>
-      cli.client.vectors.deleteWhere(given.collection, chosen, { consistency: given.consistency }),
+  run: (args, cli) =>
+    change(args, cli, 'deleted', (chosen) =>
+      cli.client.vectors.deleteWhere(args.collection, chosen, { consistency: args.consistency }),
     ),
 });
 
@@ -129,12 +129,12 @@ const patch = command({
   destroys: true,
   startsJob: true,
   examples: [`pgquorum rows patch docs --filter '{"year": {"$lt": 2020}}' --metadata '{"archived": true}'`],
-  run: (given, cli) =>
-    change(given, cli, 'patched', (chosen) =>
+  run: (args, cli) =>
+    change(args, cli, 'patched', (chosen) =>
       cli.client.vectors.patchWhere(
-        given.collection,
-        { ...chosen, metadata: given.metadata },
-        { consistency: given.consistency },
+        args.collection,
+        { ...chosen, metadata: args.metadata },
+        { consistency: args.consistency },
       ),
     ),
 });
@@ -156,9 +156,9 @@ export const exportRows = command({
     'pgquorum export docs > docs.ndjson',
     `pgquorum export docs --filter '{"lang": "en"}' | gzip > en.ndjson.gz`,
   ],
-  run: async ({ collection, versions, ...given }, cli) => {
+  run: async ({ collection, versions, ...args }, cli) => {
     const { vectors } = cli.client;
-    const chosen = { filter: given.filter };
+    const chosen = { filter: args.filter };
     // Checks first that the gateway answers, because the export would retry for a long time.
     await cli.client.alive();
     const hasBar = process.stderr.isTTY && !process.stdout.isTTY;

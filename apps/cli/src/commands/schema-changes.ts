@@ -14,10 +14,10 @@ function show(found: SchemaChanges, cli: Cli): void {
   const table = cli.table(
     nodes,
     {
-      NODE: (one) => one.name,
-      ROLE: (one) => one.migrationRole ?? 'no event triggers',
-      CHANGES: (one) => String(one.number),
-      NOTE: (one) => (one.isClosed ? 'closed for a migration' : ''),
+      NODE: (member) => member.name,
+      ROLE: (member) => member.migrationRole ?? 'no event triggers',
+      CHANGES: (member) => String(member.number),
+      NOTE: (member) => (member.isClosed ? 'closed for a migration' : ''),
     },
     'No node answers.',
   );

@@ -45,9 +45,9 @@ export const rehearse = command({
     'pgquorum rehearse --from @shop.url',
     'pgquorum rehearse --from @shop.url --rows -- python manage.py migrate',
   ],
-  run: async ({ schema: schemas = ['public'], exclude, ...given }, cli) =>
+  run: async ({ schema: schemas = ['public'], exclude, ...args }, cli) =>
     (await import('../setup/rehearse.ts')).rehearse(
-      { ...given, schemas, exclude: qualified(exclude, schemas) },
+      { ...args, schemas, exclude: qualified(exclude, schemas) },
       cli,
       { plan: (plan) => planText(plan, true, cli), refusals: refusalsText },
     ),

@@ -7,15 +7,15 @@ import { choice, flag, integer, repeated, required, text } from '../options.ts';
 import { bytesText, counted, stateText, type Columns } from '../text.ts';
 
 const shardColumns: Columns<Shard> = {
-  SHARD: (one) => one.id,
-  STATUS: (one) => stateText(one.status),
-  PRIMARY: (one) => one.primary,
-  REPLICAS: (one) =>
-    `${one.replicas.join(', ')}${one.next === undefined ? '' : ` (moving to ${one.next.join(', ')})`}`,
-  ROWS: (one) => one.rows,
-  SIZE: (one) => (one.bytes === null ? null : bytesText(one.bytes)),
-  'WRITES/S': (one) => one.writesPerSecond,
-  'READS/S': (one) => one.readsPerSecond,
+  SHARD: (shard) => shard.id,
+  STATUS: (shard) => stateText(shard.status),
+  PRIMARY: (shard) => shard.primary,
+  REPLICAS: (shard) =>
+    `${shard.replicas.join(', ')}${shard.next === undefined ? '' : ` (moving to ${shard.next.join(', ')})`}`,
+  ROWS: (shard) => shard.rows,
+  SIZE: (shard) => (shard.bytes === null ? null : bytesText(shard.bytes)),
+  'WRITES/S': (shard) => shard.writesPerSecond,
+  'READS/S': (shard) => shard.readsPerSecond,
 };
 
 /**
@@ -41,10 +41,12 @@ async function printShardsByNode(cli: Cli): Promise<void> {
   cli.list(
     { items },
     {
-      COLLECTION: (one) => one.collection,
-      SHARDS: (one) => one.shards,
-      MOVING: (one) => one.moving,
-      ...Object.fromEntries(names.map((node) => [node, (one: (typeof items)[number]) => one.byNode[node]])),
+      COLLECTION: (summary) => summary.collection,
+      SHARDS: (summary) => summary.shards,
+      MOVING: (summary) => summary.moving,
+      ...Object.fromEntries(
+        names.map((node) => [node, (summary: (typeof items)[number]) => summary.byNode[node]]),
+      ),
     },
     'no collection',
   );
@@ -70,9 +72,13 @@ export const shards = command({
     }
     if (hot) {
       const items = (await client.cluster.hotShards()).filter(
-        (one) => one.collection === (collection ?? one.collection),
+        (shard) => shard.collection === (collection ?? shard.collection),
       );
-      return cli.list({ items }, { COLLECTION: (one) => one.collection, ...shardColumns }, 'no shard is hot');
+      return cli.list(
+        { items },
+        { COLLECTION: (shard) => shard.collection, ...shardColumns },
+        'no shard is hot',
+      );
     }
     if (collection === undefined) return printShardsByNode(cli);
     cli.list({ items: await client.cluster.shards(collection) }, shardColumns, 'no shard');
@@ -100,19 +106,19 @@ const stepsShown = 10;
 function planText({ summary, steps, nodes, notes }: RebalancePlan, cli: Cli): string {
   if (steps.length === 0) return [summary, ...notes].join('\n');
   const before = cli.table(nodes, {
-    NODE: (one) => one.name,
-    ZONE: (one) => one.zone,
-    STATE: (one) => stateText(one.state),
-    SHARDS: (one) => `${one.before.shards} to ${one.after.shards}`,
-    SIZE: (one) => `${bytesText(one.before.bytes)} to ${bytesText(one.after.bytes)}`,
+    NODE: (node) => node.name,
+    ZONE: (node) => node.zone,
+    STATE: (node) => stateText(node.state),
+    SHARDS: (node) => `${node.before.shards} to ${node.after.shards}`,
+    SIZE: (node) => `${bytesText(node.before.bytes)} to ${bytesText(node.after.bytes)}`,
   });
   const first = cli.table(steps.slice(0, stepsShown), {
-    STEP: (one) => one.kind,
-    COLLECTION: (one) => one.collection,
-    SHARD: (one) => one.shard,
-    FROM: (one) => one.from,
-    TO: (one) => one.to,
-    REASON: (one) => one.reason,
+    STEP: (step) => step.kind,
+    COLLECTION: (step) => step.collection,
+    SHARD: (step) => step.shard,
+    FROM: (step) => step.from,
+    TO: (step) => step.to,
+    REASON: (step) => step.reason,
   });
   const more =
     steps.length > stepsShown
@@ -187,12 +193,12 @@ export const writers = command({
     cli.list(
       { items },
       {
-        SHARD: (one) => one.shard,
-        WRITER: (one) => one.writer,
-        OPEN: (one) => one.open,
-        EPOCH: (one) => one.epoch,
-        SINCE: (one) => one.since,
-        DESIRED: (one) => one.desired,
+        SHARD: (assignment) => assignment.shard,
+        WRITER: (assignment) => assignment.writer,
+        OPEN: (assignment) => assignment.open,
+        EPOCH: (assignment) => assignment.epoch,
+        SINCE: (assignment) => assignment.since,
+        DESIRED: (assignment) => assignment.desired,
       },
       'no writer',
     );

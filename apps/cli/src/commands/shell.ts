@@ -19,11 +19,15 @@ export const settings = command({
     if (mistakes !== undefined) cli.warn(`showing the defaults, because ${mistakes}`);
     const items = all
       .filter(({ name, about }) => `${name} ${about}`.toLowerCase().includes(word?.toLowerCase() ?? ''))
-      .filter((one) => !changed || one.value !== one.default);
+      .filter((setting) => !changed || setting.value !== setting.default);
     if (word === undefined)
       return cli.list(
         { items },
-        { NAME: (one) => one.name, VALUE: (one) => one.value, ABOUT: (one) => one.about },
+        {
+          NAME: (setting) => setting.name,
+          VALUE: (setting) => setting.value,
+          ABOUT: (setting) => setting.about,
+        },
         'none',
       );
     if (items.length === 0) throw usageError(`no setting contains ${word}`, 'pgquorum settings lists all.');

@@ -22,10 +22,10 @@ const list = command({
     const table = cli.table(
       open,
       {
-        OPEN: (one) => one.id,
-        CALLER: (one) => one.caller,
-        AGE: (one) => durationText(one.ageMs),
-        NODES: (one) => one.nodes.join(', '),
+        OPEN: (transaction) => transaction.id,
+        CALLER: (transaction) => transaction.caller,
+        AGE: (transaction) => durationText(transaction.ageMs),
+        NODES: (transaction) => transaction.nodes.join(', '),
       },
       'no transaction is open in this gateway',
     );

@@ -57,12 +57,12 @@ export const put = command({
     `pgquorum put docs a --embedding '[1, 0, 0]' --metadata '{"title": "Apples"}'`,
     `pgquorum put articles a --metadata '{"body": "Apples ripen in autumn."}'`,
   ],
-  run: async (given, cli) => {
-    if (given.embedding === undefined && given.metadata === undefined)
+  run: async (args, cli) => {
+    if (args.embedding === undefined && args.metadata === undefined)
       throw usageError('--embedding is missing', 'With an embedder, give the text in --metadata instead.');
-    const item = { id: given.id, embedding: given.embedding, metadata: given.metadata };
-    const answer = await cli.client.vectors.upsert(given.collection, [item], {
-      consistency: given.consistency,
+    const item = { id: args.id, embedding: args.embedding, metadata: args.metadata };
+    const answer = await cli.client.vectors.upsert(args.collection, [item], {
+      consistency: args.consistency,
     });
     cli.print(answer, writtenText('written', answer.results[0] as WrittenItem));
   },
@@ -82,12 +82,12 @@ export const patch = command({
     `pgquorum patch docs a --metadata '{"year": 2024}'`,
     `pgquorum patch shop a --crdt '{"views": {"increment": 1}}'`,
   ],
-  run: async (given, cli) => {
-    const { collection, id, crdt, ifMatch } = given;
-    const request = { crdt, metadata: given.metadata, embedding: given.embedding };
+  run: async (args, cli) => {
+    const { collection, id, crdt, ifMatch } = args;
+    const request = { crdt, metadata: args.metadata, embedding: args.embedding };
     const written = await cli.client.vectors.patch(collection, id, request, {
       ifMatch,
-      consistency: given.consistency,
+      consistency: args.consistency,
     });
     cli.print(written, writtenText('changed', written));
   },
@@ -101,9 +101,9 @@ const rowText = (row: StoredVector): string =>
     crdt: JSON.stringify(row.crdt),
     version: row.version?.text,
     ...Object.fromEntries(
-      (row.siblings ?? []).map((one) => [
-        `conflict ${one.conflictId}`,
-        one.deleted === true ? 'deleted' : JSON.stringify(one.metadata),
+      (row.siblings ?? []).map((sibling) => [
+        `conflict ${sibling.conflictId}`,
+        sibling.deleted === true ? 'deleted' : JSON.stringify(sibling.metadata),
       ]),
     ),
   });
@@ -135,7 +135,7 @@ export const deleteRows = command({
   run: async ({ collection, ids, consistency: level }, cli) => {
     const answer = await cli.client.vectors.deleteAll(collection, ids, { consistency: level });
     const [deleted, exitCode] = sorted<WrittenItem>(answer.results, cli);
-    cli.print(answer, deleted.map((one) => writtenText('deleted', one)).join('\n'));
+    cli.print(answer, deleted.map((row) => writtenText('deleted', row)).join('\n'));
     return exitCode;
   },
 });
@@ -166,42 +166,42 @@ export const search = command({
     "pgquorum search docs --text 'When do apples ripen?' -k 3",
     `pgquorum search docs --like a --filter '{"year": {"$gte": 2020}}'`,
   ],
-  run: async (given, cli) => {
-    const { like: id, limit: k, filter, maxDistance, efSearch, exact, allowPartial, explain } = given;
-    if (given.embedding !== undefined && id !== undefined)
+  run: async (args, cli) => {
+    const { like: id, limit: k, filter, maxDistance, efSearch, exact, allowPartial, explain } = args;
+    if (args.embedding !== undefined && id !== undefined)
       throw usageError('--embedding and --like exclude each other');
-    if ((given.embedding ?? id ?? given.text) === undefined)
+    if ((args.embedding ?? id ?? args.text) === undefined)
       throw usageError('give --embedding, --like or --text');
-    if (given.groupSize !== undefined && given.groupBy === undefined)
+    if (args.groupSize !== undefined && args.groupBy === undefined)
       throw usageError('--group-size needs --group-by');
-    const near = { embedding: given.embedding, id, text: given.text };
+    const near = { embedding: args.embedding, id, text: args.text };
     const request = {
       ...near,
-      textMatch: given.allWords ? 'all' : undefined,
-      textWeight: given.textWeight,
+      textMatch: args.allWords ? 'all' : undefined,
+      textWeight: args.textWeight,
       k,
-      offset: given.offset,
-      groupBy: given.groupBy === undefined ? undefined : { field: given.groupBy, size: given.groupSize },
+      offset: args.offset,
+      groupBy: args.groupBy === undefined ? undefined : { field: args.groupBy, size: args.groupSize },
       filter,
-      fields: given.fields,
+      fields: args.fields,
       maxDistance,
       efSearch,
-      candidates: given.candidates,
+      candidates: args.candidates,
       exact,
       allowPartial,
       explain,
       include: ['metadata'],
     };
-    const answer = await cli.client.vectors.search(given.collection, request as SearchRequest);
+    const answer = await cli.client.vectors.search(args.collection, request as SearchRequest);
     if (answer.partial)
       cli.warn(`only ${answer.shardsSearched} of ${answer.shardsTotal} shards were searched`);
     const matches = cli.table(
       answer.matches,
       {
-        ...(given.groupBy === undefined ? {} : { GROUP: (one: Match) => JSON.stringify(one.group) }),
-        ID: (one) => one.id,
-        SCORE: (one) => one.score,
-        DISTANCE: (one) => one.distance,
+        ...(args.groupBy === undefined ? {} : { GROUP: (match: Match) => JSON.stringify(match.group) }),
+        ID: (match) => match.id,
+        SCORE: (match) => match.score,
+        DISTANCE: (match) => match.distance,
         METADATA: contentText,
       },
       'no row matches',

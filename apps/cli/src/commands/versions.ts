@@ -28,12 +28,12 @@ export const versions = command({
     const table = cli.table(
       found.processes,
       {
-        PROCESS: (one) => one.application,
-        HOST: (one) => one.host,
-        PID: (one) => one.pid,
-        RELEASE: (one) => one.release,
-        VERSION: (one) => one.version,
-        STARTED: (one) => agoText(one.startedAt),
+        PROCESS: (instance) => instance.application,
+        HOST: (instance) => instance.host,
+        PID: (instance) => instance.pid,
+        RELEASE: (instance) => instance.release,
+        VERSION: (instance) => instance.version,
+        STARTED: (instance) => agoText(instance.startedAt),
       },
       'no process has reported yet',
     );

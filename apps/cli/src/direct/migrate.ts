@@ -41,9 +41,9 @@ export async function runMigration(
       return runGuarded(command, { env: environmentWith({ SCHEMA_NODE: schemaNode }), permit: quiesced });
     },
   );
-  for (const one of keyless) {
-    const { table } = one;
-    const statement = addKeySql(one);
+  for (const keylessTable of keyless) {
+    const { table } = keylessTable;
+    const statement = addKeySql(keylessTable);
     print(
       `the new table ${table} has no primary key, so its rows stay on the node where they are written. To replicate ` +
         `it, run this under pgquorum migrate: ${statement}`,

@@ -14,17 +14,17 @@ interface Given {
 }
 
 /** Uses the databases and no gateway, because a gateway cannot serve a cluster that is half uninstalled. */
-export async function uninstallCluster(given: Given, cli: Cli): Promise<void> {
+export async function uninstallCluster(args: Given, cli: Cli): Promise<void> {
   armFaults(environmentWith({}));
   const { settings } = cli;
   const options = {
-    ...given,
+    ...args,
     nodes: await nodesOf(settings),
     cluster: settings.cluster,
     onStep: (step: string) => cli.note(step),
   };
   const print = (result: object, lines: readonly string[]): void => cli.print(result, lines.join('\n'));
-  if (given.cancel) {
+  if (args.cancel) {
     const { opened, skipped } = await cancelUninstall(options);
     print({ opened, skipped }, [
       opened.length === 0 ? 'no node was closed' : `open to writes again: ${opened.join(', ')}`,
@@ -34,9 +34,9 @@ export async function uninstallCluster(given: Given, cli: Cli): Promise<void> {
   }
   const report = await uninstall(options);
   print(report, [
-    ...describe(report, given.dryRun),
-    ...describeIndexes(report, given.dryRun),
-    ...advice(report, given, settings),
+    ...describe(report, args.dryRun),
+    ...describeIndexes(report, args.dryRun),
+    ...advice(report, args, settings),
   ]);
 }
 

@@ -23,16 +23,16 @@ type Pairs = readonly (readonly [name: string, value: string])[];
 type Checked = PreflightNode & Setup & { readonly isReady: boolean };
 
 export async function init(
-  given: { readonly node?: Pairs; readonly zone?: Pairs; readonly role?: string | undefined },
+  args: { readonly node?: Pairs; readonly zone?: Pairs; readonly role?: string | undefined },
   cli: Cli,
 ): Promise<number> {
   const mayAsk = cli.canAsk;
-  let nodes = fromFlags(given) ?? cli.settings.nodes ?? (mayAsk ? await askForNodes() : undefined);
+  let nodes = fromFlags(args) ?? cli.settings.nodes ?? (mayAsk ? await askForNodes() : undefined);
   if (nodes === undefined)
     throw usageError('there is no terminal to ask for the databases: give each one as --node name=url');
   for (;;) {
-    const checked = await check(nodes, given.role, cli);
-    const isReady = checked.every((one) => one.isReady);
+    const checked = await check(nodes, args.role, cli);
+    const isReady = checked.every((node) => node.isReady);
     if (isReady) await warnWithoutPgDump(checked, cli);
     if (!cli.options.json) cli.print(null, checked.map(nodeText).join('\n\n'));
     const choice = isReady ? 'save' : mayAsk ? await askHowToGoOn() : 'end';
@@ -64,17 +64,17 @@ async function check(nodes: readonly NodeAddress[], role: string | undefined, cl
   const report = preflightReport(inspections, needs);
   const checked = nodes.map(async (node, at) => {
     const inspection = inspections[at]!;
-    const findings = report.findings.filter((one) => one.node === node.name);
+    const findings = report.findings.filter((finding) => finding.node === node.name);
     const isReady = findings.every(({ severity }) => severity !== 'error');
-    const one = { ...report.nodes[at]!, isReady, ...setupOf(node, inspection, findings) };
+    const checkedNode = { ...report.nodes[at]!, isReady, ...setupOf(node, inspection, findings) };
     // Adds the setup of the application's role to the script, unless no role was given, the role is already set up, or
     // the server does not answer.
     if (
       role === undefined ||
-      (inspection.reached ? await servesApplication(node, role) : one.script === null)
+      (inspection.reached ? await servesApplication(node, role) : checkedNode.script === null)
     )
-      return one;
-    return { ...one, isReady: false, script: withApplication(one.script, node, role) };
+      return checkedNode;
+    return { ...checkedNode, isReady: false, script: withApplication(checkedNode.script, node, role) };
   });
   return Promise.all(checked);
 }

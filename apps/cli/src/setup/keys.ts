@@ -39,7 +39,7 @@ export function createKey(name: string, granted: readonly string[] | undefined, 
   if (!/^[a-z][a-z0-9_-]{0,31}$/.test(name))
     throw usageError('the name of a key begins with a letter, and has at most 32 of a-z, 0-9, _ and -');
   const entries = cli.settings.apiKeys ?? [];
-  if (entries.some((one) => described(one).name === name))
+  if (entries.some((apiKey) => described(apiKey).name === name))
     throw new CommandError('key_exists', `there is a key ${name} already`, {
       hint: 'Create the new key under another name, and revoke the old one when nobody uses it any more.',
     });

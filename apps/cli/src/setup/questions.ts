@@ -30,10 +30,10 @@ export async function askForNodes(): Promise<NodeAddress[]> {
         message: 'Name of the node (permanent)',
         placeholder: usualName,
         defaultValue: usualName,
-        validate: (given) =>
-          nodes.some((one) => one.name === (given || usualName))
+        validate: (input) =>
+          nodes.some((node) => node.name === (input || usualName))
             ? 'another node has this name'
-            : nodeAddress.shape.name.safeParse(given || usualName).error?.issues[0]?.message,
+            : nodeAddress.shape.name.safeParse(input || usualName).error?.issues[0]?.message,
       }),
     );
     const zone = await answerTo(
@@ -64,8 +64,8 @@ async function askForAddress(number: number, newPassword: string): Promise<strin
         message: `Address of database ${number}${number === 1 ? '' : ' (empty if that was all)'}`,
         placeholder: 'host:5432/database',
         defaultValue: '',
-        validate: (given = '') =>
-          urlOf(given) !== undefined || (given === '' && number > 1)
+        validate: (input = '') =>
+          urlOf(input) !== undefined || (input === '' && number > 1)
             ? undefined
             : 'write host:port/database, or a URL that begins with postgres://',
       }),

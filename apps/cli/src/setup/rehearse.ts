@@ -49,10 +49,10 @@ const migrationWaitMs = 600_000;
 const inherited = (): NodeJS.ProcessEnv =>
   Object.fromEntries(Object.entries(environmentWith({})).filter(([name]) => !name.startsWith('PG')));
 
-export async function rehearse(given: Given, cli: Cli, texts: PlanTexts): Promise<number> {
-  if (!/^postgres(ql)?:\/\//.test(given.from))
+export async function rehearse(args: Given, cli: Cli, texts: PlanTexts): Promise<number> {
+  if (!/^postgres(ql)?:\/\//.test(args.from))
     throw usageError('--from must be a URL, such as postgres://app@db1/shop');
-  if (given.command.length > 0)
+  if (args.command.length > 0)
     await cli.confirm(
       'The command gets the address of the copy in DATABASE_URL and in the variables of libpq. If it takes its ' +
         'address from somewhere else, it changes that database.',
@@ -60,15 +60,15 @@ export async function rehearse(given: Given, cli: Cli, texts: PlanTexts): Promis
   const interrupted = new AbortController();
   using _ = cli.onInterrupt(() => interrupted.abort());
   const signal = AbortSignal.any([cli.signal, interrupted.signal]);
-  cli.note(`copying the database${given.rows ? ' with its rows' : ''}`);
+  cli.note(`copying the database${args.rows ? ' with its rows' : ''}`);
   await using rehearsal = await startRehearsal({
-    ...given,
-    withRows: given.rows,
+    ...args,
+    withRows: args.rows,
     settings: cli.settings,
     signal,
   });
   await using cluster = await startPrograms(rehearsal);
-  const outcome = await play(given, rehearsal, cli.withGateway(cluster.url, signal));
+  const outcome = await play(args, rehearsal, cli.withGateway(cluster.url, signal));
   const { plan, failures, local = [], risks } = outcome;
   const ok = failures.length + plan.refusals.length === 0;
   const section = (title: string, body: string): string[] => (body === '' ? [] : [`${title}\n${body}`]);
@@ -76,11 +76,11 @@ export async function rehearse(given: Given, cli: Cli, texts: PlanTexts): Promis
     texts.plan(plan),
     ...section(
       'These tables stay on their node:',
-      cli.table(local, { TABLE: (one) => one.table, WHY: (one) => one.reason }, ''),
+      cli.table(local, { TABLE: (table) => table.table, WHY: (table) => table.reason }, ''),
     ),
     ...section(
       'If several nodes write:',
-      cli.table(risks, { TABLE: (one) => one.table, RISK: (one) => one.what }, ''),
+      cli.table(risks, { TABLE: (risk) => risk.table, RISK: (risk) => risk.what }, ''),
     ),
     ...section('Attach refuses:', texts.refusals(plan.refusals)),
     ...section('This has failed:', failures.join('\n')),
@@ -91,12 +91,12 @@ export async function rehearse(given: Given, cli: Cli, texts: PlanTexts): Promis
 }
 
 /** Attaches the copy and runs the migration. Refused tables are left out, so that everything else is still tried. */
-async function play(given: Given, rehearsal: Rehearsal, cli: Cli): Promise<Outcome> {
+async function play(args: Given, rehearsal: Rehearsal, cli: Cli): Promise<Outcome> {
   const { collections, replication, cluster } = cli.client;
   const failures = rehearsal.problem === null ? [] : [`The copy is incomplete: ${rehearsal.problem}`];
   const request = {
-    schemas: given.schemas,
-    exclude: given.exclude,
+    schemas: args.schemas,
+    exclude: args.exclude,
     from: 'copy',
     fix: true,
   };
@@ -111,7 +111,7 @@ async function play(given: Given, rehearsal: Rehearsal, cli: Cli): Promise<Outco
   if (plan.refusals.length > 0 && (await collections.planSchemas(rest, patiently)).refusals.length > 0)
     return { plan, failures, local: undefined, risks: [] };
   await cli.resultOf(await collections.attachSchemas(rest));
-  if (given.command.length > 0) failures.push(...(await migrate(given.command, rehearsal, cli)));
+  if (args.command.length > 0) failures.push(...(await migrate(args.command, rehearsal, cli)));
   const { differences } = await cli.resultOf<{ differences: number }>(
     await replication.verify({ deep: true }),
   );

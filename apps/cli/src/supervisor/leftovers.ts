@@ -46,17 +46,17 @@ export class ProcessRecord {
   async endLeftovers(): Promise<string[]> {
     if (!existsSync(this.#file)) return [];
     const left = readRecord(this.#file).filter(isRunning);
-    for (const one of left) signal(one.pid, 'SIGTERM');
-    for (const one of left) {
-      if (!(await waitForExit(one, drainMs))) signal(one.pid, 'SIGKILL');
+    for (const leftover of left) signal(leftover.pid, 'SIGTERM');
+    for (const leftover of left) {
+      if (!(await waitForExit(leftover, drainMs))) signal(leftover.pid, 'SIGKILL');
     }
     rmSync(this.#file, { force: true });
-    return left.map((one) => String(one.pid));
+    return left.map((leftover) => String(leftover.pid));
   }
 
   /** Records the processes that run now. */
   update(running: { children: readonly number[]; servers: readonly number[] }): void {
-    this.#children = running.children.map(identify).filter((one) => one !== undefined);
+    this.#children = running.children.map(identify).filter((child) => child !== undefined);
     try {
       writeFileSync(`${this.#file}.new`, JSON.stringify(this.#children), { mode: 0o600 });
       renameSync(`${this.#file}.new`, this.#file);
@@ -68,7 +68,7 @@ export class ProcessRecord {
       this.#shell.stdin?.on('error', () => undefined); // if the shell was killed, the file still has the pids
     }
     this.#shell.stdin?.write(
-      `${[...this.#children.map((one) => one.pid), '--', ...running.servers].join(' ')}\n`,
+      `${[...this.#children.map((child) => child.pid), '--', ...running.servers].join(' ')}\n`,
     );
   }
 

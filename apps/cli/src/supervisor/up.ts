@@ -113,7 +113,7 @@ const openingOf = (settings: Settings, nodes: readonly NodeAddress[], signal: Ab
   onWaiting: print,
 });
 
-async function runUntilStopped(settings: Settings, folder: DataFolder, given: UpOptions): Promise<number> {
+async function runUntilStopped(settings: Settings, folder: DataFolder, options: UpOptions): Promise<number> {
   const stop = stopSignal();
   const record = new ProcessRecord(folder.childrenFile);
   removeClusterFile(folder.clusterFile);
@@ -126,7 +126,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, given: Up
     ? new EmbeddedCluster({
         folder,
         ...settings,
-        count: given.nodes,
+        count: options.nodes,
         print,
         signal: stop.signal,
         onChange: (pids) => note({ servers: pids }),
@@ -136,7 +136,8 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, given: Up
   let regions: Regions<NodeAddress> | undefined;
   let clean = true;
   try {
-    const model = given.model && (await prepareLocalModel({ ...given.model, print, signal: stop.signal }));
+    const model =
+      options.model && (await prepareLocalModel({ ...options.model, print, signal: stop.signal }));
     await servers?.start();
     if (!stop.signal.aborted) {
       const listed = servers?.nodes ?? (await listedNodes(settings, print));
@@ -156,7 +157,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, given: Up
         print,
         onChange: (pids) => note({ children: pids }),
       });
-      await serve(applications, { settings, folder, nodes, topology, stop, isJson: given.isJson });
+      await serve(applications, { settings, folder, nodes, topology, stop, isJson: options.isJson });
     }
   } catch (cause) {
     if (!stop.signal.aborted) throw cause;

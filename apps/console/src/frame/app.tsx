@@ -38,7 +38,7 @@ function Frame({ access }: { readonly access: Access }) {
   const [isMenuOpen, setMenuOpen] = useState(false);
   const offered = offeredViews();
   const path = route.path[0] ?? offered[0]!.path;
-  const view = offered.find((one) => one.path === path);
+  const view = offered.find((candidate) => candidate.path === path);
   useEffect(() => () => question.set(undefined), [route.path.join('/')]);
   useEffect(() => dismissToasts, []);
   const skip = (event: Event): void => {
@@ -136,7 +136,7 @@ const Account = ({ access: { principal, tenant, needsKey } }: { readonly access:
 );
 
 function NoView({ path }: { readonly path: string }) {
-  const view = views.find((one) => one.path === path);
+  const view = views.find((candidate) => candidate.path === path);
   const home = <Button href={href([])}>Go to the start</Button>;
   return (
     <Page title={view?.title ?? 'Not found'}>

@@ -16,8 +16,8 @@ interface State {
   readonly detail: string;
 }
 
-async function loadState(given: CallOptions): Promise<State> {
-  const options = { ...given, deadlineMs: 15_000 };
+async function loadState(callOptions: CallOptions): Promise<State> {
+  const options = { ...callOptions, deadlineMs: 15_000 };
   if (!may('getHealth')) {
     const { ready } = await client.ready(options);
     return { tone: ready ? 'good' : 'bad', word: ready ? 'Ready' : 'Not ready', detail: 'This gateway' };

@@ -128,8 +128,12 @@ export function Field({
   };
   return (
     <Control {...labelled}>
-      {(given) =>
-        lines ? <textarea {...given} {...own} rows={lines} /> : <input {...given} {...own} {...ofType} />
+      {(attributes) =>
+        lines ? (
+          <textarea {...attributes} {...own} rows={lines} />
+        ) : (
+          <input {...attributes} {...own} {...ofType} />
+        )
       }
     </Control>
   );
@@ -145,7 +149,7 @@ interface Choice<Value> {
 }
 
 const labelled = <Value extends string>(options: readonly Option<Value>[]) =>
-  options.map((one) => (typeof one === 'string' ? { value: one, label: one } : one));
+  options.map((option) => (typeof option === 'string' ? { value: option, label: option } : option));
 
 export const Select = <Value extends string>({
   value,
@@ -154,15 +158,15 @@ export const Select = <Value extends string>({
   ...rest
 }: Labelled & Choice<Value>) => (
   <Control {...rest}>
-    {(given) => (
+    {(attributes) => (
       <select
-        {...given}
+        {...attributes}
         value={value}
         onChange={({ currentTarget }) => onChange(currentTarget.value as Value)}
       >
-        {labelled(options).map((one) => (
-          <option key={one.value} value={one.value}>
-            {one.label}
+        {labelled(options).map((option) => (
+          <option key={option.value} value={option.value}>
+            {option.label}
           </option>
         ))}
       </select>

@@ -104,16 +104,16 @@ export function Confirmation() {
 
 function Asking({ asked }: { readonly asked: Question }) {
   const { title, text, action, typed, danger = typed !== undefined, run } = asked;
-  const [given, setGiven] = useState('');
+  const [confirmation, setGiven] = useState('');
   return (
     <Dialog
       title={title}
       onClose={() => question.value === asked && question.set(undefined)}
-      submit={{ label: action, run, danger, disabled: typed !== undefined && given !== typed }}
+      submit={{ label: action, run, danger, disabled: typed !== undefined && confirmation !== typed }}
     >
       {typeof text === 'string' ? <p>{text}</p> : text}
       {typed !== undefined && (
-        <Field label={`Type ${typed} to confirm`} mono value={given} onChange={setGiven} />
+        <Field label={`Type ${typed} to confirm`} mono value={confirmation} onChange={setGiven} />
       )}
     </Dialog>
   );

@@ -15,8 +15,8 @@ export const countText = (count: Known): string => (count == null ? dash : whole
 export const compactText = (count: Known): string => (count == null ? dash : compact.format(count));
 
 /** 1 row, 2 rows */
-export const plural = (count: number, one: string, many = `${one}s`): string =>
-  `${countText(count)} ${count === 1 ? one : many}`;
+export const plural = (count: number, singular: string, many = `${singular}s`): string =>
+  `${countText(count)} ${count === 1 ? singular : many}`;
 
 /** 1.2 MB */
 export function bytesText(bytes: Known): string {

@@ -168,7 +168,7 @@ export function Scroll({ label, class: own, children }: Children & { label: stri
     const observer = new ResizeObserver(() =>
       setScrolls(element.scrollWidth > element.clientWidth || element.scrollHeight > element.clientHeight),
     );
-    for (const one of [element, ...element.children]) observer.observe(one);
+    for (const target of [element, ...element.children]) observer.observe(target);
     return () => observer.disconnect();
   }, []);
   const stop = scrolls ? ({ tabIndex: 0, role: 'group', 'aria-label': label } as const) : {};

@@ -14,7 +14,7 @@ const toasts = new Store<readonly Toast[]>([]);
 const shownMs = 6000;
 let lastId = 0;
 
-const dismiss = (id: number): void => toasts.set(toasts.value.filter((one) => one.id !== id));
+const dismiss = (id: number): void => toasts.set(toasts.value.filter((shown) => shown.id !== id));
 export const dismissToasts = (): void => toasts.set([]);
 
 /** Returns the message and the hint that the user sees for an error. */

@@ -30,8 +30,8 @@ export const useRoute = (): Route => useStore(route);
 
 /** The address for a link: `href(['collections', name], { tab: 'rows' })`. Empty parameters are left out. */
 export function href(path: Route['path'], query: Route['query'] = {}): string {
-  const given = Object.entries(query).flatMap(([name, value]) => (value ? [[name, value]] : []));
-  const search = given.length === 0 ? '' : `?${new URLSearchParams(given)}`;
+  const pairs = Object.entries(query).flatMap(([name, value]) => (value ? [[name, value]] : []));
+  const search = pairs.length === 0 ? '' : `?${new URLSearchParams(pairs)}`;
   return `#/${path.map(encodeURIComponent).join('/')}${search}`;
 }
 

@@ -73,7 +73,8 @@ export function may(operation: OperationId, collection?: string): boolean {
   const covers = (pattern: string): boolean =>
     pattern.endsWith('*') ? collection.startsWith(pattern.slice(0, -1)) : pattern === collection;
   return (
-    access()?.collections.some((one) => covers(one.pattern) && one.operations.includes(operation)) ?? false
+    access()?.collections.some((grant) => covers(grant.pattern) && grant.operations.includes(operation)) ??
+    false
   );
 }
 

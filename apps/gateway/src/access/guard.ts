@@ -117,12 +117,12 @@ export class Guard {
   async #authenticate({ authorization, apiKey }: Credentials): Promise<Identity> {
     if (!this.#asks) return everyone;
     const named = typeof apiKey === 'string' && apiKey !== '' ? apiKey : null;
-    const given = named ?? bearerOf(authorization);
-    if (given === null) throw new PgquorumError('unauthenticated', 'the request has no API key or JWT');
-    const found = findKey(this.#keys, given);
+    const presented = named ?? bearerOf(authorization);
+    if (presented === null) throw new PgquorumError('unauthenticated', 'the request has no API key or JWT');
+    const found = findKey(this.#keys, presented);
     if (found !== undefined) return found;
-    if (this.#jwtVerifier !== null && named === null && looksLikeJwt(given))
-      return this.#jwtVerifier.identify(given);
+    if (this.#jwtVerifier !== null && named === null && looksLikeJwt(presented))
+      return this.#jwtVerifier.identify(presented);
     throw new PgquorumError('unauthenticated', 'the API key is not known');
   }
 
@@ -193,8 +193,8 @@ export const denied = (needs: readonly string[], collection: string | null): Pgq
   );
 
 /** Finds the API key. Always compares with all API keys, so that the timing does not reveal which one matches. */
-function findKey(keys: readonly ApiKey[], given: string): Identity | undefined {
-  const digest = digestOf(given);
+function findKey(keys: readonly ApiKey[], presented: string): Identity | undefined {
+  const digest = digestOf(presented);
   let found: ApiKey | undefined;
   for (const key of keys) if (timingSafeEqual(key.digest, digest)) found = key;
   return found;

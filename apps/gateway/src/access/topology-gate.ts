@@ -56,7 +56,7 @@ const isRowReport = (value: unknown): value is RowReport =>
  */
 const withHiddenNames = (report: RowReport, hide: (text: string) => string): RowReport => ({
   ...report,
-  nodes: report.nodes.map((one) => ({ ...one, node: hide(one.node) })),
+  nodes: report.nodes.map((nodeReport) => ({ ...nodeReport, node: hide(nodeReport.node) })),
   samples: report.samples.map(({ key, nodes, winner }) => ({
     key,
     nodes: nodes.map(hide),
@@ -111,8 +111,8 @@ export class TopologyGate {
       else if (containers.has(name)) shown[name] = this.#inside(value, hide);
       else if (texts.has(name) && typeof value === 'string') shown[name] = hide.text(value);
       else if (textLists.has(name) && Array.isArray(value))
-        shown[name] = value.map((one) =>
-          typeof one === 'string' ? hide.text(one) : this.#inside(one, hide),
+        shown[name] = value.map((element) =>
+          typeof element === 'string' ? hide.text(element) : this.#inside(element, hide),
         );
       else shown[name] = value;
     }
@@ -120,23 +120,23 @@ export class TopologyGate {
   }
 
   #inside(value: unknown, hide: Hiding): unknown {
-    if (Array.isArray(value)) return value.map((one) => this.#inside(one, hide));
+    if (Array.isArray(value)) return value.map((element) => this.#inside(element, hide));
     if (typeof value !== 'object' || value === null) return value;
     return this.#without(value as Fields, hide);
   }
 
   #hidden(identity: Identity): Hiding {
     const nodes = !seesNodes(identity);
-    const text = (given: string): string => {
+    const text = (original: string): string => {
       const names = nodes ? this.#nodeNames().join('|') : '';
       const aliased = identity.rights.tenant === null ? '' : this.#aliased().join('|');
       const patterns = [
         names && `(?<![\\w-])(?:${names})(?![\\w-])`,
         aliased && `(?<=${beforeCollection})(?:${aliased})(?![a-z0-9])`,
-      ].filter((one) => one !== '');
+      ].filter((pattern) => pattern !== '');
       return patterns.length === 0
-        ? given
-        : given.replaceAll(new RegExp(patterns.join('|'), 'g'), '(hidden)');
+        ? original
+        : original.replaceAll(new RegExp(patterns.join('|'), 'g'), '(hidden)');
     };
     return { nodes, text };
   }

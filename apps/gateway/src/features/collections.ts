@@ -110,13 +110,13 @@ export class CollectionsController {
    */
   async #tried(
     {
-      embedder: given,
+      embedder: requested,
       dimension,
     }: { embedder?: EmbedderRequest | undefined; dimension?: number | undefined },
     before: CollectionDefinition | undefined,
   ) {
-    if (given === undefined) return { embedder: undefined, dimension };
-    const embedder = parseEmbedder(given, this.embedders.known, before?.embedder);
+    if (requested === undefined) return { embedder: undefined, dimension };
+    const embedder = parseEmbedder(requested, this.embedders.known, before?.embedder);
     if (isDeepStrictEqual(embedder, before?.embedder))
       return { embedder, dimension: dimension ?? before!.dimension };
     const deadline = deadlineIn(probeWithinMs);

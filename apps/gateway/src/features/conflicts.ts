@@ -50,7 +50,7 @@ export class ConflictsController {
       conflictQuery(await this.#limited(query, tenant)),
       deadlineIn(defaultTimeoutMs),
     );
-    return { ...page, items: page.items.map((one) => plainConflict(tenant, one)) };
+    return { ...page, items: page.items.map((conflict) => plainConflict(tenant, conflict)) };
   }
 
   @Serves(api.countConflicts)

@@ -74,7 +74,7 @@ export class EmbeddedNodesController {
 }
 
 function named(nodes: readonly EmbeddedNodeView[], name: string): EmbeddedNodeView {
-  const node = nodes.find((one) => one.name === name);
+  const node = nodes.find((candidate) => candidate.name === name);
   if (node === undefined) throw new PgquorumError('node_not_found', `no embedded node is named ${name}`);
   return node;
 }

@@ -96,9 +96,9 @@ export class LeasesController implements OnModuleDestroy {
 
   /** Throws `lease_lost` if the lease is no longer held with this epoch. `release` and `transfer` do the same. */
   @Serves(api.renewLease)
-  renew({ resource, epoch: given }: Input<'renewLease'>, caller: Call): Promise<Result<'renewLease'>> {
+  renew({ resource, epoch: rawEpoch }: Input<'renewLease'>, caller: Call): Promise<Result<'renewLease'>> {
     return this.#counted('renew', async () => {
-      const epoch = String(given);
+      const epoch = String(rawEpoch);
       const outcome = await this.#renewals.during(caller, () => this.leases.renew(resource, epoch, caller));
       if (outcome.kind === 'lost') throw lostError(resource, epoch, outcome);
       return outcome.lease;
@@ -106,9 +106,9 @@ export class LeasesController implements OnModuleDestroy {
   }
 
   @Serves(api.releaseLease)
-  release({ resource, epoch: given }: Input<'releaseLease'>): Promise<Result<'releaseLease'>> {
+  release({ resource, epoch: rawEpoch }: Input<'releaseLease'>): Promise<Result<'releaseLease'>> {
     return this.#counted('release', async () => {
-      const epoch = String(parseEpoch(given));
+      const epoch = String(parseEpoch(rawEpoch));
       const outcome = await this.leases.release(resource, epoch);
       if (outcome.kind === 'lost') throw lostError(resource, epoch, outcome);
     });

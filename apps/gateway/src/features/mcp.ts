@@ -103,14 +103,16 @@ class McpController {
     const { rights } = identityOf(request);
     return this.#tools
       .filter(this.#isOn)
-      .filter(({ operation }) => [null, ...rights.patterns].some((one) => allows(rights, operation, one)));
+      .filter(({ operation }) =>
+        [null, ...rights.patterns].some((pattern) => allows(rights, operation, pattern)),
+      );
   }
 
-  async #run(tool: Tool, given: Record<string, unknown>, request: FastifyRequest): Promise<CallToolResult> {
+  async #run(tool: Tool, args: Record<string, unknown>, request: FastifyRequest): Promise<CallToolResult> {
     try {
       if (!this.#isOn(tool))
         throw new PgquorumError('permission_denied', `${tool.name} changes rows, and PGQUORUM_MCP is read`);
-      const { url, payload } = requestOf(tool, given);
+      const { url, payload } = requestOf(tool, args);
       const headers = Object.entries(request.headers).filter(([name]) => passedOn.includes(name));
       const { statusCode, body } = await request.server.inject({
         method: tool.operation.method,

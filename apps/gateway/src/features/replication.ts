@@ -85,10 +85,10 @@ export class Replicas {
       throw new PgquorumError('last_node', `node ${remove.at(-1)}`);
     const joiners = add.map((request) => this.#joiner(request, { by }));
     await this.#checkAlone();
-    const given = { add: joiners.map(({ node }) => node), giveShards, remove, by };
+    const args = { add: joiners.map(({ node }) => node), giveShards, remove, by };
     return this.jobs.start(
       resizeJob.request(
-        given,
+        args,
         joiners.map(({ secret }) => secret),
       ),
       ...remove,

@@ -76,7 +76,9 @@ export class ShardsController {
     );
     return new Map(
       parts.flatMap((part) =>
-        part.status === 'fulfilled' ? (part.value ?? []).map((one) => [one.shard, one] as const) : [],
+        part.status === 'fulfilled'
+          ? (part.value ?? []).map((measurement) => [measurement.shard, measurement] as const)
+          : [],
       ),
     );
   }

@@ -44,9 +44,9 @@ export class TransactionsController {
   /** If this throws, the HTTP or gRPC layer calls `abandon`, which rolls the transaction back. */
   @Serves(api.executeInTransaction)
   async execute(input: Input<'executeInTransaction'>, call: Call): Promise<Result<'executeInTransaction'>> {
-    const { transaction, timeoutMs, ...given } = input;
-    await this.#discover([given], call);
-    const operation = this.#allowed(given, call.rights);
+    const { transaction, timeoutMs, ...requested } = input;
+    await this.#discover([requested], call);
+    const operation = this.#allowed(requested, call.rights);
     await this.#checkSize([operation]);
     const result = await this.transactions
       .execute(transaction, operation, callOf({ timeoutMs }, call))
@@ -69,14 +69,14 @@ export class TransactionsController {
 
   @Serves(api.runTransaction)
   async run(
-    { operations: given, ...options }: Input<'runTransaction'>,
+    { operations: requested, ...options }: Input<'runTransaction'>,
     call: Call,
   ): Promise<Result<'runTransaction'>> {
     const { rights, body } = call;
-    checkOperations(given);
-    await this.#discover(given, call);
+    checkOperations(requested);
+    await this.#discover(requested, call);
     // Nothing is awaited here, so all operations see the aliases of one moment.
-    const operations = given.map((operation, at) => {
+    const operations = requested.map((operation, at) => {
       try {
         return this.#allowed(operation, rights);
       } catch (cause) {
@@ -85,13 +85,13 @@ export class TransactionsController {
     });
     // The idempotency check must use the collection names as the caller sent them, not the resolved aliases. A retry
     // then still matches after an alias was switched.
-    const isRenamed = operations.some((operation, at) => operation !== given[at]);
+    const isRenamed = operations.some((operation, at) => operation !== requested[at]);
     await this.#checkSize(operations);
     await call.slot?.moveAside({ bytes: body?.length ?? 0, rows: operations.length }, call.signal);
     const { results, ...answer } = await this.transactions
       .run(operations, {
         ...callOf(options, call),
-        body: body ?? (isRenamed ? Buffer.from(JSON.stringify(given)) : undefined),
+        body: body ?? (isRenamed ? Buffer.from(JSON.stringify(requested)) : undefined),
       })
       .catch(throwPlain(call.tenant));
     return {

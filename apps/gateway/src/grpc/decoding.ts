@@ -114,7 +114,7 @@ function* jsonFieldsOf(type: Type, message: Message): Generator<[Message, string
     if (value == null || value === '') continue;
     if (name.endsWith('Json') && typeof value === 'string') yield [message, name];
     else if (resolvedType instanceof protobuf.Type)
-      for (const one of (repeated || map ? Object.values(value) : [value]) as (Message | null)[])
-        if (one !== null) yield* jsonFieldsOf(resolvedType, one);
+      for (const nested of (repeated || map ? Object.values(value) : [value]) as (Message | null)[])
+        if (nested !== null) yield* jsonFieldsOf(resolvedType, nested);
   }
 }

@@ -86,8 +86,9 @@ const transactionOf = ({ extra }: PgquorumError): object =>
 /** Encodes the receipts of a failed write, as many as fit into `receiptBytesMax`. */
 function receiptsOf(error: PgquorumError): object[] {
   const type = messageType('Receipt');
-  const one = receiptOf(error);
-  const all = (error.extra['receipts'] ?? (one === undefined ? [] : [one])) as readonly Receipt[];
+  const ownReceipt = receiptOf(error);
+  const all = (error.extra['receipts'] ??
+    (ownReceipt === undefined ? [] : [ownReceipt])) as readonly Receipt[];
   const details: object[] = [];
   let bytes = 0;
   for (const receipt of all) {

@@ -58,4 +58,4 @@ export function beginLines(
 export const acceptsGzip = (accepted: string | string[] | undefined): boolean =>
   String(accepted ?? '')
     .split(',')
-    .some((one) => /^\s*(gzip|\*)\s*(;\s*q=(0\.0*[1-9]\d*|1(\.0*)?)\s*)?$/i.test(one));
+    .some((encoding) => /^\s*(gzip|\*)\s*(;\s*q=(0\.0*[1-9]\d*|1(\.0*)?)\s*)?$/i.test(encoding));

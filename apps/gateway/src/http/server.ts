@@ -45,8 +45,8 @@ const paramLengthMax = 2048;
 const requestIdPattern = /^[\w.:-]{1,64}$/;
 
 const requestIdOf = (request: { headers: Record<string, unknown> }): string => {
-  const given = request.headers['x-request-id'];
-  return typeof given === 'string' && requestIdPattern.test(given) ? given : randomId();
+  const header = request.headers['x-request-id'];
+  return typeof header === 'string' && requestIdPattern.test(header) ? header : randomId();
 };
 
 export interface ServedRoute {
@@ -109,7 +109,7 @@ export function createHttpAdapter(options: HttpServerOptions): {
     const { method, url } = route;
     const bytesMax = operationOfRoute(String(method), url)?.bodyBytesMax;
     if (bytesMax !== undefined) route.bodyLimit = Math.min(bytesMax, settings.bodyBytesMax);
-    for (const one of [method].flat()) routes.push({ method: one, path: url });
+    for (const verb of [method].flat()) routes.push({ method: verb, path: url });
   });
   instance.decorateRequest('explain', function (this: FastifyRequest, error: unknown) {
     return explain(error, this);

@@ -45,8 +45,8 @@ export interface Call extends Caller {
 }
 
 /** How long a call may wait. The default ends before the call's deadline, so that the answer still arrives. */
-export const waitMsOf = (given: number | undefined, { timeoutMs = Infinity }: Call): number =>
-  given ?? Math.min(waitMs.default, Math.floor(0.9 * timeoutMs));
+export const waitMsOf = (requestedMs: number | undefined, { timeoutMs = Infinity }: Call): number =>
+  requestedMs ?? Math.min(waitMs.default, Math.floor(0.9 * timeoutMs));
 
 export interface WriteCall {
   readonly caller: Caller;

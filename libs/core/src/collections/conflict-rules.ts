@@ -202,7 +202,8 @@ export function changedRules(before: ConflictRules, change: ConflictRulesRequest
       lostWrites: change.lostWrites ?? before.lostWrites,
       counters: change.counters ?? before.counters?.slice(),
       merge: change.merge ?? before.merge,
-      together: change.together ?? (change.merge === 'rows' ? [] : before.together?.map((one) => [...one])),
+      together:
+        change.together ?? (change.merge === 'rows' ? [] : before.together?.map((group) => [...group])),
     },
     strategy,
   );

@@ -71,8 +71,8 @@ export const textFunctionName = ({ collection }: Pick<CollectionTable, 'collecti
 export function textTriggerStatements(table: CollectionTable, ownRole: string): string[] {
   const name = textFunctionName(table);
   if (table.embedded === undefined) return [`drop function if exists ${name}() cascade`];
-  const removals = table.embedded.columns.map((one) => {
-    const [before, after] = ['old', 'new'].map((row) => `${row}.${quoteNameInBody(one.name)}`);
+  const removals = table.embedded.columns.map((column) => {
+    const [before, after] = ['old', 'new'].map((row) => `${row}.${quoteNameInBody(column.name)}`);
     return `  if row(${after})::record *= row(${before})::record then ${after} := null; end if;`;
   });
   return [
@@ -112,7 +112,7 @@ export function queueStatements(
   key: KeySql,
 ): string {
   const rows = { insert: ['new_rows'], update: ['old_rows', 'new_rows'], delete: ['old_rows'] }[event];
-  const waiting = rows.map((one) => `from ${one} r where ${waitsSql(table, 'r')}`);
+  const waiting = rows.map((transitionTable) => `from ${transitionTable} r where ${waitsSql(table, 'r')}`);
   const [first, second] = waiting.map(
     (from) => `select ${keyColumnsSql(table, 'r.')}, ${textSql(table, 'r')} as __text ${from}`,
   );

@@ -74,7 +74,7 @@ export function parseEmbedder(
 ): Embedder {
   const name =
     request.endpoint ?? before?.endpoint ?? (endpoints.length === 1 ? endpoints[0]!.name : undefined);
-  const endpoint = endpoints.find((one) => one.name === name);
+  const endpoint = endpoints.find((candidate) => candidate.name === name);
   if (endpoint === undefined) throw unknownEndpoint(name, endpoints);
   const model =
     request.model ?? (before?.endpoint === name ? before!.model : endpoint.model) ?? before?.model;
@@ -91,7 +91,7 @@ export function unknownEndpoint(
   name: string | undefined,
   endpoints: readonly KnownEndpoint[],
 ): PgquorumError {
-  const known = endpoints.map((one) => one.name).join(', ');
+  const known = endpoints.map((endpoint) => endpoint.name).join(', ');
   const what = name === undefined ? 'name an endpoint' : `there is no endpoint ${JSON.stringify(name)}`;
   const trial = name === 'local' || known === '' ? '; for a trial, start pgquorum with --local-model' : '';
   return new PgquorumError(

@@ -52,5 +52,8 @@ export const foreignKeyColumns = `f.conname as name, ${tableSql('f.conrelid')} a
 /** SQL: the row `child` refers to the row `parent`. */
 export const refersSql = ({ columns }: ForeignKey, child: string, parent: string): string =>
   columns
-    .map((one) => `${parent}.${quoteName(one.parent)} ${one.operator} ${child}.${quoteName(one.name)}`)
+    .map(
+      (column) =>
+        `${parent}.${quoteName(column.parent)} ${column.operator} ${child}.${quoteName(column.name)}`,
+    )
     .join(' and ');

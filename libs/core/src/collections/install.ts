@@ -179,11 +179,11 @@ export function versionIndexStatements(table: CollectionTable): [string, string]
 }
 
 function watchStatements(
-  given: CollectionTable,
+  baseTable: CollectionTable,
   definition: CollectionDefinition,
   ownRole: string,
 ): string[] {
-  const table = widened(given);
+  const table = widened(baseTable);
   const defined = { ...table, ...definedInTable(definition) };
   const version = versionTable(table);
   return [

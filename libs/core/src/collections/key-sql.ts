@@ -49,9 +49,9 @@ export const keyEqualsSql = (
 ): string =>
   key.map((column, at) => `${alias}.${quoteName(column.name)} = ${valueOf(at, column)}`).join(' and ');
 
-/** Condition: `alias` has the key whose texts are in the columns k0, k1, … of `given`. */
-export const hasGivenKeySql = (table: Keyed, alias: string, given = 'u'): string =>
-  keyEqualsSql(table, alias, (at, { type }) => `${given}.k${at}::${type}`);
+/** Condition: `alias` has the key whose texts are in the columns k0, k1, … of `keysAlias`. */
+export const hasGivenKeySql = (table: Keyed, alias: string, keysAlias = 'u'): string =>
+  keyEqualsSql(table, alias, (at, { type }) => `${keysAlias}.k${at}::${type}`);
 
 /** Condition: `alias` has the key whose texts are in this JSON array. */
 export const hasJsonKeySql = (table: Keyed, alias: string, texts: string): string =>

@@ -95,7 +95,7 @@ async function outdated(client: pg.Client): Promise<{ collection: string; statem
   const indexed = await client.query<NodeOptions & { name: string }>(
     `select c.name, ${editionsSql('c.name')} as editions, ${shapeSql} as shape from pgquorum.collection c`,
   );
-  const found = new Map(indexed.rows.map((one) => [one.name, one]));
+  const found = new Map(indexed.rows.map((row) => [row.name, row]));
   const bodies = new Map(rows.map(({ name, body }) => [name, body]));
   return collections.flatMap(({ name: collection, table, definition }) =>
     triggerFunctions(table, {

@@ -115,9 +115,9 @@ function numberProblem(type: string, text: string): string | null {
 
 function timeProblem(type: string, text: string): string | null {
   const zone = type.endsWith('with time zone') ? '+00' : '';
-  const [, day, fraction = '', given = ''] =
+  const [, day, fraction = '', offset = ''] =
     /^((?!0000)\d{4}-\d\d-\d\d) (?:[01]\d|2[0-3]):[0-5]\d:[0-5]\d(?:\.(\d*[1-9]))?(\+00)?$/.exec(text) ?? [];
-  if (day === undefined || !isDate(day) || given !== zone)
+  if (day === undefined || !isDate(day) || offset !== zone)
     return `must be a time in the form 2024-01-31 09:30:00.25${zone}, without trailing zeros after the point`;
   return fraction.length <= Number(/\d/.exec(type)?.[0] ?? 6) ? null : `must fit the type ${type}`;
 }

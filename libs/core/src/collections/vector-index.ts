@@ -157,7 +157,7 @@ export function createEditionSql(
     `create index index_graph_${number}_copies on ${graph} (digest, copy)`,
     `create table ${tail} (number bigint generated always as identity (sequence name ${tail}_number) primary key,
       ${columns}) with (${options}, vacuum_truncate = off)`,
-    ...[graph, tail].map((one) => `alter table ${one} alter code set statistics 0`),
+    ...[graph, tail].map((relation) => `alter table ${relation} alter code set statistics 0`),
     `comment on table ${graph} is 'The entries in the graph of ${about}'`,
     `comment on table ${tail} is 'The entries that wait for the graph of ${about}'`,
     `create function ${code}(${vectorType}) returns ${codeType} language sql immutable parallel safe

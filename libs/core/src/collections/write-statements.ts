@@ -71,18 +71,18 @@ function upsertAttached(table: CollectionTable, vectorType: VectorType): NamedSt
   const embedding = quoteName(embeddingColumn(table)!);
   const own = metadataColumn(table);
   const metadata = own === null ? null : quoteName(own);
-  const given = castSql('u.embedding', vectorType);
+  const newEmbedding = castSql('u.embedding', vectorType);
   const changed = metadata === null ? '' : `, ${metadata} = coalesce(u.metadata, t.${metadata})`;
   const late = `(select u.metadata from given u where ${hasIdSql(table, 'excluded', 'u.id')})`;
   const inserted = [
     keyPartsSql(table, 'u.id'),
-    given,
+    newEmbedding,
     ...(metadata === null ? [] : [`coalesce(u.metadata, '{}')`]),
   ];
   const replaced = metadata === null ? '' : `, ${metadata} = coalesce(${late}, t.${metadata})`;
   return statement(
     `with given as materialized (select * from ${givenSql(vectorType)}),
-       there as (update ${tableOf(table)} t set ${embedding} = ${given}${changed} from given u
+       there as (update ${tableOf(table)} t set ${embedding} = ${newEmbedding}${changed} from given u
        where ${hasIdSql(table, 't', 'u.id')} returning u.id)
      insert into ${tableOf(table)} as t
      (${[keyColumnsSql(table), embedding, ...(metadata === null ? [] : [metadata])].join(', ')}) overriding system value

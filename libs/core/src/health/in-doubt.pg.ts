@@ -16,9 +16,9 @@ export async function listInDoubt(nodes: Nodes, board: StatusBoard) {
   const answers = await askUp(nodes.all, (client) => client.query<{ inDoubt: InDoubtFacts | null }>(listSql));
   const all = transactionsInDoubt([...answers].map(([{ name }, { rows }]) => ({ name, facts: rows[0]! })));
   const problems = all.length === 0 ? [] : (await board.health()).problems;
-  const inDoubt = all.map((one) => {
-    const { sinceMs, parts: _, ...shown } = one;
-    const { why, next } = whyInDoubt(one, problems);
+  const inDoubt = all.map((transaction) => {
+    const { sinceMs, parts: _, ...shown } = transaction;
+    const { why, next } = whyInDoubt(transaction, problems);
     return { ...shown, since: new Date(sinceMs).toISOString(), waitsFor: why, next };
   });
   return { inDoubt, unreachable: nodes.all.filter((node) => !answers.has(node)).map(({ name }) => name) };

@@ -25,7 +25,7 @@ export const jobColumns = `j.id, j.kind, j.arguments, j.state, j.cancel_requeste
  */
 export async function startJob(
   client: Client,
-  { kind, arguments: given, unit, secret, rollsBack }: JobRequest,
+  { kind, arguments: args, unit, secret, rollsBack }: JobRequest,
   id?: string,
 ): Promise<Job> {
   const { rows } = await client.query<Job>(
@@ -33,7 +33,7 @@ export async function startJob(
       values ($1, $2::jsonb, $3::jsonb, $4::jsonb, $5, coalesce($6, gen_random_uuid())) returning ${jobColumns}`,
     [
       kind,
-      JSON.stringify(given ?? null),
+      JSON.stringify(args ?? null),
       JSON.stringify({ done: 0, total: null, unit: unit ?? 'steps' }),
       secret === undefined ? null : JSON.stringify(secret),
       rollsBack === true ? 'rollback' : 'ends',

@@ -80,7 +80,7 @@ export function defineJob<T extends JobTypes>(definition: {
   const { kind } = definition;
   return {
     kind,
-    request: (given, secret?: unknown) => ({ ...definition, arguments: given, secret }),
+    request: (args, secret?: unknown) => ({ ...definition, arguments: args, secret }),
     argumentsOf(job) {
       if (job.kind !== kind) throw new Error(`the job is of kind ${job.kind}, not ${kind}`);
       return job.arguments;

@@ -71,7 +71,8 @@ export async function runJobs(options: RunnerOptions, schedule: Schedule): Promi
       const client = await sessions.on(home.name);
       for (const group of groups)
         for (const { id, caller } of await findJobs(client, group, [...running.keys()], served)) {
-          if (caller !== null) served = [...served.filter((one) => one !== caller), caller].slice(-servedMax);
+          if (caller !== null)
+            served = [...served.filter((otherCaller) => otherCaller !== caller), caller].slice(-servedMax);
           group.running.add(id);
           const run = runJob({ ...options, id }, ending)
             .catch((cause: unknown) =>

@@ -54,7 +54,7 @@ export function median(values: readonly number[]): number {
 export function offsetsAgainstMedian(views: readonly ClockView[]): Map<number, number> {
   const most = Math.max(0, ...views.map((view) => view.size));
   const found = new Map<number, number[]>();
-  for (const view of views.filter((one) => one.size === most && one.size > 1)) {
+  for (const view of views.filter((candidate) => candidate.size === most && candidate.size > 1)) {
     const middle = median([...view.values()].map((sample) => sample.offsetMs));
     for (const [node, sample] of view)
       found.set(node, [...(found.get(node) ?? []), sample.offsetMs - middle]);

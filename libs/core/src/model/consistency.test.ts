@@ -46,10 +46,10 @@ test('quorums of sets that differ by one node always meet', () => {
         const before = names(count);
         const after = names(count + 1);
         const chosen = (flags: boolean[]) => new Set(after.filter((_, at) => flags[at]));
-        const one = chosen(first);
+        const nodes = chosen(first);
         const other = chosen(second);
-        if (!isMet('quorum', [before], one) || !isMet('quorum', [after], other)) return;
-        expect([...one].some((name) => other.has(name) && before.includes(name))).toBe(true);
+        if (!isMet('quorum', [before], nodes) || !isMet('quorum', [after], other)) return;
+        expect([...nodes].some((name) => other.has(name) && before.includes(name))).toBe(true);
       },
     ),
     { numRuns: 2000 },

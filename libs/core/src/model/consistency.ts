@@ -35,8 +35,8 @@ export const everyReplica = (sets: ReplicaLists): string[] => [...new Set(sets.f
 export const reachedBy = (sets: ReplicaLists, nodes: ReadonlySet<string>): Consistency | null =>
   levels.findLast((level) => isMet(level, sets, nodes)) ?? null;
 
-export const strongest = (some: readonly Consistency[]): Consistency | undefined =>
-  levels.findLast((level) => some.includes(level));
+export const strongest = (candidates: readonly Consistency[]): Consistency | undefined =>
+  levels.findLast((level) => candidates.includes(level));
 
 export const weakest = (reached: readonly Consistency[]): Consistency | undefined =>
   levels.find((level) => reached.includes(level));

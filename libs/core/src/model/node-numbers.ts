@@ -19,13 +19,13 @@ type Numbers = Omit<FoundNode, 'name'>;
  * from the topology.
  */
 export function assignNumbers(known: readonly (Numbers | null)[]): Numbers[] {
-  const given = known.flatMap((one) =>
-    one === null ? [] : [one.number, ...(one.spare === null ? [] : [one.spare])],
+  const taken = known.flatMap((node) =>
+    node === null ? [] : [node.number, ...(node.spare === null ? [] : [node.spare])],
   );
-  const twice = given.find((number, at) => given.indexOf(number) !== at);
+  const twice = taken.find((number, at) => taken.indexOf(number) !== at);
   if (twice !== undefined)
     throw new PgquorumError('node_misfit', `two nodes have the number ${twice}: one is a copy of the other`);
-  let next = Math.max(0, ...given);
-  const numbers = known.map((one) => one?.number ?? (next += 1));
+  let next = Math.max(0, ...taken);
+  const numbers = known.map((node) => node?.number ?? (next += 1));
   return numbers.map((number, at) => ({ number, spare: known[at]?.spare ?? (next += 1) }) as Numbers);
 }

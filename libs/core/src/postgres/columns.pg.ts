@@ -113,7 +113,9 @@ const from = 'from pg_attribute att where att.attnum > 0 and not att.attisdroppe
  * `wanted`.
  */
 export function columnsFrom(...wanted: readonly Fact[]): string {
-  const list = [...new Set(['number', 'name', ...wanted] as const)].map((one) => `${facts[one]} as "${one}"`);
+  const list = [...new Set(['number', 'name', ...wanted] as const)].map(
+    (factName) => `${facts[factName]} as "${factName}"`,
+  );
   return `(select att.attrelid as relation, ${list.join(', ')} ${from})`;
 }
 
@@ -127,7 +129,7 @@ export function describeTableSql(
   wanted: readonly Fact[],
   { writableOnly = false } = {},
 ): string {
-  const pairs = wanted.map((one) => `'${one}', ${facts[one]}`);
+  const pairs = wanted.map((factName) => `'${factName}', ${facts[factName]}`);
   return `(select jsonb_agg(jsonb_build_object(${pairs.join(', ')}) order by att.attnum)
     ${from} and att.attrelid = ${relation}${writableOnly ? ` and att.attgenerated = ''` : ''})`;
 }

@@ -150,7 +150,7 @@ export function loginOf({ url }: Server): { readonly role: string; readonly data
  */
 export function libpqVariables({ url }: Server): Record<string, string> {
   const { host, port, user, password, database, ssl } = new pg.Client(url);
-  const given = new URLSearchParams(url.slice(url.indexOf('?') + 1));
+  const parameters = new URLSearchParams(url.slice(url.indexOf('?') + 1));
   const tls = ssl as boolean | ConnectionOptions;
   const { rejectUnauthorized, checkServerIdentity } = typeof tls === 'object' ? tls : {};
   const checks = checkServerIdentity === undefined ? 'verify-full' : 'verify-ca';
@@ -161,11 +161,11 @@ export function libpqVariables({ url }: Server): Record<string, string> {
     PGPASSWORD: password,
     PGDATABASE: database,
     PGSSLMODE: !tls ? 'disable' : rejectUnauthorized === false ? 'require' : checks,
-    PGSSLROOTCERT: rejectUnauthorized === false ? null : given.get('sslrootcert'),
-    PGSSLCERT: given.get('sslcert'),
-    PGSSLKEY: given.get('sslkey'),
-    PGSSLNEGOTIATION: given.get('sslnegotiation'),
-    PGOPTIONS: given.get('options'),
+    PGSSLROOTCERT: rejectUnauthorized === false ? null : parameters.get('sslrootcert'),
+    PGSSLCERT: parameters.get('sslcert'),
+    PGSSLKEY: parameters.get('sslkey'),
+    PGSSLNEGOTIATION: parameters.get('sslnegotiation'),
+    PGOPTIONS: parameters.get('options'),
   };
   return Object.fromEntries(
     Object.entries(variables).filter((entry): entry is [string, string] => !!entry[1]),

@@ -63,7 +63,7 @@ export async function findProgram(
       ? [...(await usualFolders()).map((folder) => join(folder, name)), name]
       : [join(pgBin, name)];
   const found = (await Promise.all(files.map(probe))).flat().toSorted((a, b) => a.major - b.major);
-  const fitting = found.find((one) => one.major >= major);
+  const fitting = found.find((program) => program.major >= major);
   if (fitting !== undefined) return fitting;
   const newest = found.at(-1);
   const where = pgBin === undefined ? 'in the PATH' : `in PGQUORUM_PG_BIN (${pgBin})`;
@@ -110,7 +110,7 @@ export async function runProgram(
     // Use only one line of the error, because later lines may quote rows.
     const said = /error: (.*)/.exec(String(stderr))?.[1] ?? message.split('\n')[0]!;
     throw new PgquorumError(
-      temporaryTrouble.some((one) => one.test(said)) ? 'not_ready' : 'pg_dump_failed',
+      temporaryTrouble.some((pattern) => pattern.test(said)) ? 'not_ready' : 'pg_dump_failed',
       `${file} failed on node ${server.name ?? 'unnamed'}: ${said}`,
     );
   }

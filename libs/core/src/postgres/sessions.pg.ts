@@ -39,7 +39,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
   async on(name: string): Promise<pg.Client> {
     const opened = this.#opened.get(name);
     if (opened !== undefined) return opened;
-    const node = this.#nodes.find((one) => one.name === name);
+    const node = this.#nodes.find((candidate) => candidate.name === name);
     if (node === undefined)
       throw new PgquorumError('node_unreachable', `node ${name} is not known to this process`);
     const opening = this.#open(node);

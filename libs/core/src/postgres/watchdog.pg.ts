@@ -90,6 +90,6 @@ function isAtWork(node: NodeAddress, pid: number): Promise<boolean> {
     // If this check fails, assume that the statement gets no answer either, unless the server has merely run out of
     // connection slots.
     (cause: unknown) =>
-      [cause, (cause as Error).cause].some((one) => hasCondition(one, 'too_many_connections')),
+      [cause, (cause as Error).cause].some((error) => hasCondition(error, 'too_many_connections')),
   );
 }

@@ -58,7 +58,7 @@ export class WorkChecks implements AsyncDisposable {
   }
 
   async #send(): Promise<void> {
-    const asked = [...this.#asked].sort(([one], [other]) => (one < other ? -1 : 1));
+    const asked = [...this.#asked].sort(([key], [other]) => (key < other ? -1 : 1));
     this.#asked = new Map();
     const text = `select ${asked.map(([condition]) => condition).join(', ')}`;
     try {

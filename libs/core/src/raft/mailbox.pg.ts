@@ -292,7 +292,8 @@ export class PostgresMailbox implements RaftTransport {
   }
 
   #outbox(to: NodeId): Outbox {
-    const outbox = this.#outboxes.get(to) ?? new Outbox(this.#options, to, (one) => this.#receive(one));
+    const outbox =
+      this.#outboxes.get(to) ?? new Outbox(this.#options, to, (envelope) => this.#receive(envelope));
     this.#outboxes.set(to, outbox);
     return outbox;
   }

@@ -34,7 +34,7 @@ type Sharded = Iterable<{ readonly shard: ShardNumber }>;
 /** Without a shard map every node holds every shard, except nodes that are still joining. */
 export function replicaLists({ map }: CollectionRow, shard: ShardNumber, nodes: RoutedNodes): ReplicaLists {
   if (map === undefined) return [nodes.all.filter((node) => !node.isJoining).map(({ name }) => name)];
-  const entry = map.find((one) => one.shard === shard);
+  const entry = map.find((candidate) => candidate.shard === shard);
   if (entry === undefined) return [[]];
   return entry.next === null ? [entry.replicas] : [entry.replicas, entry.next];
 }
@@ -113,22 +113,24 @@ function shardsOf(
 /** Combines the expectations of several requests into as few checks as possible. */
 export function expectAll(all: readonly ExpectedTopology[]): ExpectedTopology[] {
   const joined = new Map<string, ExpectedTopology>();
-  for (const one of all) {
-    if (!('shards' in one)) {
+  for (const expected of all) {
+    if (!('shards' in expected)) {
       joined.set(
-        one.kind === 'members' ? `${one.collection}:${one.names?.join()}` : `${one.resource};${one.epoch}`,
-        one,
+        expected.kind === 'members'
+          ? `${expected.collection}:${expected.names?.join()}`
+          : `${expected.resource};${expected.epoch}`,
+        expected,
       );
       continue;
     }
-    const name = `${one.kind} ${one.collection}`;
+    const name = `${expected.kind} ${expected.collection}`;
     const before = joined.get(name);
-    if (before === undefined || !('shards' in before)) joined.set(name, one);
+    if (before === undefined || !('shards' in before)) joined.set(name, expected);
     else
       joined.set(name, {
-        ...one,
-        shards: [...before.shards, ...one.shards],
-        epochs: [...before.epochs, ...one.epochs],
+        ...expected,
+        shards: [...before.shards, ...expected.shards],
+        epochs: [...before.epochs, ...expected.epochs],
       });
   }
   return [...joined.values()];

@@ -200,7 +200,7 @@ export class MemoryStore {
     const { version, row } = winner;
     const replaced = requests.filter(({ hlc, dot }) => hlc > 0n && !sameDot(dot, version.dot));
     const latest = replaced
-      .filter((one) => isKeyedRequest(one.request))
+      .filter((write) => isKeyedRequest(write.request))
       .toSorted((a, b) => Number(b.hlc - a.hlc))
       .slice(0, sentRequestsMax);
     const place = { collection, key: [id], shard };
@@ -211,12 +211,12 @@ export class MemoryStore {
       seen,
       row:
         row === null ? null : { table: { collection, columns }, values: [Buffer.from(row), Buffer.from(id)] },
-      losers: losers.map((one): ConflictRecord => ({
+      losers: losers.map((loser): ConflictRecord => ({
         ...place,
-        id: conflictId(collection, id, one.version.dot),
+        id: conflictId(collection, id, loser.version.dot),
         kind: 'update-update',
-        loser: one.version,
-        row: one.row,
+        loser: loser.version,
+        row: loser.row,
         winner: version,
         state: 'open',
         stateHlc: version.hlc,
@@ -224,7 +224,7 @@ export class MemoryStore {
         decidedBy: 'lww',
         reason: 'concurrent',
       })),
-      requests: [...new Set([...latest, ...replaced.filter((one) => one.request === request)])],
+      requests: [...new Set([...latest, ...replaced.filter((write) => write.request === request)])],
     };
   }
 
@@ -245,13 +245,13 @@ export class MemoryStore {
     const state = mergeStates(before, incoming, known);
     const { clock } = state.winner!.version;
     const isNew = ({ dot }: { readonly dot: Dot }, old: readonly { readonly dot: Dot }[]): boolean =>
-      !old.some((one) => sameDot(one.dot, dot));
+      !old.some((earlier) => sameDot(earlier.dot, dot));
     const requests = [...before.requests];
-    for (const one of heard)
-      if (isNew(one, requests)) requests.push({ ...one, cameSuperseded: !covers(clock, one.dot) });
+    for (const write of heard)
+      if (isNew(write, requests)) requests.push({ ...write, cameSuperseded: !covers(clock, write.dot) });
     const losses = [
       ...before.losses,
-      ...state.losers.map((one) => one.version).filter((one) => isNew(one, before.losses)),
+      ...state.losers.map((loser) => loser.version).filter((loser) => isNew(loser, before.losses)),
     ];
     this.tables.keys.set(keyName(collection, key[0]!), { ...state, requests, losses });
   }

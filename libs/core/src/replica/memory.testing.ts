@@ -128,7 +128,7 @@ export class MemoryReplica implements Replica {
           if (again?.isDone(id, winner?.version) === true) continue;
           const earlier = (
             request.bodyHash === null ? [] : this.#writesOf(collection.name, request.id, id)
-          ).findLast((one) => one.isUnchanged || !isLost(request, id, one));
+          ).findLast((record) => record.isUnchanged || !isLost(request, id, record));
           if (earlier !== undefined) outcome.recorded.set(id, earlier);
           const old = winner?.row ?? null;
           const row = rowOf(item, winner?.row ?? null);
@@ -170,7 +170,7 @@ export class MemoryReplica implements Replica {
     const { id, needs = {}, ifMatch, metadata, operations } = item;
     const isRepeat = request.bodyHash !== null || request.mayBeCommitted === true;
     const records = (isRepeat ? this.#patchesOf(collection.name, request.id, id) : []).filter(
-      (one) => !isLost(request, id, one),
+      (record) => !isLost(request, id, record),
     );
     if (records.some(({ operation }) => request.lost === undefined || !operation))
       return { kind: 'recorded', records };
@@ -200,7 +200,7 @@ export class MemoryReplica implements Replica {
   ): Promise<R> {
     const store = this.#store;
     const transaction = (changes: WriteChange[]): R => {
-      for (const one of expected) assertTopology(this.#store, one, collection);
+      for (const topology of expected) assertTopology(this.#store, topology, collection);
       for (const { request } of parts.filter((part) => part.request.bodyHash !== null)) {
         if ((store.tables.bodies.get(keyIdOf(request)) ?? request.bodyHash) !== request.bodyHash)
           throw new PgquorumError(...keyReused);
@@ -278,17 +278,17 @@ export class MemoryReplica implements Replica {
       writes.map(({ id, dot }): Fate => {
         const { winner, seen, losses, requests } = this.#store.key(collection.name, id);
         const version = winner?.version;
-        const own = requests.filter((one) => one.request === request && one.hlc > 0n);
+        const own = requests.filter((write) => write.request === request && write.hlc > 0n);
         return {
           fields: version
             ? [String(version.epoch), String(version.hlc), version.dot.origin, String(version.dot.counter)]
             : null,
           clock: version?.clock ?? null,
           hasSeen: covers(seen, dot),
-          isLost: losses.some((one) => sameDot(one.dot, dot)),
+          isLost: losses.some((loss) => sameDot(loss.dot, dot)),
           mayBeLost: losses.some(({ clock }) => covers(clock, dot)),
-          won: own.flatMap((one) => (one.cameSuperseded ? [] : one.dot)),
-          isSecond: own.some((one) => one.dot.origin === dot.origin && one.dot.counter < dot.counter),
+          won: own.flatMap((write) => (write.cameSuperseded ? [] : write.dot)),
+          isSecond: own.some((write) => write.dot.origin === dot.origin && write.dot.counter < dot.counter),
           isCarried: this.#unchangedOf(request ?? '', id).some(({ origin }) => origin !== null),
           generation: null,
         };
@@ -416,17 +416,17 @@ export class MemoryReplica implements Replica {
       .flatMap(({ kind, content }) =>
         kind === 'unchanged' ? (JSON.parse(content!) as { id: string }[]) : [],
       )
-      .flatMap((one) => (one.id === id ? { origin: null, counter: null, ...one } : []));
+      .flatMap((record) => (record.id === id ? { origin: null, counter: null, ...record } : []));
   }
 
   /** Returns the same as `requestStatement` does in Postgres. */
   #writesOf(collection: string, request: string, id: string): RecordedKey[] {
     const { winner, requests } = this.#store.key(collection, id);
     const writes = requests
-      .filter((one) => one.request === request && one.hlc > 0n)
+      .filter((write) => write.request === request && write.hlc > 0n)
       .toSorted((a, b) => Number(a.hlc - b.hlc));
     return [
-      ...this.#unchangedOf(request, id).map((one) => ({ ...one, isUnchanged: true as const })),
+      ...this.#unchangedOf(request, id).map((record) => ({ ...record, isUnchanged: true as const })),
       ...writes.map(({ dot }) => ({
         id,
         isUnchanged: false as const,
@@ -441,7 +441,7 @@ export class MemoryReplica implements Replica {
   #patchesOf(collection: string, request: string, id: string): PatchRecord[] {
     const { winner, requests } = this.#store.key(collection, id);
     return requests
-      .filter((one) => one.request === request)
+      .filter((write) => write.request === request)
       .map(({ dot, hlc }) => ({
         ...dotColumns(dot),
         operation: hlc === 0n,
@@ -449,10 +449,10 @@ export class MemoryReplica implements Replica {
       }));
   }
 
-  createRecord(given: Omit<RequestRecord, 'atMs'>, deadline: Deadline): Promise<RequestRecord> {
+  createRecord(newRecord: Omit<RequestRecord, 'atMs'>, deadline: Deadline): Promise<RequestRecord> {
     const store = this.#store;
     return this.#link.call(deadline, () => {
-      const record = { ...given, atMs: Math.floor(store.nowMs) };
+      const record = { ...newRecord, atMs: Math.floor(store.nowMs) };
       const kept = store.commit(() => store.keep(record));
       if (kept === record) store.log.push(record);
       return kept;

@@ -111,9 +111,10 @@ export const fitsInToken = (ids: readonly string[]): boolean =>
 export function joinTokens(a: Token | null, b: Token | null): Token | null {
   if (a === null || b === null) return null;
   const positions = new Map<NodeNumber, TokenPosition>();
-  for (const one of [...a.positions, ...b.positions]) {
-    const other = positions.get(one.origin);
-    if (other === undefined || BigInt(one.position) > BigInt(other.position)) positions.set(one.origin, one);
+  for (const position of [...a.positions, ...b.positions]) {
+    const other = positions.get(position.origin);
+    if (other === undefined || BigInt(position.position) > BigInt(other.position))
+      positions.set(position.origin, position);
   }
   return {
     collection: a.collection,

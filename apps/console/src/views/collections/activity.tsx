@@ -32,17 +32,17 @@ interface Work {
 const works = new Store<readonly Work[]>([]);
 let imports = 0;
 
-const dismiss = (id: string): void => works.set(works.value.filter((one) => one.id !== id));
+const dismiss = (id: string): void => works.set(works.value.filter((work) => work.id !== id));
 
 session.subscribe(() => {
   if (session.value.kind === 'signed-in') return;
-  for (const one of works.value) one.import?.stop();
+  for (const work of works.value) work.import?.stop();
   works.set([]);
 });
 
 export function follow(collection: string, id: string, label: string): void {
   if (!may('getJob') && !may('getJob', collection)) toast(`${label}: the job ${id} has started.`);
-  else works.set([...works.value.filter((one) => one.id !== id), { id, collection, label }]);
+  else works.set([...works.value.filter((work) => work.id !== id), { id, collection, label }]);
 }
 
 export async function runImport(
@@ -60,7 +60,7 @@ export async function runImport(
   };
   const update = (change: Partial<Import>): void => {
     now = { ...now, ...change };
-    works.set(works.value.map((one) => (one.id === id ? { ...one, import: now } : one)));
+    works.set(works.value.map((work) => (work.id === id ? { ...work, import: now } : work)));
   };
   const warn = (event: Event): void => event.preventDefault();
   addEventListener('beforeunload', warn);
@@ -85,7 +85,7 @@ export async function runImport(
 export const Activity = ({ collection }: { readonly collection: string }) => (
   <>
     {useStore(works)
-      .filter((one) => one.collection === collection)
+      .filter((work) => work.collection === collection)
       .map(({ id, label, import: running }) => (
         <Card key={id} class="activity">
           {running ? <ImportState label={label} of={running} /> : <FollowJob id={id} label={label} />}

@@ -76,7 +76,7 @@ export function Aliases({ collections }: { readonly collections: readonly Collec
       <Loaded of={aliases} lines={1}>
         {(items) =>
           items.length > 0 && (
-            <Table label="Aliases" columns={columns} rows={items} keyOf={(one) => one.name} />
+            <Table label="Aliases" columns={columns} rows={items} keyOf={(alias) => alias.name} />
           )
         }
       </Loaded>

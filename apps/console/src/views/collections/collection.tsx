@@ -19,7 +19,7 @@ import { rowsText, typeText } from './values.ts';
 
 export function CollectionPage({ name, all }: { name: string; all: Load<readonly SizedCollection[]> }) {
   const [files, setFiles] = useState<readonly File[]>();
-  const collection = all.data?.find((one) => one.name === name);
+  const collection = all.data?.find((candidate) => candidate.name === name);
   const mayImport =
     collection !== undefined && collection.definition.dimension > 0 && may('importVectors', name);
   const missing = (

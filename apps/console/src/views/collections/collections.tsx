@@ -144,7 +144,7 @@ const columns: readonly Column<SizedCollection>[] = [
 
 function List({ items }: { readonly items: readonly SizedCollection[] }) {
   const { name = '' } = useRoute().query;
-  const shown = items.filter((one) => one.name.includes(name.trim().toLowerCase()));
+  const shown = items.filter((collection) => collection.name.includes(name.trim().toLowerCase()));
   const bytes = shown.reduce((sum, { size }) => sum + (size?.bytes ?? 0), 0);
   return (
     <>
@@ -166,8 +166,8 @@ function List({ items }: { readonly items: readonly SizedCollection[] }) {
         label="Collections"
         columns={columns}
         rows={shown}
-        keyOf={(one) => one.name}
-        onOpen={(one) => navigate(['collections', one.name])}
+        keyOf={(collection) => collection.name}
+        onOpen={(collection) => navigate(['collections', collection.name])}
         empty={<Empty title="No collection has such a name" />}
       />
     </>

@@ -53,11 +53,11 @@ const numberIn = (text: string): number | undefined => (text === '' ? undefined 
 const namesIn = (text: string): string[] =>
   text
     .split(',')
-    .map((one) => one.trim())
+    .map((name) => name.trim())
     .filter(Boolean);
 
 export const groupsText = (groups?: readonly (readonly string[])[]): string | undefined =>
-  groups?.map((one) => one.join(', ')).join('; ');
+  groups?.map((group) => group.join(', ')).join('; ');
 
 const mergingOf = ({ counters, merge, together }: Settings): ConflictRules => ({
   counters: namesIn(counters),
@@ -65,29 +65,29 @@ const mergingOf = ({ counters, merge, together }: Settings): ConflictRules => ({
   together: (merge === 'rows' ? [] : together.split(';').map(namesIn)).filter(({ length }) => length > 0),
 });
 
-function requestOf(given: Settings): Omit<CollectionChange, 'embedder'> {
-  const { index: type, textIn, text, language, strategy } = given;
-  const hnsw = { m: numberIn(given.m), efConstruction: numberIn(given.efConstruction) };
+function requestOf(settings: Settings): Omit<CollectionChange, 'embedder'> {
+  const { index: type, textIn, text, language, strategy } = settings;
+  const hnsw = { m: numberIn(settings.m), efConstruction: numberIn(settings.efConstruction) };
   const crdt =
-    strategy === 'crdt' ? (readObject('CRDT fields', given.crdt) as ConflictRules['crdt']) : undefined;
+    strategy === 'crdt' ? (readObject('CRDT fields', settings.crdt) as ConflictRules['crdt']) : undefined;
   return {
     index: { type, ...(type !== 'none' && hnsw) },
-    quantization: (type !== 'none' && given.quantization) || undefined,
-    metadataIndex: given.metadataIndex,
-    rangeFields: namesIn(given.rangeFields),
+    quantization: (type !== 'none' && settings.quantization) || undefined,
+    metadataIndex: settings.metadataIndex,
+    rangeFields: namesIn(settings.rangeFields),
     textSearch:
       textIn === '' ? null : textIn === 'field' ? { field: text, language } : { column: text, language },
-    consistency: given.consistency || undefined,
-    writes: given.writes,
-    coordinator: given.coordinator,
+    consistency: settings.consistency || undefined,
+    writes: settings.writes,
+    coordinator: settings.coordinator,
     conflicts:
       strategy === ''
         ? undefined
         : {
             strategy,
             crdt,
-            resolver: strategy === 'custom' ? given.resolver : undefined,
-            ...mergingOf(given),
+            resolver: strategy === 'custom' ? settings.resolver : undefined,
+            ...mergingOf(settings),
           },
   };
 }

@@ -99,7 +99,9 @@ function Indexes({ collection: { name, definition } }: { readonly collection: Co
   const indexes = indexesOf(definition);
   return (
     <Card title="Indexes">
-      {indexes.length > 0 && <Facts of={Object.fromEntries(indexes.map((one) => [one.name, one.about]))} />}
+      {indexes.length > 0 && (
+        <Facts of={Object.fromEntries(indexes.map((index) => [index.name, index.about]))} />
+      )}
       {definition.index.type === 'async' && (
         <p class="muted">
           In SQL, <code>select * from pgquorum.search('{name}', '[…]', 10)</code> uses this index, and returns{' '}
@@ -225,9 +227,9 @@ function Shards({ name }: { readonly name: string }) {
   const nodes = [...new Set(shards.flatMap(({ replicas, next = [] }) => [...replicas, ...next]))].toSorted();
   const held = (node: string): Shard[] => shards.filter(({ replicas }) => replicas.includes(node));
   const sum = (node: string, field: 'rows' | 'bytes'): number | null =>
-    held(node).some((one) => one[field] === null)
+    held(node).some((shard) => shard[field] === null)
       ? null
-      : held(node).reduce((all, one) => all + one[field]!, 0);
+      : held(node).reduce((all, shard) => all + shard[field]!, 0);
   const columns: (Column<string> | false)[] = [
     { title: 'Node', cell: (node) => <strong>{node}</strong> },
     shards.length <= cellsMax && {
@@ -235,11 +237,11 @@ function Shards({ name }: { readonly name: string }) {
       wide: true,
       cell: (node) => (
         <div class="shard-cells" role="img" aria-label={`Shards ${idsText(held(node))}`}>
-          {shards.map((one) => (
+          {shards.map((shard) => (
             <span
-              key={one.id}
-              class={roleOf(one, node)}
-              title={`Shard ${one.id}: ${roleOf(one, node)}, ${countText(one.rows)} rows`}
+              key={shard.id}
+              class={roleOf(shard, node)}
+              title={`Shard ${shard.id}: ${roleOf(shard, node)}, ${countText(shard.rows)} rows`}
             />
           ))}
         </div>
@@ -264,9 +266,9 @@ function Shards({ name }: { readonly name: string }) {
       title="Shards by node"
       description="A full cell is a primary, and a hollow one another replica."
     >
-      {[...troubled].map(([status, some]) => (
+      {[...troubled].map(([status, group]) => (
         <Notice key={status} tone={status === 'moving' ? 'accent' : status === 'degraded' ? 'warn' : 'bad'}>
-          {plural(some.length, 'shard is', 'shards are')} {status}.
+          {plural(group.length, 'shard is', 'shards are')} {status}.
         </Notice>
       ))}
       <Loaded of={loaded}>

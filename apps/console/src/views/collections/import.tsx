@@ -153,7 +153,7 @@ function Preview({ files, into, known, onClose }: ImportProps) {
   const [choice, setChoice] = useState<Choice>({});
   const [endpoint, setEndpoint] = useState<string>();
   const [mayReplace, setMayReplace] = useState<boolean>();
-  const existing = known.find((one) => one.name === name);
+  const existing = known.find((collection) => collection.name === name);
   const field = existing?.definition.embedder?.field;
   const inspection = useLoad(async () => {
     const opened = await open(main[0]!, side, { ...choice, field });
@@ -267,8 +267,8 @@ function Sample({
   source: Source;
   prefix: string;
 }) {
-  const items = sample.flatMap((one) => (one.problem === undefined ? [one.item] : [])).slice(0, 5);
-  const failing = sample.filter((one) => one.problem !== undefined);
+  const items = sample.flatMap((row) => (row.problem === undefined ? [row.item] : [])).slice(0, 5);
+  const failing = sample.filter((row) => row.problem !== undefined);
   const facts = [
     format,
     total !== null && plural(total, 'row'),

@@ -33,27 +33,27 @@ function dot(a: readonly number[], b: readonly number[]): number {
 }
 
 function dotProducts(embeddings: readonly Embedding[], byAngle: boolean): number[][] {
-  const vectors = embeddings.map((one) => {
-    const isSparse = typeof one === 'object' && 'indices' in one;
-    const values = Array.from<string | number, number>(isSparse ? one.values : one, Number);
+  const vectors = embeddings.map((embedding) => {
+    const isSparse = typeof embedding === 'object' && 'indices' in embedding;
+    const values = Array.from<string | number, number>(isSparse ? embedding.values : embedding, Number);
     const length = (byAngle && Math.sqrt(dot(values, values))) || 1;
     return {
-      indices: isSparse ? one.indices : [...values.keys()],
+      indices: isSparse ? embedding.indices : [...values.keys()],
       values: values.map((value) => value / length),
     };
   });
   const last = vectors.map(({ indices }) => indices.reduce((most, index) => Math.max(most, index), 0));
   const dense = new Float64Array(Math.max(0, ...last) + 1);
   const matrix = vectors.map(() => vectors.map(() => 0));
-  for (const [i, one] of vectors.entries()) {
-    one.indices.forEach((index, at) => (dense[index] = one.values[at]!));
+  for (const [i, vector] of vectors.entries()) {
+    vector.indices.forEach((index, at) => (dense[index] = vector.values[at]!));
     for (let j = 0; j <= i; j++) {
       const { indices, values } = vectors[j]!;
       let sum = 0;
       for (let at = 0; at < indices.length; at++) sum += dense[indices[at]!]! * values[at]!;
       matrix[i]![j] = matrix[j]![i] = sum;
     }
-    for (const index of one.indices) dense[index] = 0;
+    for (const index of vector.indices) dense[index] = 0;
   }
   return matrix;
 }
@@ -61,7 +61,7 @@ function dotProducts(embeddings: readonly Embedding[], byAngle: boolean): number
 /** The dot products that the vectors would have if their mean were zero. */
 function centered(matrix: readonly (readonly number[])[]): number[][] {
   const mean = (values: readonly number[]): number =>
-    values.reduce((sum, one) => sum + one, 0) / values.length;
+    values.reduce((sum, value) => sum + value, 0) / values.length;
   const means = matrix.map(mean);
   const all = mean(means);
   return matrix.map((row, i) => row.map((value, j) => value - means[i]! - means[j]! + all));
@@ -76,9 +76,9 @@ function takeAxis(matrix: number[][]): number[] {
     const next = matrix.map((row) => dot(row, axis));
     value = Math.sqrt(dot(next, next));
     if (value < 1e-12) return matrix.map(() => 0);
-    axis = next.map((one) => one / value);
+    axis = next.map((component) => component / value);
   }
-  const coordinates = axis.map((one) => one * Math.sqrt(value));
+  const coordinates = axis.map((component) => component * Math.sqrt(value));
   for (const [i, row] of matrix.entries())
     for (const [j, other] of coordinates.entries()) row[j]! -= coordinates[i]! * other;
   return coordinates;

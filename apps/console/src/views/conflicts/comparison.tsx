@@ -151,6 +151,6 @@ function Line({ pair, differs, absent, collection }: LineProps) {
 function shortened(text: string): string {
   const elements = text.split(',');
   if (elements.length <= 4) return text.length > 64 ? `${text.slice(0, 64)}…` : text;
-  const first = elements.slice(0, 4).map((one) => one.replace(/(\.\d{4})\d+/, '$1'));
+  const first = elements.slice(0, 4).map((element) => element.replace(/(\.\d{4})\d+/, '$1'));
   return `${first.join(', ')}, … ${countText(elements.length - 4)} more${text[0] === '[' ? ']' : '}'}`;
 }

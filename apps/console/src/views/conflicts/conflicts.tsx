@@ -60,11 +60,11 @@ function filterOf({
 }
 
 function ListPage({ collections }: { readonly collections: readonly Collection[] }) {
-  const { job, ...given } = useRoute().query;
+  const { job, ...routeQuery } = useRoute().query;
   // An API key that is limited to some collections can list the conflicts of only one collection at a time.
   const isLimited = !may('listConflicts');
-  const named = collections.find(({ name }) => name === given['collection']) ?? collections[0];
-  const query = isLimited ? { ...given, collection: named?.name } : given;
+  const named = collections.find(({ name }) => name === routeQuery['collection']) ?? collections[0];
+  const query = isLimited ? { ...routeQuery, collection: named?.name } : routeQuery;
   const { collection, state = 'open' } = query;
   const [decision, setDecision] = useState<Decision>();
   const mayDecide =

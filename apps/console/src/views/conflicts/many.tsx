@@ -94,9 +94,9 @@ export function DecisionJob({ id }: { readonly id: string }) {
       />
       {result !== undefined && result.refused > 0 && (
         <Notice tone="warn" title={`The job could not change ${plural(result.refused, 'row')}`}>
-          {result.listed.slice(0, 5).map((one) => (
-            <p key={one.id}>
-              <a href={href(['conflicts', one.id])}>{one.reason}</a>
+          {result.listed.slice(0, 5).map((refusal) => (
+            <p key={refusal.id}>
+              <a href={href(['conflicts', refusal.id])}>{refusal.reason}</a>
             </p>
           ))}
         </Notice>

@@ -104,7 +104,7 @@ function Backups({ backups, onAsk }: { backups: readonly Backup[]; onAsk: (asked
       ? plural(collections.length, 'collection')
       : collections.map(({ name }) => name).join(', ');
   const rows = ({ collections }: Backup): string =>
-    countText(collections.reduce((sum, one) => sum + one.rows, 0));
+    countText(collections.reduce((sum, collection) => sum + collection.rows, 0));
   return (
     <Table
       label="Backups"

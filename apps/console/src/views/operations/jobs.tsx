@@ -18,7 +18,7 @@ const states: readonly JobState[] = ['running', 'waiting', 'done', 'failed', 'ca
 
 export function JobsView() {
   const asked = useRoute().query['state'];
-  const state = states.find((one) => one === asked);
+  const state = states.find((candidate) => candidate === asked);
   const { load, footer } = useJobs({ state });
   return (
     <OperationsPage title="Jobs" description="Long work. It runs in the replicators, and survives a restart.">

@@ -139,7 +139,7 @@ export function Resize({ members, onClose }: { members: readonly Member[]; onClo
               label={`Remove ${name}`}
               checked={leaving.includes(name)}
               onChange={(isOn) =>
-                setLeaving(isOn ? [...leaving, name] : leaving.filter((one) => one !== name))
+                setLeaving(isOn ? [...leaving, name] : leaving.filter((otherName) => otherName !== name))
               }
             />
           ))}

@@ -217,7 +217,7 @@ function Shards() {
   const polling = { everyMs: 10_000, when: name !== undefined };
   const load = useLoad((options) => client.cluster.shards(name!, options), [name], polling);
   if (name === undefined) return null;
-  const names = collections.map((one) => one.name);
+  const names = collections.map((collection) => collection.name);
   const choice = <Select label="Collection" hideLabel value={name} options={names} onChange={choose} />;
   return (
     <Card flush title="Shards" description="The primary is the first replica." actions={choice}>

@@ -251,7 +251,7 @@ const Restored = ({
           ...(['rows', 'inserted', 'updated', 'deleted'] as const).map((count) => ({
             title: labelText(count),
             kind: 'number' as const,
-            cell: (one: RestoreResult['collections'][number]) => countText(one[count]),
+            cell: (collection: RestoreResult['collections'][number]) => countText(collection[count]),
           })),
         ]}
       />

@@ -51,7 +51,7 @@ export function Restore({ target, backup, backups, onClose }: RestoreProps) {
       ? { label: 'Restore', run: () => askToRestore(request, job, onClose) }
       : { label: 'Dry run', run: tryIt, disabled: id !== undefined && !(job && hasEnded(job)) };
   const names = new Set(
-    (backup ? [backup] : backups).flatMap((one) => one.collections.map(({ name }) => name)),
+    (backup ? [backup] : backups).flatMap((source) => source.collections.map(({ name }) => name)),
   );
   return (
     <Dialog

@@ -65,8 +65,8 @@ const InDoubt = ({ transactions }: { readonly transactions: readonly Transaction
       may('resolveTransaction') && {
         title: 'Actions',
         kind: 'actions',
-        cell: (one) => (
-          <Button small label={`Resolve ${one.id}`} onClick={() => askToResolve(one)}>
+        cell: (transaction) => (
+          <Button small label={`Resolve ${transaction.id}`} onClick={() => askToResolve(transaction)}>
             Resolve
           </Button>
         ),

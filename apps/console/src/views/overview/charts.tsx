@@ -27,7 +27,7 @@ interface Line {
 /** `nodes` gives the order of the colours. Nodes that have left come after them. */
 export function TrafficCard({ nodes }: { readonly nodes: readonly string[] }) {
   const { query } = useRoute();
-  const range = ranges.find((one) => one === query['range']) ?? '15m';
+  const range = ranges.find((candidate) => candidate === query['range']) ?? '15m';
   const rangeMs = minutes[range] * 60_000;
   const traffic = useLoad((options) => client.cluster.traffic({ rangeMs }, options), [range], {
     everyMs: Math.max(5000, rangeMs / 720),

@@ -182,7 +182,7 @@ function LinkLabel({ link, ring }: { link: readonly OverviewEdge[]; ring: Ring }
   const [from, to] = laneOf(ring.places.get(edge.from)!, ring.places.get(edge.to)!, ring.card, 0);
   const isLarge = ring.card.height > 50;
   const lag = durationText(greatest(link.map(({ ms }) => ms)));
-  const rate = isLarge ? rateText(sum(link.map((one) => one.changesPerSecond))) : '';
+  const rate = isLarge ? rateText(sum(link.map((direction) => direction.changesPerSecond))) : '';
   const texts: Record<string, string> = {
     active: rate === '' ? lag : `${rate} · ${lag}`,
     lagging: isLarge ? `lags ${lag}` : `! ${lag}`,

@@ -1,13 +1,13 @@
 /** Helpers for numbers and colours that the parts of the overview share. Null stands for an unknown number. */
 type Figures = readonly (number | null | undefined)[];
 
-const known = (figures: Figures): number[] => figures.filter((one) => one != null);
+const known = (figures: Figures): number[] => figures.filter((figure) => figure != null);
 
 export const sum = (figures: Figures): number | null =>
-  known(figures).reduce<number | null>((total, one) => (total ?? 0) + one, null);
+  known(figures).reduce<number | null>((total, figure) => (total ?? 0) + figure, null);
 
 export const greatest = (figures: Figures): number | null =>
-  known(figures).reduce<number | null>((most, one) => Math.max(most ?? 0, one), null);
+  known(figures).reduce<number | null>((most, figure) => Math.max(most ?? 0, figure), null);
 
 export const healthTones = { healthy: 'good', degraded: 'warn', unavailable: 'bad' } as const;
 

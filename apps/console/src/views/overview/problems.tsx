@@ -49,7 +49,7 @@ export function Problems({ problems }: { readonly problems: readonly HealthProbl
             kind="ghost"
             icon={X}
             label="Dismiss"
-            onClick={() => setJobs(jobs.filter((one) => one.id !== id))}
+            onClick={() => setJobs(jobs.filter((job) => job.id !== id))}
           />
         </div>
       ))}

@@ -97,6 +97,8 @@ const showReport = (
   ...report,
   ...(errors === undefined
     ? {}
-    : { errors: errors.map((one) => ({ ...one, error: problemOf(request.explain(one.error)) })) }),
+    : {
+        errors: errors.map((failure) => ({ ...failure, error: problemOf(request.explain(failure.error)) })),
+      }),
   ...(error === undefined ? {} : { error: problemOf(request.explain(error)) }),
 });

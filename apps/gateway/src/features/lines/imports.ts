@@ -107,7 +107,7 @@ export class ImportOperations implements OnModuleDestroy {
   open(
     name: string,
     { parts, parse, share }: ImportBody,
-    { caller, options: { from: first, ...given }, idempotencyKey, isRetry, lease }: ImportCall,
+    { caller, options: { from: first, ...rawOptions }, idempotencyKey, isRetry, lease }: ImportCall,
   ): Promise<AsyncGenerator<NamedProgress, void>> {
     return this.#open.open(caller, async (signal) => {
       const from =
@@ -115,7 +115,7 @@ export class ImportOperations implements OnModuleDestroy {
       checkIdempotencyKey(idempotencyKey);
       const cut = new AbortController();
       signal.addEventListener('abort', () => setTimer(() => cut.abort(), endMs).unref(), { once: true });
-      const options = { timeoutMs: blockTimeoutMs, ...given };
+      const options = { timeoutMs: blockTimeoutMs, ...rawOptions };
       // A resumed import counts as a retry, because the earlier attempt may have written some of the next lines.
       const keyed = { idempotencyKey, isRetry: from > 0 || isRetry };
       const call = { caller: { ...caller, signal: cut.signal }, options, ...keyed, lease, body: '' };

@@ -79,10 +79,10 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
    * versions of two collections cannot be compared. If the caller used an alias, each stream position begins with the
    * name of the collection, so that the switch is also detected when the client resumes.
    */
-  async open({ collection, alias, from: given, until, caller }: ChangesCall): Promise<OpenChangeStream> {
+  async open({ collection, alias, from: rawFrom, until, caller }: ChangesCall): Promise<OpenChangeStream> {
     if (until !== undefined) oneOf('until', until, ['now']);
     const name = alias ?? collection;
-    const [, owner = name, from = given] = /^(\w+)-(\d+~.*)$/.exec(given) ?? [];
+    const [, owner = name, from = rawFrom] = /^(\w+)-(\d+~.*)$/.exec(rawFrom) ?? [];
     if (owner !== collection && from.includes('~')) throw switched(name);
     const textOf = (position: StreamPosition): string =>
       `${alias === undefined ? '' : `${collection}-`}${positionText(position)}`;

@@ -121,9 +121,11 @@ export class VectorsGrpcController {
     );
     const results: object[] = [];
     const slice = new TimeSlice();
-    for (const one of outcomes) {
+    for (const outcome of outcomes) {
       if (slice.isOver) await slice.next();
-      results.push(isPgquorumError(one) ? { error: showItemError(one) } : { found: await showFound(one) });
+      results.push(
+        isPgquorumError(outcome) ? { error: showItemError(outcome) } : { found: await showFound(outcome) },
+      );
     }
     return { results };
   }

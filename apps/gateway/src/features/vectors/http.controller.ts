@@ -104,9 +104,11 @@ const showReads = (results: readonly ReadResult[]): object => ({ items: results.
 
 /** If all searches have failed, the whole request fails, with the status of the first error. */
 function showSearches(outcomes: readonly SearchOutcome[]): object {
-  const results = outcomes.map((one) => (isPgquorumError(one) ? { error: showError(one) } : one));
+  const results = outcomes.map((outcome) =>
+    isPgquorumError(outcome) ? { error: showError(outcome) } : outcome,
+  );
   refuseIfAllFailed(
-    outcomes.map((one) => (isPgquorumError(one) ? one : null)),
+    outcomes.map((outcome) => (isPgquorumError(outcome) ? outcome : null)),
     results,
   );
   return { results };

@@ -223,7 +223,7 @@ export class VectorOperations {
     const { tenant } = call.caller;
     const wanted = parseIds(ids, collection.definition, storedIds(collection, tenant));
     const nowMs = monotonicMs();
-    for (const one of wanted) if (one.ok) this.#reads.note(name, one.item.shard, nowMs);
+    for (const parsed of wanted) if (parsed.ok) this.#reads.note(name, parsed.item.shard, nowMs);
     const found = await this.#reader.getAll(collection, wanted, { deadline, siblings, level, token });
     return plainResults(tenant, wanted, found);
   }

@@ -128,7 +128,9 @@ export async function* readArchive(
     let isAtPoint = false;
     for await (const entries of readFile(source, file, reached)) {
       if (isAtPoint) continue;
-      const last = entries.findIndex((one) => one.kind === 'commit' && one.point.position === point.position);
+      const last = entries.findIndex(
+        (entry) => entry.kind === 'commit' && entry.point.position === point.position,
+      );
       isAtPoint = last !== -1;
       yield isAtPoint ? entries.slice(0, last + 1) : entries;
     }

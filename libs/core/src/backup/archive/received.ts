@@ -50,7 +50,8 @@ export const limitsOf = (node: string, { origins }: Received, scope: Scope): Lim
     .filter(({ origin }) => !scope.nodes.includes(origin))
     .map(({ origin, readMs, appliedMs, obstacle, collections }) => {
       const isConcerned =
-        collections === null || (scope.collections?.some((one) => collections.includes(one)) ?? true);
+        collections === null ||
+        (scope.collections?.some((collection) => collections.includes(collection)) ?? true);
       const completeMs = isConcerned ? appliedMs : readMs;
       return completeMs > (scope.inPartsSinceMs ?? Infinity)
         ? { node, origin, completeMs: scope.inPartsSinceMs!, obstacle: 'not_archived' }

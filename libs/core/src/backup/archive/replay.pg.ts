@@ -220,7 +220,7 @@ class TableReplay {
   async #readColumns(): Promise<ReplayedColumn[]> {
     const dumped = await describeTable(this.#client, this.#table, ['name', 'type', 'named']);
     return this.#image!.columns.map(({ name }) => {
-      const column = dumped.find((one) => one.name === name);
+      const column = dumped.find((candidate) => candidate.name === name);
       if (column === undefined)
         throw this.#damaged(`it has the column ${name}, which the dump does not have`);
       return column;

@@ -57,7 +57,9 @@ export interface BackupArchive {
 
 /** Newest first. */
 export function backupArchives(nodes: readonly NodeArchives[]): BackupArchive[] {
-  const all = nodes.flatMap(({ name, archives }) => (archives ?? []).map((one) => ({ ...one, node: name })));
+  const all = nodes.flatMap(({ name, archives }) =>
+    (archives ?? []).map((archive) => ({ ...archive, node: name })),
+  );
   return [...Map.groupBy(all, ({ backup }) => backup)]
     .toSorted(([a], [b]) => (a < b ? 1 : -1))
     .map(([backup, parts]) => {

@@ -43,8 +43,8 @@ export async function findManifest(target: BackupTarget, id: string): Promise<Ma
 
 /** Without an id, returns the newest backup. Throws `backup_not_found` or `backup_damaged`. */
 export async function readManifest(target: BackupTarget, id?: string): Promise<Manifest> {
-  for (const one of id === undefined ? await backupFolders(target) : [id]) {
-    const manifest = await findManifest(target, one);
+  for (const backupId of id === undefined ? await backupFolders(target) : [id]) {
+    const manifest = await findManifest(target, backupId);
     if (manifest !== null) return manifest;
   }
   throw new PgquorumError('backup_not_found', `${target.place} has no backup${id ? ` ${id}` : ''}`);
@@ -76,7 +76,7 @@ export async function listBackups(target: BackupTarget): Promise<BackupList> {
   for (let at = 0; at < ids.length; at += readsAtOnce)
     found.push(...(await Promise.all(ids.slice(at, at + readsAtOnce).map(find))));
   return {
-    backups: found.filter((one) => one !== null && one !== 'damaged'),
+    backups: found.filter((manifest) => manifest !== null && manifest !== 'damaged'),
     damaged: ids.filter((_, at) => found[at] === 'damaged'),
     unfinished: ids.filter((_, at) => found[at] === null),
   };
@@ -90,7 +90,7 @@ export async function removeBackup(target: BackupTarget, id: string): Promise<vo
 }
 
 function fileOf(target: BackupTarget, manifest: Manifest, name: string): BackupFile {
-  const file = manifest.files.find((one) => one.name === name);
+  const file = manifest.files.find((candidate) => candidate.name === name);
   if (file === undefined) throw damaged(target, manifestName(manifest.id), `it has no checksum of ${name}`);
   return file;
 }

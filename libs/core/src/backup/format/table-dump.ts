@@ -79,14 +79,17 @@ function withPartitions(
   const key = partsOf(table, entries).find(isPrimaryKey);
   if (tree.length === 0 || key === undefined) return { entries, parts: [] };
   const parts = [
-    ...tree.filter(({ kind }) => kind === 'TABLE').flatMap((one) => partsOf(one, entries).slice(1)),
+    ...tree
+      .filter(({ kind }) => kind === 'TABLE')
+      .flatMap((partition) => partsOf(partition, entries).slice(1)),
     ...entries.filter(
       ({ kind, needs }) => kind === 'INDEX ATTACH' && tree.some(({ id }) => needs.includes(id)),
     ),
   ];
   const keys = parts.filter(isPrimaryKey);
   const isOfKey = ({ kind, schema, tag }: TocEntry): boolean =>
-    kind === 'INDEX ATTACH' && keys.some((one) => one.schema === schema && one.tag.endsWith(` ${tag}`));
+    kind === 'INDEX ATTACH' &&
+    keys.some((keyEntry) => keyEntry.schema === schema && keyEntry.tag.endsWith(` ${tag}`));
   const groups = [
     [table, ...tree],
     [key, ...keys, ...parts.filter(isOfKey)],
@@ -95,7 +98,7 @@ function withPartitions(
   const merged = entries.flatMap((entry) => {
     if ((firstOf.get(entry.id) ?? entry.id) !== entry.id) return [];
     const group = groups.find(([first]) => first === entry) ?? [entry];
-    const needs = new Set(group.flatMap((one) => one.needs.map((id) => firstOf.get(id) ?? id)));
+    const needs = new Set(group.flatMap((member) => member.needs.map((id) => firstOf.get(id) ?? id)));
     needs.delete(entry.id);
     return {
       ...entry,

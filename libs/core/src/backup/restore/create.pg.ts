@@ -192,7 +192,7 @@ async function takeEpoch(client: pg.Client, { table, epoch }: Creation, stage: S
     ]);
   await client.query(`update ${stage.conflicts} set loser_epoch = ${wanted} where loser_epoch <> ${wanted}`);
   const byShard = Array.from({ length: table.shards }, () => 0);
-  for (const one of rows) byShard[one.shard] = one.rows;
+  for (const row of rows) byShard[row.shard] = row.rows;
   return byShard;
 }
 
@@ -326,7 +326,7 @@ export async function closeOldNumbers(
     [
       name,
       table.shards,
-      JSON.stringify(Object.fromEntries(closed.map((one) => [one, Number.MAX_SAFE_INTEGER]))),
+      JSON.stringify(Object.fromEntries(closed.map((number) => [number, Number.MAX_SAFE_INTEGER]))),
     ],
   );
 }

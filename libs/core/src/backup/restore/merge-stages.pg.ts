@@ -163,7 +163,7 @@ async function mergeConcurrent(client: pg.Client, collection: BackupCollection, 
   for (;;) {
     const { rows } = await client.query<Concurrent>(`fetch ${keysAtOnce} from restore_concurrent`);
     if (rows.length === 0) break;
-    const results = rows.map((one) => mergeKey(collection, one));
+    const results = rows.map((row) => mergeKey(collection, row));
     await client.query(`insert into ${merged} select * from jsonb_populate_recordset(null::${merged}, $1)`, [
       JSON.stringify(results.map(({ state }) => state)),
     ]);

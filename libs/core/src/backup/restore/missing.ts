@@ -61,7 +61,7 @@ export async function findMissing(cut: Cut, namedMs: number | null): Promise<Mis
     found.isAtSnapshot ||= received === null;
     if (namedMs === null)
       found.warnings.push(
-        ...(limits ?? []).filter((one) => isBehind(one, point.timeMs)).map((one) => warningOf(one)),
+        ...(limits ?? []).filter((limit) => isBehind(limit, point.timeMs)).map((limit) => warningOf(limit)),
       );
     else {
       const { warnings, isUndecided } = await checkArrivals(source, point, { limits, scope, namedMs });
@@ -110,11 +110,14 @@ async function checkArrivals(
     const received = receivedOf(row);
     if (received === null) return;
     latest = limitsOf(node.name, received, scope);
-    awaited ??= latest.map((one) => ({ ...one, completeMs: Math.min(one.completeMs, Date.parse(node.at)) }));
-    const over = awaited.filter((one) => (latestOf(one)?.completeMs ?? Infinity) >= namedMs);
+    awaited ??= latest.map((limit) => ({
+      ...limit,
+      completeMs: Math.min(limit.completeMs, Date.parse(node.at)),
+    }));
+    const over = awaited.filter((limit) => (latestOf(limit)?.completeMs ?? Infinity) >= namedMs);
     for (const limit of over.filter(isLate))
       warnings.push(warningOf(limit, `. A restore to ${timeText(received.atMs)} has them`));
-    awaited = awaited.filter((one) => !over.includes(one));
+    awaited = awaited.filter((limit) => !over.includes(limit));
   };
   const isDone = (): boolean => awaited?.length === 0 || reachedMs > namedMs + readAheadMs;
   try {

@@ -142,11 +142,13 @@ async function countAffected(client: pg.Client, difference: Difference, key: Act
   const { live, stage, keys, counts, columns } = difference;
   const { table } = live;
   const changes = columns
-    .filter((one) => isSet(difference, one) && key.pairs.some(([, parent]) => parent === one.name))
+    .filter((column) => isSet(difference, column) && key.pairs.some(([, parent]) => parent === column.name))
     .map(({ name, value }) => `t.${quoteName(name)} is distinct from ${value}`);
   const causes = [
     ...(key.onDelete && counts.deleted > 0 ? [`k.__step = 'deleted'`] : []),
-    ...(key.onUpdate && counts.updated > 0 ? changes.map((one) => `k.__step = 'updated' and ${one}`) : []),
+    ...(key.onUpdate && counts.updated > 0
+      ? changes.map((change) => `k.__step = 'updated' and ${change}`)
+      : []),
   ];
   if (causes.length === 0) return 0;
   const refers = key.pairs.map(([child, parent]) => `c.${quoteName(child)} = t.${quoteName(parent)}`);
@@ -247,7 +249,7 @@ async function write(
 ): Promise<void> {
   if (differences.length === 0) return;
   const enabling = await disableUsersTriggers(client, differences);
-  const steps = differences.map((one) => stepsOf(one, replaces && one.isReplaceable));
+  const steps = differences.map((difference) => stepsOf(difference, replaces && difference.isReplaceable));
   // Each `with` query waits for the previous one, so a unique value is free before another row takes it.
   const parts = (['remove', 'update', 'insert'] as const)
     .flatMap((kind) => steps.flatMap((step) => step[kind] ?? []))
@@ -256,7 +258,7 @@ async function write(
         `step_${at} as (${part(at === 0 ? 'true' : `(select count(*) from step_${at - 1}) >= 0`)} returning 1)`,
     );
   await client.query(`with ${parts.join(', ')} select count(*) from step_${parts.length - 1}`);
-  for (const one of differences) await restoreCrdtFields(client, one);
+  for (const difference of differences) await restoreCrdtFields(client, difference);
   if (enabling.length > 0) await runAll(client, ['set constraints all immediate', ...enabling]);
 }
 
@@ -272,7 +274,7 @@ function stepsOf(
   const among = (step: string): string => `k.__step in ('${step}'${replaces ? `, 'updated'` : ''})`;
   const staged = `${stage.rows} r join ${keys} k on ${sameKeySql(table, 'k', 'r')}`;
   const set = columns
-    .filter((one) => isSet(difference, one))
+    .filter((column) => isSet(difference, column))
     .map(({ name, value }) => `${quoteName(name)} = ${value}`);
   return {
     remove: (after) =>

@@ -57,7 +57,9 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
   if (request.as !== undefined && chosen.collections.length !== 1)
     throw invalid('as: only one collection can get another name: name it in collections');
   const warnings = [...manifest.warnings];
-  const collections = chosen.collections.map((one) => planCollection(one, request, planning, warnings));
+  const collections = chosen.collections.map((collection) =>
+    planCollection(collection, request, planning, warnings),
+  );
   const cut = await wholeCut(chosen, request.to === 'snapshot' ? -Infinity : wantedMs, planning);
   const { points, completion } = cut;
   const { lastMs, isOpen } = chosen;
@@ -122,7 +124,10 @@ async function chooseBackup(
     if (manifest.nodes.some(({ at }) => Date.parse(at) > wantedMs)) continue;
     const candidate = await candidateOf(manifest, request, planning);
     if (best === undefined || Math.min(candidate.lastMs, wantedMs) > Math.min(best.lastMs, wantedMs))
-      best = { ...candidate, isOpen: candidate.isOpen && manifest === fitting.find((one) => one.hasArchive) };
+      best = {
+        ...candidate,
+        isOpen: candidate.isOpen && manifest === fitting.find((backup) => backup.hasArchive),
+      };
     if (manifest.hasArchive || request.to === 'snapshot') break;
   }
   if (best !== undefined) return best;
@@ -154,7 +159,9 @@ async function backupsWith(
   const fitting = filled.filter((manifest) =>
     isOfEverything
       ? manifest.isOfAll
-      : (collections ?? []).every((name) => manifest.collections.some((one) => one.name === name)),
+      : (collections ?? []).every((name) =>
+          manifest.collections.some((collection) => collection.name === name),
+        ),
   );
   if (fitting.length > 0) return fitting;
   const what = collections === undefined ? '' : ` with ${collections.join(', ')}`;

@@ -177,7 +177,9 @@ class Restore {
     await this.#restoreAliases(isDry);
     if (!isDry) await this.#catchUp(existing, spreadWithinMs, 'the restored rows are still on their way');
     const reached = timeText(Math.max(...Object.values(plan.points).map(({ timeMs }) => timeMs)));
-    const collections = plan.collections.map(({ name }) => this.#at.done.find((one) => one.name === name)!);
+    const collections = plan.collections.map(({ name }) =>
+      this.#at.done.find((collection) => collection.name === name)!,
+    );
     const completedTransactions = plan.completed ?? [];
     if (!isDry)
       logger.warn(
@@ -205,7 +207,7 @@ class Restore {
     const { store, manifest } = this.#run;
     const restored = this.#at.plan.collections.filter(({ name, source }) => name === source);
     const isCreated = (name: string): boolean =>
-      restored.some((one) => one.name === name && one.created !== null);
+      restored.some((collection) => collection.name === name && collection.created !== null);
     const topology = await store.read();
     const changes: AliasChange[] = [];
     for (const [alias, collection] of Object.entries(manifest.aliases ?? {})) {
@@ -221,7 +223,7 @@ class Restore {
   }
 
   #isDone(name: string): boolean {
-    return this.#at.done.some((one) => one.name === name);
+    return this.#at.done.some((collection) => collection.name === name);
   }
 
   #sourceOf({ source }: PlannedCollection): BackupCollection {
@@ -250,7 +252,7 @@ class Restore {
   }
 
   #saveDone(done: readonly RestoredCollection[]): Promise<void> {
-    const others = this.#at.done.filter(({ name }) => !done.some((one) => one.name === name));
+    const others = this.#at.done.filter(({ name }) => !done.some((collection) => collection.name === name));
     return this.#save({ done: [...others, ...done] });
   }
 
@@ -260,7 +262,7 @@ class Restore {
     const { points } = this.#at.plan;
     const load = { collections, done: 0, total: 0 };
     this.#loads.push(load);
-    for (const { rows, versions } of collections.flatMap((one) => usedDumps(one, points)))
+    for (const { rows, versions } of collections.flatMap((collection) => usedDumps(collection, points)))
       load.total += rows.rows + versions.rows;
     const onLoaded = async (lines: number): Promise<void> => {
       load.done += lines;
@@ -305,9 +307,9 @@ class Restore {
       creations.some(
         ({ definition, replicas }) => definition.attached || replicas.some((names) => names.includes(node)),
       );
-    const away = nodes.find(({ name }) => isNeeded(name) && !open.some((one) => one.name === name));
+    const away = nodes.find(({ name }) => isNeeded(name) && !open.some((session) => session.name === name));
     if (away !== undefined) throw jobWaits(`the restore needs node ${away.name}, which cannot be reached`);
-    for (const one of open) for (const creation of creations) await checkFree(one, creation);
+    for (const session of open) for (const creation of creations) await checkFree(session, creation);
   }
 
   async #checkFiles(): Promise<void> {
@@ -336,7 +338,7 @@ class Restore {
   async #catchUp(planned: readonly PlannedCollection[], withinMs: number, problem: string): Promise<void> {
     const { open, nodes, signal } = this.#run;
     if (planned.length === 0) return;
-    const away = nodes.filter((node) => !open.some((one) => one.node === node));
+    const away = nodes.filter((node) => !open.some((session) => session.node === node));
     for (const { name } of away)
       this.#warnings.add(
         `node ${name} cannot be reached: writes that only it has will arrive after the restore`,
@@ -396,8 +398,9 @@ class Restore {
     const { store, open, job } = this.#run;
     const topology = await store.read();
     const work: (Writer & { planned: PlannedCollection })[] = [];
-    for (const one of planned)
-      for (const writer of await this.#writersOf(one, topology)) work.push({ ...writer, planned: one });
+    for (const collection of planned)
+      for (const writer of await this.#writersOf(collection, topology))
+        work.push({ ...writer, planned: collection });
     // Wait for replication first. A delete that arrived after the comparison would not be undone by the restore.
     await this.#catchUp(planned, arriveWithinMs, 'earlier writes may arrive after the restore');
     const compared = await awaitAll(
@@ -409,7 +412,7 @@ class Restore {
     const all = compared.flatMap(({ differences }) => differences);
     for (const warning of all.flatMap(({ warnings }) => warnings)) this.#warnings.add(warning);
     if (!isDry) {
-      const used = all.flatMap((one) => one.used);
+      const used = all.flatMap((difference) => difference.used);
       for (const { client } of open) await advanceSequences(client, used, sequenceMargin);
       await awaitAll(
         compared.map(({ on, differences }) =>
@@ -459,7 +462,7 @@ class Restore {
   async #countCreated(): Promise<void> {
     const { name: node, client } = this.#run.open[0]!;
     const planned = this.#at.plan.collections.filter(({ created }) => created !== null);
-    const sources = planned.map((one) => this.#sourceOf(one));
+    const sources = planned.map((collection) => this.#sourceOf(collection));
     const count = async (): Promise<void> => {
       const stages = await loadStages(
         client,
@@ -484,7 +487,7 @@ class Restore {
     for (const creation of creations) await decideCreation(loaded, creation, id);
     if (open.length < nodes.length) return;
     const topology = await store.read();
-    for (const planned of this.#at.plan.collections.filter((one) => one.created !== null)) {
+    for (const planned of this.#at.plan.collections.filter((collection) => collection.created !== null)) {
       const creation = creationOf(planned, this.#sourceOf(planned), topology);
       if (!(await hasArrived(open, creation)))
         throw jobWaits(`not every node has taken the tables of ${creation.name} yet`);
@@ -498,7 +501,7 @@ class Restore {
     const counts = await awaitAll(
       open.map((on) =>
         explained(on.name, async () => {
-          const source = this.#source(creations.map((one) => one.source));
+          const source = this.#source(creations.map((creation) => creation.source));
           await begin(on.client, { settings: loadSettings });
           return loadOnNode(on, creations, source);
         }),
@@ -508,7 +511,7 @@ class Restore {
     await job?.reportLast(this.#progress, this.#at);
     const rowsOf = ({ name, table }: Creation): number =>
       Array.from({ length: table.shards }, (_, shard) =>
-        Math.max(...counts.map((one) => one.get(name)![shard]!)),
+        Math.max(...counts.map((nodeCounts) => nodeCounts.get(name)![shard]!)),
       ).reduce((sum, rows) => sum + rows);
     await this.#saveDone(creations.map((creation) => created(creation.name, rowsOf(creation))));
     for (const { client } of open) {

@@ -37,10 +37,10 @@ export async function usedNumbers(
   const used: UsedNumber[] = [];
   for (const { name, baseType, sequence } of (await inspectTable(client, '', table)).table!.columns) {
     if (sequence === null || !/^int[248]$/.test(baseType)) continue;
-    for (const one of from.filter(({ columns }) => columns.includes(name))) {
-      const column = quoteName(one.nameOf?.(name) ?? name);
+    for (const source of from.filter(({ columns }) => columns.includes(name))) {
+      const column = quoteName(source.nameOf?.(name) ?? name);
       const { rows } = await client.query<{ highest: string | null }>(
-        `select max(${column})::text as highest from ${one.name} where ${column} <= $1::bigint`,
+        `select max(${column})::text as highest from ${source.name} where ${column} <= $1::bigint`,
         [sequence.max],
       );
       const { highest } = rows[0]!;

@@ -96,11 +96,16 @@ export async function loadStages(
   wanted: readonly Wanted[],
 ): Promise<Stage[]> {
   const pieces: Piece[][] = [];
-  for (const one of wanted) {
+  for (const request of wanted) {
     const own: Piece[] = [];
-    for (const [at, dump] of usedDumps(one.collection, source.points).entries()) {
-      const stage = await loadDump(client, source, { ...one, into: at === 0 ? one.into : undefined }, dump);
-      own.push({ collection: one.collection, dump, stage });
+    for (const [at, dump] of usedDumps(request.collection, source.points).entries()) {
+      const stage = await loadDump(
+        client,
+        source,
+        { ...request, into: at === 0 ? request.into : undefined },
+        dump,
+      );
+      own.push({ collection: request.collection, dump, stage });
     }
     pieces.push(own);
   }

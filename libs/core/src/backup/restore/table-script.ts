@@ -35,7 +35,7 @@ function split({ entries }: Toc): { needed: string[]; table: string; rest: TocEn
 export function originalScript(toc: Toc, leftOut: readonly string[]): TableScript {
   const { needed, table, rest } = split(toc);
   const others = rest.filter(
-    (one) => !isPrimaryKey(one) && !(one.kind === 'INDEX' && leftOut.includes(one.tag)),
+    (entry) => !isPrimaryKey(entry) && !(entry.kind === 'INDEX' && leftOut.includes(entry.tag)),
   );
   return {
     before: [...needed, table],

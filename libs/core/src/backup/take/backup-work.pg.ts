@@ -104,7 +104,7 @@ function aliasesIn(aliases: Topology['aliases'], dumped: Manifest['collections']
   const saved = [...aliases].filter(([, { collection }]) => dumped.some(({ name }) => name === collection));
   return saved.length === 0
     ? undefined
-    : Object.fromEntries(saved.map(([name, one]) => [name, one.collection]));
+    : Object.fromEntries(saved.map(([name, alias]) => [name, alias.collection]));
 }
 
 async function takeBackup(attempt: Attempt): Promise<Manifest> {
@@ -145,7 +145,7 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
       files: writer.files.toSorted((a, b) => (a.name < b.name ? -1 : 1)),
       warnings: [
         ...choice.warnings,
-        ...planned.flatMap((one, at) => warningsOf(one, dumped[at]!)),
+        ...planned.flatMap((plan, at) => warningsOf(plan, dumped[at]!)),
         ...(hasArchive ? [] : splitWarnings(split)),
       ],
     };
@@ -213,7 +213,7 @@ async function writeDumps(
   })().catch(() => undefined);
   try {
     const dumped: BackupCollection[] = [];
-    for (const one of planned) dumped.push(await writer.write(one));
+    for (const plan of planned) dumped.push(await writer.write(plan));
     return dumped;
   } finally {
     over.abort();

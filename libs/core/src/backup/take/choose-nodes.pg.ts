@@ -59,12 +59,12 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
   const wanted = [...topology.collections.values()].filter(
     ({ name, live }) => live !== null && (collections?.includes(name) ?? true),
   );
-  const unknown = collections?.find((name) => !wanted.some((one) => one.name === name));
+  const unknown = collections?.find((name) => !wanted.some((collection) => collection.name === name));
   if (unknown !== undefined) throw new PgquorumError('collection_not_found', `collection ${unknown}`);
   const logs = logsOf(live);
-  const barriers = (await awaitAll(logs.map((one) => one.barrier().catch(withoutBarrier)))).flat();
+  const barriers = (await awaitAll(logs.map((log) => log.barrier().catch(withoutBarrier)))).flat();
   const behind = await awaitBarriers(barriers, logs, { withinMs, signal });
-  const surveys = await awaitAll(live.map((one) => survey(one, wanted, behind)));
+  const surveys = await awaitAll(live.map((session) => survey(session, wanted, behind)));
   const fit = surveys
     .filter(({ refusals }) => refusals.length === 0)
     .toSorted(
@@ -73,13 +73,13 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
         Number(b.node.name === home.name) - Number(a.node.name === home.name),
     );
   if (fit.length === 0) throw surveys[0]!.refusals[0]!;
-  const hasTwoPhases = surveys.some((one) => one.hasTwoPhases);
+  const hasTwoPhases = surveys.some((nodeSurvey) => nodeSurvey.hasTwoPhases);
   const isInParts = wanted.some(
     ({ live }) =>
       live!.definition.replicationFactor !== undefined || (hasTwoPhases && isSpread(live!.definition)),
   );
   const served = fit.filter(({ silentMs }) => silentMs <= (options.silentAfterMs ?? Infinity));
-  const shardsOf = (some: readonly Survey[]): number => new Set(some.flatMap(({ held }) => held)).size;
+  const shardsOf = (group: readonly Survey[]): number => new Set(group.flatMap(({ held }) => held)).size;
   const usable = served.length > 0 && shardsOf(served) === shardsOf(fit) ? served : fit;
   const chosen = isInParts ? usable : usable.slice(0, 1);
   const unmarked = nodes.filter(({ name }) => !barriers.some(({ origin }) => origin.name === name));
@@ -90,8 +90,10 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
       ...unmarked.map(
         ({ name }) => `${name} was down or read-only: writes that it had not sent may be missing`,
       ),
-      ...(isInParts ? fit : []).flatMap((one) =>
-        usable.includes(one) ? [] : `${one.node.name} had no replicator or was closed, and was left out`,
+      ...(isInParts ? fit : []).flatMap((nodeSurvey) =>
+        usable.includes(nodeSurvey)
+          ? []
+          : `${nodeSurvey.node.name} had no replicator or was closed, and was left out`,
       ),
       ...chosen.flatMap(({ warnings }) => warnings),
     ],
@@ -156,8 +158,8 @@ async function survey(
       .map(({ origin }) => `${name} had not applied the latest writes of ${origin}`),
     ...(isResyncing ? [`${name} was still copying writes that it had missed`] : []),
     ...wanted
-      .filter((one) => waiting.includes(one.name))
-      .map((one) => `${name} had changes of ${one.name} that it could not apply`),
+      .filter((collection) => waiting.includes(collection.name))
+      .map((collection) => `${name} had changes of ${collection.name} that it could not apply`),
   ];
   return { node, refusals, warnings, silentMs, hasTwoPhases, held };
 }

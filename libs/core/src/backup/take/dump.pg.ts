@@ -70,7 +70,7 @@ export async function planDumps(
     const { name, epoch, definition } = collection;
     const isEverywhere = allEverywhere || definition.replicationFactor !== undefined;
     const having = (isEverywhere ? snapshots : snapshots.slice(0, 1)).filter(({ collections }) =>
-      collections.some((one) => one.name === name && one.epoch === epoch),
+      collections.some((candidate) => candidate.name === name && candidate.epoch === epoch),
     );
     const holdings = await awaitAll(having.map((snapshot) => holdingOf(snapshot, collection)));
     const other = holdings.find(({ columns }) => columns !== holdings[0]!.columns);

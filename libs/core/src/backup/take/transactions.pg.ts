@@ -151,7 +151,7 @@ async function splitBy(
     );
   const inDumps = await markersOn(inSnapshots);
   const committed = await markersOn(present);
-  const nodesOf = (some: readonly Part[] = []): string[] => [...new Set(some.map(({ node }) => node))];
+  const nodesOf = (group: readonly Part[] = []): string[] => [...new Set(group.map(({ node }) => node))];
   return [...parts].flatMap(([id, its]) => {
     const dumped = nodesOf(inDumps.get(id));
     const missing = nodesOf(its).filter((node) => !dumped.includes(node));

@@ -57,8 +57,8 @@ function allowedPlace(settings: TargetSettings, text: string | undefined): { pla
   if (place === null) throw refuse(`a backup target must be ${placeForm}`);
   const [allowed] = [settings.backupTarget ?? [], settings.backupAllowedTargets ?? []]
     .flat()
-    .flatMap((one) => parsePlace(one) ?? [])
-    .filter((one) => isWithin(place, one))
+    .flatMap((location) => parsePlace(location) ?? [])
+    .filter((root) => isWithin(place, root))
     .sort((a, b) => b.parts.length - a.parts.length);
   if (allowed === undefined)
     throw refuse(

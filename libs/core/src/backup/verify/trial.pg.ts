@@ -170,7 +170,7 @@ async function compareWithParts(
     `select array[${keyPartTextsSql(inVersions(table), '')}] as key
      from (select ${key} from ${versions} except select ${key} from pg_temp.found) k limit ${completedKeys.size + 1}`,
   );
-  if (others.rows.some((one) => !completedKeys.has(keyOf(table.collection, one.key)))) differing.add('rows');
+  if (others.rows.some((row) => !completedKeys.has(keyOf(table.collection, row.key)))) differing.add('rows');
   await client.query('drop table pg_temp.found');
   return [...differing];
 }

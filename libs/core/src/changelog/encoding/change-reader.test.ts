@@ -109,7 +109,7 @@ describe('the reader of common changes', () => {
 
   test('leaves whole states, and tables that it does not know, to the other', () => {
     const [change] = fc.sample(
-      writeChanges.filter((one) => one.row !== null && one.version.crdt === null),
+      writeChanges.filter((candidate) => candidate.row !== null && candidate.version.crdt === null),
       1,
     );
     const [commit] = fc.sample(commits, 1);

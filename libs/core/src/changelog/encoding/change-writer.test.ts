@@ -36,11 +36,11 @@ describe('the writer of common changes', () => {
     );
     fc.assert(
       fc.property(list, fc.tuple(commits, commits), fc.constantFrom(1, 4096), (all, two, capacity) => {
-        for (const one of all) {
-          const commit: Commit = two[one.commit]!;
-          const about = { id: one.id, originName: ['eu', ''][one.name]!, place: one.place };
-          expect(written((into) => writer.write(one.change, commit, about, into), capacity)).toBe(
-            written((into) => writeChange(messages.message(one.change, commit, about), into), capacity),
+        for (const testCase of all) {
+          const commit: Commit = two[testCase.commit]!;
+          const about = { id: testCase.id, originName: ['eu', ''][testCase.name]!, place: testCase.place };
+          expect(written((into) => writer.write(testCase.change, commit, about, into), capacity)).toBe(
+            written((into) => writeChange(messages.message(testCase.change, commit, about), into), capacity),
           );
         }
       }),
@@ -63,9 +63,9 @@ describe('the writer of common changes', () => {
       '',
     ]) {
       const row = { table: table!, values: [Buffer.from(found, 'hex')] };
-      const one = { ...sample!, row };
-      expect(written((into) => writer.write(one, commit, about, into), 64)).toBe(
-        written((into) => writeChange(messages.message(one, commit, about), into), 64),
+      const rowChange = { ...sample!, row };
+      expect(written((into) => writer.write(rowChange, commit, about, into), 64)).toBe(
+        written((into) => writeChange(messages.message(rowChange, commit, about), into), 64),
       );
     }
   });

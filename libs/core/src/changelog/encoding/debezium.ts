@@ -310,8 +310,8 @@ const sourceFields = [
 /** The schema name must end in `.Envelope`: Debezium's transforms recognize change messages by this suffix. */
 function envelopeSchema({ columns }: TableImage, name: string): object {
   const row = { type: 'struct', fields: columns.map(fieldOf), optional: true, name: `${name}.Value` };
-  const transaction = ['id', 'total_order', 'data_collection_order'].map((one, at) =>
-    field(one, at === 0 ? 'string' : 'int64'),
+  const transaction = ['id', 'total_order', 'data_collection_order'].map((fieldName, at) =>
+    field(fieldName, at === 0 ? 'string' : 'int64'),
   );
   return {
     type: 'struct',

@@ -57,9 +57,9 @@ function oneOfEach(type: Type, message: Record<string, unknown>): object {
 }
 
 function values(field: Field, depth: number): fc.Arbitrary<unknown> {
-  const one = single(field, depth);
-  if (field.map) return fc.dictionary(fc.nat({ max: 2 ** 32 - 1 }).map(String), one, { maxKeys: 3 });
-  return field.repeated ? fc.array(one, { maxLength: 3 }) : one;
+  const element = single(field, depth);
+  if (field.map) return fc.dictionary(fc.nat({ max: 2 ** 32 - 1 }).map(String), element, { maxKeys: 3 });
+  return field.repeated ? fc.array(element, { maxLength: 3 }) : element;
 }
 
 function single({ type, resolvedType }: Field, depth: number): fc.Arbitrary<unknown> {

@@ -27,7 +27,13 @@ test('changes are numbered in their transaction and the final one is last, howev
             Array.from({ length: size }, () => change(String(count++))),
           ),
         );
-        expect(placed.map((one) => [one.change.reason, one.commit.commitLsn, one.place])).toEqual(
+        expect(
+          placed.map((placedChange) => [
+            placedChange.change.reason,
+            placedChange.commit.commitLsn,
+            placedChange.place,
+          ]),
+        ).toEqual(
           Array.from({ length: count }, (_, index) => [
             String(index),
             BigInt(lsn),

@@ -61,12 +61,12 @@ const hex = (bytes: Uint8Array | null): string | null =>
 describe('a batch of records', () => {
   test('is what the library reads, whether it is compressed or not', () => {
     fc.assert(
-      fc.property(messages, stamps, fc.constantFrom(...codecs), (sent, given, codec) => {
-        const [found] = readBatches(encode(sent, { codec, stamp: given }), kafka);
+      fc.property(messages, stamps, fc.constantFrom(...codecs), (sent, sentStamp, codec) => {
+        const [found] = readBatches(encode(sent, { codec, stamp: sentStamp }), kafka);
         expect(found).toMatchObject({
-          producerId: given.producerId,
-          producerEpoch: given.epoch,
-          firstSequence: given.sequence,
+          producerId: sentStamp.producerId,
+          producerEpoch: sentStamp.epoch,
+          firstSequence: sentStamp.sequence,
           lastOffsetDelta: sent.length - 1,
           firstTimestamp: BigInt(timeMs),
           maxTimestamp: BigInt(timeMs),

@@ -79,12 +79,12 @@ function readAnswer(answer: Reader, kafka: typeof KafkaLibrary): Fetched {
     (topic) => {
       topic.readString(false);
       return topic.readArray(
-        (one) => {
-          one.skip(4); // partition
-          check(one.readInt16());
-          one.skip(24); // high watermark, last stable offset and log start offset
-          one.readNullableArray((aborted) => aborted.skip(16), false, false);
-          const bytes = one.readBytes(false);
+        (partitionReader) => {
+          partitionReader.skip(4); // partition
+          check(partitionReader.readInt16());
+          partitionReader.skip(24); // high watermark, last stable offset and log start offset
+          partitionReader.readNullableArray((aborted) => aborted.skip(16), false, false);
+          const bytes = partitionReader.readBytes(false);
           return { bytes: bytes.length, batches: readBatches(bytes, kafka) };
         },
         false,

@@ -117,7 +117,9 @@ export class KafkaProducer {
   ): Promise<void> {
     const { responses } = await produce(leader, this.#topic, batches, kafka);
     const answers = new Map(
-      responses.flatMap(({ partitionResponses }) => partitionResponses).map((one) => [one.index, one]),
+      responses
+        .flatMap(({ partitionResponses }) => partitionResponses)
+        .map((response) => [response.index, response]),
     );
     for (const batch of batches) {
       const answer = answers.get(batch.partition);
@@ -140,10 +142,10 @@ export class KafkaProducer {
 
 /** Any broker can assign a producer id. */
 async function newIdentity(connection: TopicConnection): Promise<Identity> {
-  const [given] = await connection.ask([0], (leader, _, { initProducerIdV1 }) =>
+  const [response] = await connection.ask([0], (leader, _, { initProducerIdV1 }) =>
     initProducerIdV1.api.async(leader, null, transactionTimeoutMs),
   );
-  return { producerId: given!.producerId, epoch: given!.producerEpoch, next: new Map() };
+  return { producerId: response!.producerId, epoch: response!.producerEpoch, next: new Map() };
 }
 
 /**

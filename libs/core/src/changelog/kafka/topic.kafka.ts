@@ -192,8 +192,8 @@ export async function inspectTopic(connection: TopicConnection, partitionsMax = 
         { name: topic, partitions: asked },
       ]);
     });
-    const found = answers.flatMap(({ topics }) => topics.flatMap((one) => one.partitions));
-    return new Map(found.map((one) => [one.partitionIndex, one]));
+    const found = answers.flatMap(({ topics }) => topics.flatMap((topicAnswer) => topicAnswer.partitions));
+    return new Map(found.map((partition) => [partition.partitionIndex, partition]));
   };
   const { ListOffsetTimestamps } = await kafkaLibrary();
   const first = await list(ListOffsetTimestamps.EARLIEST);

@@ -94,7 +94,7 @@ class Open {
     if (this.rowByRow === 'size') return false;
     if (index !== this.#next)
       this.#ids ??= new Set(
-        this.parts.flatMap(({ changes }) => changes.map((one) => eventId(one, this.commit))),
+        this.parts.flatMap(({ changes }) => changes.map((otherChange) => eventId(otherChange, this.commit))),
       );
     this.#next = index + 1;
     if (this.#ids === null) return false;
@@ -106,17 +106,17 @@ class Open {
 const isFull = ({ changes, bytes }: Part): boolean =>
   changes.length >= batchChangesMax || bytes >= batchBytesMax;
 
-const isSame = (one: Commit, other: Commit): boolean =>
-  one.commitLsn === other.commitLsn && one.origin === other.origin;
+const isSame = (commit: Commit, other: Commit): boolean =>
+  commit.commitLsn === other.commitLsn && commit.origin === other.origin;
 
 /**
  * Whether `one` is an earlier transaction that was sent again. The LSN alone is not enough: if the origin's WAL has
  * gone back, as after a restore or a failover, a new transaction has a lower LSN too, but a later commit time.
  */
-const isEarlier = (one: Commit, other: Commit): boolean =>
-  one.origin === other.origin &&
-  one.commitLsn < other.commitLsn &&
-  one.commitTimeMs <= other.commitTimeMs + commitOrderSlackMs;
+const isEarlier = (commit: Commit, other: Commit): boolean =>
+  commit.origin === other.origin &&
+  commit.commitLsn < other.commitLsn &&
+  commit.commitTimeMs <= other.commitTimeMs + commitOrderSlackMs;
 
 export class TopicTransactions {
   readonly #options: TransactionsOptions;

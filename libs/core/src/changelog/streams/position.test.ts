@@ -24,10 +24,10 @@ const place: fc.Arbitrary<StreamPosition> = fc
 
 test('a place survives the way through its text, which is safe in URLs and headers', () => {
   fc.assert(
-    fc.property(place, (one) => {
-      const text = positionText(one);
+    fc.property(place, (position) => {
+      const text = positionText(position);
       expect(encodeURIComponent(text)).toBe(text);
-      expect(parsePosition(text)).toEqual(one);
+      expect(parsePosition(text)).toEqual(position);
     }),
   );
 });

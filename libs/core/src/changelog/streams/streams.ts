@@ -177,7 +177,7 @@ export class ChangeStreams {
         const { origin, batch } = taken.value;
         if (batch !== null && batch.position !== null) {
           position.set(origin, { logId: position.get(origin)!.logId, position: batch.position });
-          left &&= left.filter((one) => one.origin !== origin || one.barrier > batch.commitLsn);
+          left &&= left.filter((target) => target.origin !== origin || target.barrier > batch.commitLsn);
         }
         yield { origin, batch, position, waiting, isLast: left?.length === 0 };
         if (left?.length === 0) return;

@@ -37,14 +37,14 @@ test('whoever joins gets every batch after what he holds, whatever was evicted b
     fc.asyncProperty(fc.array(step, { maxLength: 40 }), held, async (steps, holds) => {
       const buffer = new TailBuffer({ from: beforeAll, bytesMax: 4000 });
       const all = steps.map(({ isPart, bytes }, at) => batch(isPart ? null : BigInt(at), bytes));
-      for (const one of all) buffer.put(one);
+      for (const buffered of all) buffer.put(buffered);
       const cursor = buffer.join(BigInt(holds));
       if (cursor === null) return;
       const found = new Set(await taken(cursor));
       // Find the last position that was already received. The cursor must return everything after it.
-      for (const [at, one] of all.entries()) {
+      for (const [at, buffered] of all.entries()) {
         const lastHeld = all.findLastIndex((other, index) => other.position !== null && index <= holds);
-        if (at > lastHeld && at > holds) expect(found.has(one)).toBe(true);
+        if (at > lastHeld && at > holds) expect(found.has(buffered)).toBe(true);
       }
     }),
   );

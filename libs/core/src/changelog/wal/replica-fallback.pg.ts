@@ -56,20 +56,20 @@ export class ReplicaFallback {
       signal.throwIfAborted();
       // The shard may have moved since the last attempt.
       const places = await findReplicas(origin, collection, missing);
-      missing = missing.filter((one) => places.has(keyText(one.key))); // empty if the collection was dropped
+      missing = missing.filter((reread) => places.has(keyText(reread.key))); // empty if the collection was dropped
       for (const node of this.#options.nodes) {
-        const here = missing.filter((one) => places.get(keyText(one.key))!.includes(node.name));
+        const here = missing.filter((reread) => places.get(keyText(reread.key))!.includes(node.name));
         if (here.length === 0 || monotonicMs() < (this.#retryAtMs.get(node.name) ?? 0)) continue;
         const answer = await readAt(node, collection, here);
         if (answer === null) this.#retryAtMs.set(node.name, monotonicMs() + retryAfterMs);
         else {
-          for (const [one, state] of answer.changes) found.set(one, state);
-          missing = missing.filter((one) => !answer.known.has(one));
+          for (const [reread, state] of answer.changes) found.set(reread, state);
+          missing = missing.filter((reread) => !answer.known.has(reread));
           if (answer.known.size > 0) this.#unresponsive.delete(node.name);
         }
       }
       if (missing.length === 0) return true;
-      const replicas = missing.flatMap((one) => places.get(keyText(one.key))!);
+      const replicas = missing.flatMap((reread) => places.get(keyText(reread.key))!);
       if (monotonicMs() <= untilMs && !replicas.every((name) => this.#unresponsive.has(name))) return false;
       if (onMissed === undefined)
         throw new PgquorumError(
@@ -79,7 +79,7 @@ export class ReplicaFallback {
         );
       onMissed(
         collection,
-        missing.map((one) => keyText(one.key)),
+        missing.map((reread) => keyText(reread.key)),
       );
       for (const name of replicas) this.#unresponsive.add(name);
       return true;
@@ -98,7 +98,7 @@ async function findReplicas(
   const { rows } = await client.query<{ key: string; replicas: string[] }>(
     `select k.key, m.replicas from unnest($2::text[]) k(key) join pgquorum.collection s on s.name = $1
      join pgquorum.shard_map m on m.collection = s.name and m.shard = pgquorum.shard_of(k.key, s.shards, s.definition)`,
-    [collection, wanted.map((one) => keyText(one.key))],
+    [collection, wanted.map((reread) => keyText(reread.key))],
   );
   return new Map(rows.map(({ key, replicas }) => [key, replicas]));
 }
@@ -125,19 +125,19 @@ async function readAt(
       await catalog.reload();
       const source = catalog.find(collection);
       if (source === undefined) return null;
-      const keys = wanted.map((one) => one.key);
+      const keys = wanted.map((reread) => reread.key);
       const states = await readStates(client, source, keys, { requests: 'none' });
       const held = await findHeld(client, collection, keys.map(keyText));
       await waitFlushed(client);
-      const known = wanted.filter((one) => {
-        const state = states.get(keyText(one.key));
-        return state === undefined ? held.has(keyText(one.key)) : isVisible(state, one);
+      const known = wanted.filter((reread) => {
+        const state = states.get(keyText(reread.key));
+        return state === undefined ? held.has(keyText(reread.key)) : isVisible(state, reread);
       });
-      const changes = known.flatMap((one) => {
-        const state = states.get(keyText(one.key));
+      const changes = known.flatMap((reread) => {
+        const state = states.get(keyText(reread.key));
         return state === undefined || isRowless(source, state)
           ? []
-          : [[one, withRequest(state, one)] as const];
+          : [[reread, withRequest(state, reread)] as const];
       });
       return { changes, known: new Set(known) };
     });

@@ -88,21 +88,21 @@ export async function rereadWrites(
       { requests: 'none' },
     );
     const invisible: Reread[] = [];
-    for (const one of missing) {
-      const state = states.get(keyText(one.key));
-      if (state === undefined || !isVisible(state, one)) invisible.push(one);
-      else if (isRowless(source, state)) rowless.push(one.key);
-      else found.set(one, withRequest(state, one));
+    for (const reread of missing) {
+      const state = states.get(keyText(reread.key));
+      if (state === undefined || !isVisible(state, reread)) invisible.push(reread);
+      else if (isRowless(source, state)) rowless.push(reread.key);
+      else found.set(reread, withRequest(state, reread));
     }
     missing = invisible;
     if (missing.length === 0) return true;
     signal.throwIfAborted(); // throw, because a partial result would look complete
-    if (missing.some((one) => !states.has(keyText(one.key))) && !(await isSameTable(client, source)))
+    if (missing.some((reread) => !states.has(keyText(reread.key))) && !(await isSameTable(client, source)))
       return true;
     missing = await withoutPurged(client, source, missing);
-    if (await visible.isReached(missing.some((one) => !states.has(keyText(one.key))))) {
+    if (await visible.isReached(missing.some((reread) => !states.has(keyText(reread.key))))) {
       const gone = await findCleaned(client, source, { missing, states });
-      missing = missing.filter((one) => !gone.includes(one));
+      missing = missing.filter((reread) => !gone.includes(reread));
       cleaned.push(...gone);
     }
     return missing.length === 0;
@@ -182,9 +182,9 @@ async function withoutPurged(
      where (h.clock ->> k.origin)::bigint >= k.counter`,
     [
       source.collection,
-      wanted.map((one) => keyText(one.key)),
-      wanted.map((one) => String(one.version.dot.origin)),
-      wanted.map((one) => one.version.dot.counter),
+      wanted.map((reread) => keyText(reread.key)),
+      wanted.map((reread) => String(reread.version.dot.origin)),
+      wanted.map((reread) => reread.version.dot.counter),
     ],
   );
   if (rows.rows.length === 0) return wanted;
@@ -232,7 +232,7 @@ async function findCleaned(
   source: PublishedCollection,
   { missing, states }: { missing: readonly Reread[]; states: ReadonlyMap<string, unknown> },
 ): Promise<readonly Reread[]> {
-  const gone = missing.filter((one) => !states.has(keyText(one.key)));
+  const gone = missing.filter((reread) => !states.has(keyText(reread.key)));
   if (gone.length === 0) return [];
   const { rows } = await client.query<{ key: string }>(
     `select k.key from unnest($2::text[]) k(key) join pgquorum.collection s on s.name = $1
@@ -240,10 +240,10 @@ async function findCleaned(
      where r.role in ('leaving', 'none')
      and not exists (select from pgquorum.shard_map m where m.collection = s.name and m.shard = r.shard
      and r.epoch <> m.epoch)`,
-    [source.collection, gone.map((one) => keyText(one.key))],
+    [source.collection, gone.map((reread) => keyText(reread.key))],
   );
   const cleaned = new Set(rows.map((row) => row.key));
-  return gone.filter((one) => cleaned.has(keyText(one.key)));
+  return gone.filter((reread) => cleaned.has(keyText(reread.key)));
 }
 
 /** Returns false if the table was dropped, even if a new table has its name. */
@@ -537,6 +537,6 @@ export function overwrittenRequest(
   { winner, losers }: { readonly winner: Version; readonly losers: readonly Version[] },
 ): RememberedRequest[] {
   const { request, dot, hlc, clock } = written;
-  if (request === null || [winner, ...losers].some((one) => sameDot(one.dot, dot))) return [];
+  if (request === null || [winner, ...losers].some((version) => sameDot(version.dot, dot))) return [];
   return [{ request, dot, hlc, ...(hasFields(winner.crdt) && { clock }) }];
 }

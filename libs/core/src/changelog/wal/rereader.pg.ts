@@ -156,7 +156,7 @@ export class Rereader {
     let bytes = changes.length === 0 ? 0 : joined.bytes;
     let total = bytes;
     let rowByRow: RowByRow | undefined = joined.tooLarge ? 'size' : undefined;
-    for (const [collection, wanted] of Map.groupBy(joined.reread, (one) => one.collection))
+    for (const [collection, wanted] of Map.groupBy(joined.reread, (reread) => reread.collection))
       try {
         let at = 0;
         for await (const found of queues.get(collection)!.take(wanted.length)) {
@@ -196,10 +196,10 @@ export class Rereader {
         const { states, rowless, cleaned } = result;
         if (rowless.length > 0) onRowless?.(collection, rowless.map(keyText));
         if (cleaned.length > 0 && fallback !== null)
-          for (const [one, state] of await fallback.read(sql, { collection, wanted: cleaned }, signal))
-            states.set(one, state);
+          for (const [reread, state] of await fallback.read(sql, { collection, wanted: cleaned }, signal))
+            states.set(reread, state);
         spend(rowBytes([...states.values()]));
-        yield part.map((one) => states.get(one) ?? null);
+        yield part.map((reread) => states.get(reread) ?? null);
       }
     }
   }

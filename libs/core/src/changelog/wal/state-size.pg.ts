@@ -62,13 +62,13 @@ export async function partsBySize<T extends { readonly key: KeyTexts }>(
   const sizes = new Map(rows.map(({ place, bytes }) => [place - 1, Number(bytes)]));
   const parts: T[][] = [];
   let left = 0;
-  for (const [at, one] of wanted.entries()) {
+  for (const [at, item] of wanted.entries()) {
     const bytes = sizes.get(at) ?? 0;
     if (parts.length === 0 || bytes > left) {
       parts.push([]);
       left = bytesMax;
     }
-    parts.at(-1)!.push(one);
+    parts.at(-1)!.push(item);
     left -= bytes;
   }
   return parts;

@@ -84,7 +84,13 @@ export async function leaseCounts(client: Client): Promise<Pick<LeaseState, 'ind
 export async function storeLeases(client: Client, state: LeaseState, before?: LeaseState): Promise<void> {
   const { index, generations, leases, sessions } = state;
   const write = async (statement: typeof change, expected: number, rows: unknown[][], names: string[][]) => {
-    const values = [index, expected, ...rows.map((some) => JSON.stringify(some)), ...names, generations];
+    const values = [
+      index,
+      expected,
+      ...rows.map((tableRows) => JSON.stringify(tableRows)),
+      ...names,
+      generations,
+    ];
     return (await runPrepared(client, { ...statement, values })).rowCount === 1;
   };
   if (before !== undefined) {

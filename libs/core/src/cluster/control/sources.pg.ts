@@ -57,9 +57,9 @@ export async function putSources(client: pg.Client, topology: Topology, name: st
     [index],
   );
   if (rows[0] === undefined) return;
-  const given = JSON.stringify(Object.entries(peers).map(([peer, edge]) => ({ name: peer, ...edge })));
-  await client.query(closeSql, [given]);
-  await client.query(openSql, [given, slotPrefix(rows[0].cluster)]);
+  const edgesJson = JSON.stringify(Object.entries(peers).map(([peer, edge]) => ({ name: peer, ...edge })));
+  await client.query(closeSql, [edgesJson]);
+  await client.query(openSql, [edgesJson, slotPrefix(rows[0].cluster)]);
 }
 
 /** A source that the node should read. Its edge restarts when any of these fields changes. */

@@ -88,9 +88,9 @@ const newestOf = (reached: readonly ReachedMember[]): ReachedMember | undefined 
   reached.toSorted((a, b) => b.index - a.index || nearestFirst(a, b))[0];
 
 function votingOf(reached: readonly ReachedMember[]): Voting {
-  const voters = latestStatus(reached.filter((one) => one.voters.length > 0))?.voters ?? [];
+  const voters = latestStatus(reached.filter((status) => status.voters.length > 0))?.voters ?? [];
   const voting = reached.filter(({ member }) => voters.includes(member));
-  return { reached, voters, voting, isMajority: (some) => some.length * 2 > voters.length };
+  return { reached, voters, voting, isMajority: (members) => members.length * 2 > voters.length };
 }
 
 const hasLeader = ({ voting, isMajority }: Voting): boolean =>
@@ -152,9 +152,9 @@ export class TopologyStore implements AsyncDisposable {
     if (versionNeeded(command) > clusterVersion(this.#known)) requireProposable(await this.read(), command);
     // Do not send a proposal that is already decided. This happens with `cancel-join`, which has the same id each time.
     if (!this.#known.history.has(id))
-      await this.#send(rowId, proposal, async (one) => {
-        if ((await this.#on(one, (client) => client.query(decidedSql, [proposal.id])))?.rowCount === 1)
-          await this.#readFrom(one);
+      await this.#send(rowId, proposal, async (member) => {
+        if ((await this.#on(member, (client) => client.query(decidedSql, [proposal.id])))?.rowCount === 1)
+          await this.#readFrom(member);
         return this.#known.history.has(proposal.id);
       });
     throwIfRefused(this.#known, proposal);
@@ -164,7 +164,7 @@ export class TopologyStore implements AsyncDisposable {
   /** Resolves when a node has a decision about the transaction. The decision may come from an earlier command. */
   async decideTransaction(command: AbortCommand | CommitCommand): Promise<void> {
     const read = (client: pg.Client) => client.query(transactionDecidedSql, [command.id]);
-    await this.#send(randomId(), command, async (one) => (await this.#on(one, read))?.rowCount === 1);
+    await this.#send(randomId(), command, async (member) => (await this.#on(member, read))?.rowCount === 1);
   }
 
   /**
@@ -174,7 +174,8 @@ export class TopologyStore implements AsyncDisposable {
   async #send(rowId: string, proposal: object, isDecidedOn: (one: ReachedMember) => Promise<boolean>) {
     const asked: ReachedMember[] = [];
     const ask = async (running: readonly ReachedMember[]): Promise<void> => {
-      const timesAsked = ({ name }: ReachedMember): number => asked.filter((one) => one.name === name).length;
+      const timesAsked = ({ name }: ReachedMember): number =>
+        asked.filter((member) => member.name === name).length;
       const [next] = running.toSorted(
         (a, b) =>
           timesAsked(a) - timesAsked(b) ||
@@ -186,7 +187,7 @@ export class TopologyStore implements AsyncDisposable {
       await this.#on(next, (client) => sendProposal(client, rowId, proposal));
     };
     const isDecided = async (): Promise<boolean> => {
-      for (const one of asked) if (await isDecidedOn(one)) return true;
+      for (const member of asked) if (await isDecidedOn(member)) return true;
       return false;
     };
     await this.#withLeader(isDecided, ask);
@@ -246,7 +247,7 @@ export class TopologyStore implements AsyncDisposable {
    * stand-in if no replicator runs it.
    */
   async untilVoter(member: number): Promise<void> {
-    const idle = (await this.#reachAll()).filter((one) => one.member === member && !one.isRunning);
+    const idle = (await this.#reachAll()).filter((status) => status.member === member && !status.isRunning);
     await this.#standIns.standIn(idle.map(({ address }) => address));
     await this.#withLeader(() => this.#hasVote(member, true));
   }
@@ -264,7 +265,9 @@ export class TopologyStore implements AsyncDisposable {
    */
   async resume(by = itself): Promise<string[]> {
     const { voting } = await this.#voting();
-    const asked = await awaitAll(voting.map((one) => this.#on(one, (client) => client.query(askResumeSql))));
+    const asked = await awaitAll(
+      voting.map((voter) => this.#on(voter, (client) => client.query(askResumeSql))),
+    );
     const names = voting.filter((_, at) => asked[at]?.rowCount === 1).map(({ name }) => name);
     if (names.length > 0) await this.propose({ kind: 'resume', names }, by);
     return names;
@@ -283,7 +286,7 @@ export class TopologyStore implements AsyncDisposable {
     for (const { client, member } of await this.#reachWritable())
       await new PostgresRaftStorage({ client }, member).open();
     const reached = await this.#reachWritable();
-    const missing = this.#given.filter((name) => !reached.some((one) => one.name === name));
+    const missing = this.#given.filter((name) => !reached.some((member) => member.name === name));
     if (missing.length > 0)
       throw new PgquorumError(
         'replicas_unavailable',
@@ -420,7 +423,7 @@ export class TopologyStore implements AsyncDisposable {
         ? []
         : [[name, cannotWrite(name, unwritable)] as const],
     );
-    return reached.filter((one) => !this.#refusals.some(([name]) => name === one.name));
+    return reached.filter((member) => !this.#refusals.some(([name]) => name === member.name));
   }
 
   /** Like `#reach`, and also asks the nodes that only the topology knows. */

@@ -30,11 +30,13 @@ class Group {
       ['up', 'returning'].includes(this.#liveness.get(String(member))?.state ?? 'up');
     for (const steps: string[] = []; steps.length < 20;) {
       const voters = this.#voters;
-      const learners = [...this.#topology.nodes.keys()].map(Number).filter((one) => !voters.includes(one));
+      const learners = [...this.#topology.nodes.keys()]
+        .map(Number)
+        .filter((candidate) => !voters.includes(candidate));
       const step = nextVoterStep(this.#topology, { voters, learners }, answers);
       if (step === null) return steps;
       const { kind, member } = step;
-      this.#voters = kind === 'voter' ? [...voters, member] : voters.filter((one) => one !== member);
+      this.#voters = kind === 'voter' ? [...voters, member] : voters.filter((voter) => voter !== member);
       steps.push(`${kind} ${member}`);
     }
     throw new Error('the voters do not come to rest');

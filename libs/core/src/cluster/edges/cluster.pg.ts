@@ -69,7 +69,7 @@ export class PostgresCluster<R extends EdgeReplica> implements ClusterPort<R> {
       kept &&
       ((name: string) =>
         kept.lend(
-          addresses.find((one) => one.name === name)!,
+          addresses.find((address) => address.name === name)!,
           peerConnection,
         ));
     const sessions = held.use(new Sessions(addresses, peerConnection, lend));

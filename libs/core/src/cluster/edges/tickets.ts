@@ -77,7 +77,10 @@ export class Tickets {
       newest = round;
     }
     if (newest !== undefined) this.#answered[level] = newest.ticket;
-    while (this.#rounds[0] !== undefined && waitLevels.every((one) => this.isAnswered(one, this.#rounds[0]!)))
+    while (
+      this.#rounds[0] !== undefined &&
+      waitLevels.every((waitLevel) => this.isAnswered(waitLevel, this.#rounds[0]!))
+    )
       this.#rounds.shift();
     return newest;
   }

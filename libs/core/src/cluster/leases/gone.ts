@@ -17,7 +17,9 @@ type Free = ReadonlyMap<string, readonly SessionState[]>;
 const isFreeOn = (free: Free, name: string, id: string): boolean =>
   free.get(name)?.some((session) => session.id === id) === true;
 const sessionsIn = (free: Free): SessionState[] => [
-  ...new Map([...free.values()].flat().map((one) => [`${one.id} ${one.opened}`, one])).values(),
+  ...new Map(
+    [...free.values()].flat().map((session) => [`${session.id} ${session.opened}`, session]),
+  ).values(),
 ];
 
 /** Returns the sessions that are gone. `own` is the id of the caller's session, to which the links belong. */

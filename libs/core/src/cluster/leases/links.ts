@@ -112,7 +112,9 @@ export class Links {
     // Runs again after each answer, because an answer may name further nodes to ask.
     const askOthers = (): void => {
       const names = new Set([...this.#names(), ...(this.#isAstray ? this.#network.seeds : [])]);
-      for (const name of [...names].filter((one) => !asked.has(one) && only?.includes(one) !== false)) {
+      for (const name of [...names].filter(
+        (candidate) => !asked.has(candidate) && only?.includes(candidate) !== false,
+      )) {
         asked.add(name);
         open += 1;
         void this.on(
@@ -194,7 +196,11 @@ export class Links {
     if (this.#network.timers.now() < (this.#failures.get(name)?.atMs ?? -Infinity) + retryPauseMs)
       return undefined;
     const link = this.#network.open(name, () => this.#drop(name, place));
-    const place: Place = { pending: 0, link, prepared: link.then((one) => this.#options.prepare?.(one)) };
+    const place: Place = {
+      pending: 0,
+      link,
+      prepared: link.then((opened) => this.#options.prepare?.(opened)),
+    };
     this.#places.set(name, place);
     return place;
   }

@@ -112,8 +112,8 @@ export class Presence {
    * has ended.
    */
   async read(query: LeaseQuery): Promise<Map<string, Report>> {
-    const isEnough = (some: ReadonlyMap<string, Report>): boolean =>
-      this.links.isMajority((name) => some.has(name));
+    const isEnough = (received: ReadonlyMap<string, Report>): boolean =>
+      this.links.isMajority((name) => received.has(name));
     const reads: Promise<Map<string, Report>>[] = [];
     while (!this.over.aborted) {
       reads.push(this.links.read(query, { withinMs: this.ttlMs, isEnough }));

@@ -81,7 +81,7 @@ export class LeaseReader {
   async seemsFree(resource: string): Promise<boolean> {
     const reports = await this.#links.read(
       { resources: [resource] },
-      { withinMs: lateMs, isEnough: (some) => some.size > 0 },
+      { withinMs: lateMs, isEnough: (received) => received.size > 0 },
     );
     return (
       reports.size > 0 &&

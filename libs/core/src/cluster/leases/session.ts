@@ -269,7 +269,7 @@ export class LeaseSession {
     const readsAll = this.#isTouched;
     const claims = readsAll ? [...this.#claims.values()] : [];
     const steps = this.#sent?.isRead === true ? this.#sent.batch.map(({ step }) => step) : [];
-    const resources = new Set([...claims, ...steps].map((one) => one.resource));
+    const resources = new Set([...claims, ...steps].map((claimOrStep) => claimOrStep.resource));
     const reports = await this.presence.read({ resources: [...resources], session: this.presence.id });
     if (reports.size === 0 || !this.presence.isAlive()) return;
     this.#take(newestReport(reports), resources, readsAll);

@@ -63,8 +63,8 @@ const awayMaxMs = 600_000;
 const nothing: Applied = { position: -Infinity, ms: null };
 
 /** The last heartbeats of a node that went down may not have reached all others, so small differences are ignored. */
-const isAbout = (one: Applied, other: Applied): boolean =>
-  one.ms !== null && other.ms !== null && Math.abs(one.ms - other.ms) <= graceMs;
+const isAbout = (applied: Applied, other: Applied): boolean =>
+  applied.ms !== null && other.ms !== null && Math.abs(applied.ms - other.ms) <= graceMs;
 
 export class CatchingUp {
   readonly #nodes = new Map<string, Known>();
@@ -150,7 +150,7 @@ export class CatchingUp {
     if (sends(origin)) return need !== null && has.position >= need;
     const most = [...this.#nodes.values()]
       .map(({ last }) => last.applied[number] ?? nothing)
-      .reduce((one, other) => (other.position > one.position ? other : one));
+      .reduce((furthest, other) => (other.position > furthest.position ? other : furthest));
     return (
       has.position >= Math.min(need ?? Infinity, most.position) ||
       isAbout(has, most) ||

@@ -111,7 +111,7 @@ export class Nodes implements RoutedNodes<Node> {
         if (hasPositions || wasAway) this.#catchingUp.answered(from.name, answer, wasAway);
         // Idle nodes send no LSNs. So end the idle state while a node is behind: the LSNs of all nodes are needed to
         // see that it has caught up.
-        else if (this.#all.some((one) => one.isUp && this.#catchingUp.isBehind(one.name, this.#isUp)))
+        else if (this.#all.some((peer) => peer.isUp && this.#catchingUp.isBehind(peer.name, this.#isUp)))
           this.#noteActivity();
         this.#revisions.answered(from.name, answer.revisions, {
           askedAtMs,
@@ -170,7 +170,7 @@ export class Nodes implements RoutedNodes<Node> {
    */
   checkTables(collection: string): void {
     for (const node of this.live) {
-      const changed = node.changedTables.find((one) => one.collection === collection);
+      const changed = node.changedTables.find((table) => table.collection === collection);
       if (changed !== undefined) throw tableChanged(node.name, changed);
     }
   }
@@ -255,14 +255,14 @@ export class Nodes implements RoutedNodes<Node> {
     const isKnown = ({ name, isFar, changedTables }: Node): boolean =>
       isFar &&
       committed?.nodes.includes(name) === true &&
-      !changedTables.some((one) => one.collection === collection);
+      !changedTables.some((table) => table.collection === collection);
     await this.probeNow(deadline, this.#all.filter(isKnown));
     this.#revisions.changeEnded(collection);
   }
 
   /** Returns the name of the node with this node number. A node keeps its name when it changes its number. */
   nameOf(number: number): string {
-    const node = this.#all.find((one) => one.number === number || one.spare === number);
+    const node = this.#all.find((candidate) => candidate.number === number || candidate.spare === number);
     return (node ?? nodeNumbered(this.#topology, number))?.name ?? String(number);
   }
 

@@ -140,5 +140,7 @@ export async function answersOf<N extends RoutedNode, T>(
 ): Promise<Map<N, T>> {
   const up = [...nodes].filter(({ isUp }) => isUp);
   const asked = await withEach(up, withinMs, work);
-  return new Map(asked.flatMap((one) => ('answer' in one ? [[one.node, one.answer] as const] : [])));
+  return new Map(
+    asked.flatMap((outcome) => ('answer' in outcome ? [[outcome.node, outcome.answer] as const] : [])),
+  );
 }

@@ -90,7 +90,10 @@ export function versionNeeded(command: AnyCommand): number {
   if (!Object.hasOwn(commandVersions, command.kind))
     throw tooOld(`the command ${command.kind} belongs to a later version`);
   const inner = command.kind === 'change-collections' ? command.commands : [];
-  return inner.reduce((most, one) => Math.max(most, versionNeeded(one)), commandVersions[command.kind]);
+  return inner.reduce(
+    (most, innerCommand) => Math.max(most, versionNeeded(innerCommand)),
+    commandVersions[command.kind],
+  );
 }
 
 /** Throws if the command must not enter the log. */

@@ -119,7 +119,8 @@ function mapAfter(
   const names = nodes.map(({ name }) => name);
   if (map.length > 0 || definition.replicationFactor === undefined) return map;
   refuseBusy(nodes);
-  const isAll = (some: readonly string[]): boolean => some.toSorted().join() === names.toSorted().join();
+  const isAll = (nodeNames: readonly string[]): boolean =>
+    nodeNames.toSorted().join() === names.toSorted().join();
   if (replicas.length !== definition.shards || !replicas.every(isAll))
     throw new PgquorumError('not_ready', 'the nodes have just changed: try again');
   return firstMap(collection, replicas);
@@ -192,12 +193,12 @@ export function changedHolders(
   { kind, name, shards }: HolderCommand,
 ): DecidedCollection[] {
   if (nodeNamed(topology, name) === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
-  return [...Map.groupBy(shards, (one) => one.collection)].flatMap(([collection, named]) => {
+  return [...Map.groupBy(shards, (shard) => shard.collection)].flatMap(([collection, named]) => {
     const { live, ...decided } = collectionNamed(topology, collection);
     const epochs = new Map(named.map(({ shard, epoch }) => [shard, epoch]));
     const changed = (entry: ShardEntry): ShardEntry => {
       if (epochs.get(entry.shard) !== entry.epoch) return entry;
-      const others = entry.former?.filter((one) => one !== name) ?? [];
+      const others = entry.former?.filter((holder) => holder !== name) ?? [];
       return withFormer(entry, kind === 'hold-shards' ? [...others, name] : others);
     };
     return live === null ? [] : { ...decided, live: { ...live, map: live.map.map(changed) } };
@@ -208,7 +209,9 @@ export function changedHolders(
 export const withoutHolder = (topology: Topology, name: string): DecidedCollection[] =>
   [...topology.collections.values()].flatMap(({ live, ...decided }) => {
     if (live?.map.some(({ former }) => former?.includes(name)) !== true) return [];
-    const map = live.map.map((entry) => withFormer(entry, entry.former?.filter((one) => one !== name) ?? []));
+    const map = live.map.map((entry) =>
+      withFormer(entry, entry.former?.filter((holder) => holder !== name) ?? []),
+    );
     return { ...decided, live: { ...live, map } };
   });
 

@@ -205,8 +205,8 @@ function withCollection(topology: Topology, collection: DecidedCollection): Topo
   return { ...topology, horizons, collections: withEntry(topology.collections, name, collection) };
 }
 
-function higherHorizons(before: DecidedHorizons, given: DecidedHorizons): DecidedHorizons {
-  const raised = Object.entries(given).map(([shard, { clock, hlc }]) => {
+function higherHorizons(before: DecidedHorizons, proposed: DecidedHorizons): DecidedHorizons {
+  const raised = Object.entries(proposed).map(([shard, { clock, hlc }]) => {
     const old = before[shard] ?? { clock, hlc };
     return [
       shard,

@@ -10,8 +10,11 @@ import { afterCommands, creation, removal, topologyIn, zonesOf } from './topolog
 import type { Topology } from './topology.ts';
 
 const nine = topologyIn(zonesOf(9, 3));
-const withCollection = (topology: Topology, name: string, given: Partial<CollectionDefinition>): Topology =>
-  afterCommands(topology, [creation(topology, name, given)]);
+const withCollection = (
+  topology: Topology,
+  name: string,
+  overrides: Partial<CollectionDefinition>,
+): Topology => afterCommands(topology, [creation(topology, name, overrides)]);
 const sharded = withCollection(nine, 'docs', { replicationFactor: 3, shards: 32 });
 
 const peers = (topology: Topology, name: string, kind: EdgeKind = 'full'): string =>

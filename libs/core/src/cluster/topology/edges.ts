@@ -76,7 +76,8 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
     (collections.length === 0 && names.length <= smallCluster);
   if (joinsAll) join(names, sharded.length > 0 ? 'thin' : 'full');
   const groups = sharded.flatMap(({ map }) => map.map(everyHolder));
-  for (const group of new Map(groups.map((one) => [one.join(), one])).values()) join(group, 'full');
+  for (const group of new Map(groups.map((holders) => [holders.join(), holders])).values())
+    join(group, 'full');
   return needed;
 }
 
@@ -112,7 +113,7 @@ function storedEdges({ edges }: Topology): Map<string, PairEdge & DecidedEdge> {
 export function withEdges(
   topology: Topology,
   index: number,
-  given?: { readonly command: EdgeCommand; readonly at: string },
+  decision?: { readonly command: EdgeCommand; readonly at: string },
 ): Topology {
   const needed = neededEdges(topology);
   const edges = storedEdges(topology);
@@ -122,11 +123,11 @@ export function withEdges(
     const reserved = reservedUntilMs === undefined ? {} : { reservedUntilMs };
     edges.set(text, { nodes, since, kind: covers(before?.kind, kind) ? before!.kind : kind, ...reserved });
   };
-  for (const edge of given?.command.edges ?? []) {
+  for (const edge of decision?.command.edges ?? []) {
     const text = pairText(...edge.nodes);
-    const atMs = Date.parse(given!.at);
+    const atMs = Date.parse(decision!.at);
     const before = edges.get(text);
-    if (given!.command.kind === 'open-edges') raise(text, edge, atMs + reservedMs);
+    if (decision!.command.kind === 'open-edges') raise(text, edge, atMs + reservedMs);
     else if (before === undefined || (before.reservedUntilMs ?? 0) > atMs) continue;
     else if (needed.has(text)) edges.set(text, { ...needed.get(text)!, since: before.since });
     else edges.delete(text);

@@ -81,7 +81,9 @@ describe('the writer generations of shards', () => {
   });
 
   test('the shards of one command share a number, and other leases have none', () => {
-    const claims = [shard(0), shard(1), 'job'].map((one, ticket) => claim('ada', { resource: one, ticket }));
+    const claims = [shard(0), shard(1), 'job'].map((resourceName, ticket) =>
+      claim('ada', { resource: resourceName, ticket }),
+    );
     const state = after(stepsOf('a', 1, ...claims));
     expect([...state.leases.values()].map(({ generation }) => generation?.number)).toEqual([1, 1, undefined]);
   });
@@ -131,7 +133,7 @@ describe('any log', () => {
       const made = steps.map(({ kind: step, resource, holder: name, waits, stale }): LeaseStep => {
         const lease = before.leases.get(resource);
         const epoch = (lease?.epoch ?? 0) - stale;
-        const own = lease && [lease, ...lease.waiting].findLast((one) => one.session === session);
+        const own = lease && [lease, ...lease.waiting].findLast((claimant) => claimant.session === session);
         if (step === 'claim') return claim(name, { resource, waits, ticket: (tickets += 1) });
         if (step === 'drop') return { kind: step, resource, ticket: (own?.ticket ?? 0) - stale };
         if (step === 'adopt') return { kind: step, resource, epoch, ticket: (tickets += 1) };
@@ -177,24 +179,24 @@ describe('any log', () => {
     }
 
     of(resource: string): Model['claims'] {
-      return this.claims.filter((one) => one.resource === resource);
+      return this.claims.filter((held) => held.resource === resource);
     }
 
     #take(step: LeaseStep, session: string): void {
       const [first, ...waiting] = this.of(step.resource);
-      const without = (...some: unknown[]) => this.claims.filter((one) => !some.includes(one));
+      const without = (...removed: unknown[]) => this.claims.filter((held) => !removed.includes(held));
       if (step.kind === 'claim') {
         if (step.waits || first === undefined)
           this.claims.push({ resource: step.resource, holder: step.holder, ticket: step.ticket, session });
       } else if (step.kind === 'drop')
         this.claims = without(
-          ...this.of(step.resource).filter((one) => one.session === session && one.ticket === step.ticket),
+          ...this.of(step.resource).filter((held) => held.session === session && held.ticket === step.ticket),
         );
       else if (first?.epoch !== step.epoch) return;
       else if (step.kind === 'release') this.claims = without(first);
       else if (step.kind === 'adopt') Object.assign(first, { session, ticket: step.ticket });
       else {
-        const next = waiting.find((one) => one.holder === step.to);
+        const next = waiting.find((waiter) => waiter.holder === step.to);
         if (next !== undefined) this.claims = [next, ...without(first, next)];
       }
     }
@@ -212,7 +214,7 @@ describe('any log', () => {
           model.apply(command, index);
           for (const resource of resources) {
             const lease = state.leases.get(resource);
-            const claims = lease ? [lease, ...lease.waiting.map((one) => ({ ...one, resource }))] : [];
+            const claims = lease ? [lease, ...lease.waiting.map((waiter) => ({ ...waiter, resource }))] : [];
             expect(claims).toMatchObject(model.of(resource));
           }
         }

@@ -179,7 +179,7 @@ class NextState {
         this.#touch(lease);
         return this.#grant(
           lease.resource,
-          [next, ...lease.waiting.filter((one) => one !== next)],
+          [next, ...lease.waiting.filter((waiter) => waiter !== next)],
           lease.generation,
         );
       }

@@ -195,7 +195,7 @@ function described(
 function renumbered(topology: Topology, node: TopologyNode, command: Of<'renumber-node'>): TopologyNode {
   const { number } = command;
   const former = [...new Set([...node.former, node.number, ...command.former])]
-    .filter((one) => one !== number)
+    .filter((formerNumber) => formerNumber !== number)
     .toSorted((a, b) => a - b);
   const isUnused = node.spare !== null && node.spare !== number && !former.includes(node.spare);
   const spare = isUnused ? node.spare : nextNumber(topology);

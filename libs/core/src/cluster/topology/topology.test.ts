@@ -14,7 +14,7 @@ import {
 
 const upTo = (count: number): number[] => Array.from({ length: count }, (_, at) => at + 1);
 const subsets = (all: readonly number[]): number[][] =>
-  all.reduce<number[][]>((some, one) => some.flatMap((set) => [set, [...set, one]]), [[]]);
+  all.reduce<number[][]>((sets, member) => sets.flatMap((set) => [set, [...set, member]]), [[]]);
 
 function topologyOfSize(count: number, changes: Record<number, Partial<TopologyNode>> = {}): Topology {
   const nodes = upTo(count).map((number): [string, TopologyNode] => [
@@ -35,7 +35,7 @@ test.each(upTo(6))(
   '%i voters may change again only when each majority from before their last change knows of it',
   (count) => {
     const majorities = [count - 1, count + 1].flatMap((before) =>
-      subsets(upTo(before)).filter((some) => some.length * 2 > before),
+      subsets(upTo(before)).filter((subset) => subset.length * 2 > before),
     );
     for (const having of subsets(upTo(count)))
       expect([having, isKnownWidely(topologyOfSize(count), having)]).toEqual([

@@ -20,7 +20,7 @@ export function topologyIn(zones: readonly string[]): Topology {
     ),
   );
   return withEdges(
-    { ...noTopology, index: 1, nodes: new Map(nodes.map((one) => [String(one.member), one])) },
+    { ...noTopology, index: 1, nodes: new Map(nodes.map((node) => [String(node.member), node])) },
     0,
   );
 }
@@ -47,10 +47,10 @@ export function afterCommands(topology: Topology, commands: readonly Command[], 
 export function creation(
   topology: Topology,
   name: string,
-  given: Partial<CollectionDefinition>,
+  overrides: Partial<CollectionDefinition>,
   placement: PlacementSettings = testPlacement,
 ): Command {
-  const definition = { ...testDefinition, ...given };
+  const definition = { ...testDefinition, ...overrides };
   const replicas = newReplicas(topology, { name, definition }, placement);
   const { revision } = collectionNamed(topology, name);
   return {

@@ -253,7 +253,7 @@ export function nodeAddresses(
       (name === adding || !isRemoved(topology, name)) && nodeNamed(topology, name)?.role !== 'witness',
   );
   const added = presentNodes(topology).flatMap(({ name, zone, url, weight, role }): NodeAddress[] =>
-    url === null || role === 'witness' || listed.some((one) => one.name === name)
+    url === null || role === 'witness' || listed.some((address) => address.name === name)
       ? []
       : [{ name, zone, url: openAddress(url, listed), weight }],
   );

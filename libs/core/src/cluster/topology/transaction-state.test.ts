@@ -65,7 +65,7 @@ test('a commit needs its leases', () => {
     { holder: 'n1', generation: 3 },
     { holder: 'n1', generation: 2 },
   ];
-  const commands = needed.map((one, at) => commit(String(at), { leases: [{ resource: 'r', ...one }] }));
+  const commands = needed.map((lease, at) => commit(String(at), { leases: [{ resource: 'r', ...lease }] }));
   const { decisions } = applied(commands, undefined, state).stored;
   expect(decisions.map(({ isCommitted }) => isCommitted)).toEqual([true, false, true, false]);
 });

@@ -164,12 +164,12 @@ export class TransactionDecisions {
       if (node === undefined || node.change === 'lost') return `node ${name} was removed`;
       if (node.number > origin) return `node ${name} has failed over, or was restored`;
     }
-    for (const one of needed) {
-      const lease = leases.leases.get(one.resource);
-      if ('epoch' in one) {
-        if (lease?.epoch !== one.epoch) return notHeldText(one, lease);
-      } else if (lease?.holder !== one.holder || lease.generation?.epoch !== one.generation)
-        return `node ${one.holder} no longer writes ${one.resource}`;
+    for (const required of needed) {
+      const lease = leases.leases.get(required.resource);
+      if ('epoch' in required) {
+        if (lease?.epoch !== required.epoch) return notHeldText(required, lease);
+      } else if (lease?.holder !== required.holder || lease.generation?.epoch !== required.generation)
+        return `node ${required.holder} no longer writes ${required.resource}`;
     }
     return null;
   }

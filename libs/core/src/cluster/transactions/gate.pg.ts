@@ -66,29 +66,29 @@ export async function whileClosed<T>(gates: Gates, work: (seal: Seal) => Promise
   const { collections, shard, signal } = gates;
   let isSealed = false;
   const seal: Seal = async (epoch) => {
-    await awaitAll(ofNodes.map((one) => one.seal(epoch)));
+    await awaitAll(ofNodes.map((nodeGates) => nodeGates.seal(epoch)));
     isSealed = true;
   };
   for (const withinMs of attemptsMs) {
     let staysClosed = false;
     try {
-      await awaitAll(ofNodes.map((one) => one.close(withinMs + workMs)));
+      await awaitAll(ofNodes.map((nodeGates) => nodeGates.close(withinMs + workMs)));
       const isFree = await awaitAll(
-        ofNodes.map((one) => until(() => one.isFree(), { everyMs, withinMs, signal })),
+        ofNodes.map((nodeGates) => until(() => nodeGates.isFree(), { everyMs, withinMs, signal })),
       );
       if (!isFree.includes(false)) {
         const result = await work(seal);
         staysClosed = isSealed;
         return result;
       }
-      await awaitAll(ofNodes.map((one) => one.notePassed()));
+      await awaitAll(ofNodes.map((nodeGates) => nodeGates.notePassed()));
     } finally {
       // Ignore errors: if a node fails now, its gates open by themselves at `closed_until`.
-      if (!staysClosed) await Promise.allSettled(ofNodes.map((one) => one.open()));
+      if (!staysClosed) await Promise.allSettled(ofNodes.map((nodeGates) => nodeGates.open()));
     }
     const patience = { everyMs: 5 * everyMs, withinMs: openWaitMs, signal };
     const haveEnded = await awaitAll(
-      ofNodes.map((one) => until(async () => (await one.notePassed(true)) === 0, patience)),
+      ofNodes.map((nodeGates) => until(async () => (await nodeGates.notePassed(true)) === 0, patience)),
     );
     if (haveEnded.includes(false)) break;
   }

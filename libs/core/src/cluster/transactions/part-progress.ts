@@ -64,7 +64,11 @@ export function sharesOf(topology: Topology, { collections }: DecidedPart): Map<
       const entries = map.filter((entry) => shards.includes(entry.shard) && holdersOf(entry).includes(name));
       if (entries.length === 0) return [];
       return [
-        { collection, shards: entries.map((one) => one.shard), epochs: entries.map((one) => one.epoch) },
+        {
+          collection,
+          shards: entries.map((entry) => entry.shard),
+          epochs: entries.map((entry) => entry.epoch),
+        },
       ];
     });
     if (held.length > 0) shares.set(name, held);

@@ -60,7 +60,7 @@ class Closer {
   async close(round: Round): Promise<void> {
     const forgetAfterMs = (await round.writeSetBytes()) > crowdedBytes ? crowdedKeptMs : keptMs;
     const prepared = new Set(
-      [...round.overviews.values()].flatMap((one) => one.prepared.map(({ id }) => id)),
+      [...round.overviews.values()].flatMap((overview) => overview.prepared.map(({ id }) => id)),
     );
     const positions = new Map<string, number>();
     for await (const page of round.pages(forgetAfterMs)) {

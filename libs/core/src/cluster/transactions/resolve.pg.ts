@@ -22,8 +22,8 @@ const settledWithinMs = 10_000;
  * Only proposes an abort, which the Raft log ignores if the transaction is already decided. So no decision is ever
  * overridden.
  */
-export async function resolveTransaction(nodes: Nodes, given: string, by: string): Promise<Resolved> {
-  const id = idPattern.exec(given)?.[1];
+export async function resolveTransaction(nodes: Nodes, idText: string, by: string): Promise<Resolved> {
+  const id = idPattern.exec(idText)?.[1];
   if (id === undefined)
     throw new PgquorumError('transaction_not_found', 'this is not the id of a transaction');
   // A part is prepared before its decision, so read the prepared parts first.

@@ -86,8 +86,11 @@ export class Round {
     const overviews = await askUp(options.replicas, asked, (replica, deadline) =>
       replica.readOverview(deadline),
     );
-    for (const [node, one] of overviews)
-      overviews.set(node, { ...one, prepared: one.prepared.filter(({ id }) => id === (options.only ?? id)) });
+    for (const [node, overview] of overviews)
+      overviews.set(node, {
+        ...overview,
+        prepared: overview.prepared.filter(({ id }) => id === (options.only ?? id)),
+      });
     return new Round(options, overviews);
   }
 
@@ -103,7 +106,7 @@ export class Round {
       ...[...this.overviews.keys()].map(({ address }) => sessionTimeoutMs(address, undecidedMs)),
     );
     for (const id of undecided) {
-      if (!prepared.some((one) => one.id === id && one.ageMs >= limitMs)) continue;
+      if (!prepared.some((part) => part.id === id && part.ageMs >= limitMs)) continue;
       const command = { kind: 'abort-transaction', id, reason } as const;
       // Stop if the log does not decide. Without a majority, the remaining transactions would only time out too.
       if ((await decideTransaction(replicas, command, deadlineIn(limitMs, signal))) === null) return;
@@ -118,7 +121,7 @@ export class Round {
       replica.readEvidence(ids, deadline),
     );
     const undecided: string[] = [];
-    for (const [id, all] of Map.groupBy([...answers.values()].flat(), (one) => one.id)) {
+    for (const [id, all] of Map.groupBy([...answers.values()].flat(), (evidence) => evidence.id)) {
       const how = endingOf(all);
       const ages = all.flatMap(({ decision }) => decision?.ageMs ?? []);
       if (how === null) undecided.push(id);
@@ -131,7 +134,7 @@ export class Round {
   async #end(id: string, how: Ending): Promise<void> {
     failpoint('recovery-decided');
     for (const [node, { prepared }] of this.overviews)
-      for (const part of prepared.filter((one) => one.id === id))
+      for (const part of prepared.filter((candidate) => candidate.id === id))
         await this.#settle(node, id, async () => {
           if (!(await this.#on(node).endPrepared(part, how, this.#deadlineFor(node)))) return;
           this.#options.logger?.info(
@@ -167,7 +170,8 @@ export class Round {
         source,
         decisions.filter(({ id }) => id === (only ?? id)),
       );
-      for (const [part, one] of page.progress) if (one.needsRedo) await this.#redo(redoer, page, part);
+      for (const [part, progress] of page.progress)
+        if (progress.needsRedo) await this.#redo(redoer, page, part);
       await this.#emitEvents();
       yield page;
       wanted.afterIndex = decisions.at(-1)!.index;
@@ -219,7 +223,9 @@ export class Round {
 
   /** Does not wait for the Raft log to decide. If the command gets lost, a later round proposes it again. */
   async propose(command: SettleCommand): Promise<void> {
-    const running = [...this.overviews].filter(([node, one]) => one.takesProposals && node.takesWrites);
+    const running = [...this.overviews].filter(
+      ([node, overview]) => overview.takesProposals && node.takesWrites,
+    );
     const [node] = running[Math.floor(random() * running.length)] ?? [];
     if (node === undefined || command.finished.length + command.forgotten.length === 0) return;
     await this.#attempt(node, () => this.#on(node).propose(command, this.#deadlineFor(node)));

@@ -30,14 +30,14 @@ const everyMs = 100;
  * does not wait for the change log.
  *
  * This function runs the recovery itself, so it needs no replicator. Only an abort needs a majority of the Raft group.
- * Throws `timeout` after `withinMs`. One node in `given` is enough, because the others are found in the topology.
+ * Throws `timeout` after `withinMs`. One node in `seeds` is enough, because the others are found in the topology.
  */
 export async function settleTransactions(
-  given: Nodes | readonly ClusterNode[],
+  seeds: Nodes | readonly ClusterNode[],
   options: SettleOptions = {},
 ): Promise<void> {
-  if (given instanceof Nodes) return new Settling(given, options).run();
-  const nodes = new Nodes(given, { poolMax: 1, application: 'pgquorum recovery' });
+  if (seeds instanceof Nodes) return new Settling(seeds, options).run();
+  const nodes = new Nodes(seeds, { poolMax: 1, application: 'pgquorum recovery' });
   try {
     await nodes.probeBriefly();
     await new Settling(nodes, options).run();
@@ -106,9 +106,9 @@ class Settling {
       for (const { id, index, parts } of decisions) {
         if (index > this.#index && !early.has(id)) continue;
         for (const part of parts) {
-          if (collection !== undefined && !part.collections.some((one) => one.collection === collection))
+          if (collection !== undefined && !part.collections.some((share) => share.collection === collection))
             continue;
-          const name = progress.get(part)!.lacking.find((one) => on.includes(one));
+          const name = progress.get(part)!.lacking.find((nodeName) => on.includes(nodeName));
           if (name !== undefined) obstacles.push(`node ${name} lacks a part of transaction ${id}`);
         }
       }
@@ -129,7 +129,7 @@ class Settling {
       if (!this.#prepared.has(node.name)) this.#prepared.set(node.name, ids);
       let left = ids.filter((id) => on.includes(node.name) && this.#prepared.get(node.name)!.includes(id));
       if (left.length > 0 && collection !== undefined) {
-        const asked = this.#nodes.all.filter((one) => one === node);
+        const asked = this.#nodes.all.filter((candidate) => candidate === node);
         const [others] = (
           await askUp(asked, (client) => client.query<{ id: string }>(othersSql, [collection]))
         ).values();

@@ -29,7 +29,9 @@ const orderOf = ({ application, host, startedAt }: RunningProcess): string =>
 
 /** Joins what several nodes know. A process may have reported to more than one. */
 export function joinVersions(ofNodes: readonly Versions[]): Versions {
-  const byId = new Map(ofNodes.flatMap(({ processes }) => processes.map((one) => [one.id, one])));
+  const byId = new Map(
+    ofNodes.flatMap(({ processes }) => processes.map((instance) => [instance.id, instance])),
+  );
   return {
     clusterVersion: Math.max(1, ...ofNodes.map(({ clusterVersion }) => clusterVersion)),
     processes: [...byId.values()].toSorted((a, b) => (orderOf(a) < orderOf(b) ? -1 : 1)),

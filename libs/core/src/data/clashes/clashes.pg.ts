@@ -170,7 +170,7 @@ export class Clashes {
     const all = await Promise.all(
       this.#nodes().map(async (node) => ({ node, client: await sessions.onIfUp(node.name) })),
     );
-    return all.filter((one): one is Reached => one.client !== null);
+    return all.filter((session): session is Reached => session.client !== null);
   }
 
   async #inspect(reached: readonly Reached[], id: string): Promise<{ clash: Clash; sides: Side[] }> {
@@ -178,7 +178,7 @@ export class Clashes {
     const { collection, keyTexts, otherTexts } = reports[0]!;
     const sides: Side[] = [];
     for (const key of [keyTexts, otherTexts]) {
-      const found = (await Promise.all(reached.map((one) => readSide(one, collection, key)))).flat();
+      const found = (await Promise.all(reached.map((session) => readSide(session, collection, key)))).flat();
       const isOrigin = ({ node, version }: Side): number => Number(node.number === version.dot.origin);
       const [side] = found.toSorted(
         (a, b) => compareVersions(b.version, a.version) || isOrigin(b) - isOrigin(a),

@@ -103,7 +103,7 @@ export class LosingRow {
   ) {
     this.#session = session;
     this.#loss = loss;
-    this.#collections = new Map(catalog.collections.map((one) => [one.name, one]));
+    this.#collections = new Map(catalog.collections.map((collection) => [collection.name, collection]));
     this.#foreignKeys = catalog.foreignKeys;
   }
 
@@ -133,8 +133,8 @@ export class LosingRow {
     }
     const records = await this.#readRecords();
     await this.#write();
-    for (const [name, some] of Map.groupBy(records, (record) => record.collection))
-      await this.#store(name, some);
+    for (const [name, group] of Map.groupBy(records, (record) => record.collection))
+      await this.#store(name, group);
     return { conflicts: records.length, moved };
   }
 
@@ -156,8 +156,8 @@ export class LosingRow {
     const { losing, stayingRow } = this.#loss;
     const table = this.#table(parent);
     const differs = columns.map(
-      (one) =>
-        `p.${quoteName(one.parent)} is distinct from ($2::jsonb ->> ${quoteText(one.parent)})::${one.type}`,
+      (column) =>
+        `p.${quoteName(column.parent)} is distinct from ($2::jsonb ->> ${quoteText(column.parent)})::${column.type}`,
     );
     const { rows } = await this.#session.client.query<{ differs: boolean[] }>(
       `select array[${differs.join(', ')}] as differs from ${tableOf(table)} p where ${amongSql(table, 'p')}`,
@@ -231,7 +231,7 @@ export class LosingRow {
       throw notResolvable(`the row that should stay has null in a column to which ${foreignKey.name} refers`);
     const parent = this.#table(foreignKey.parent);
     const set = columns.map(
-      (one) => `${quoteName(one.name)} = ($2::jsonb ->> ${quoteText(one.parent)})::${one.type}`,
+      (column) => `${quoteName(column.name)} = ($2::jsonb ->> ${quoteText(column.parent)})::${column.type}`,
     );
     const { rowCount } = await this.#session.client.query(
       `update ${foreignKey.table} c set ${set.join(', ')} from ${tableOf(parent)} p
@@ -251,9 +251,9 @@ export class LosingRow {
       const { rows: columns } = await client.query<TableColumn>(columnsSql, [table.schema, table.table]);
       const keys = [...kept.values()];
       for (let at = 0; at < keys.length; at += rowsPerRead) {
-        const some = keys.slice(at, at + rowsPerRead);
-        const { rows } = await client.query<ConflictJson>(loserSql(table, columns), [JSON.stringify(some)]);
-        if (rows.length < some.length) throw notResolvable(`rows of ${collection} have no versions yet`);
+        const batch = keys.slice(at, at + rowsPerRead);
+        const { rows } = await client.query<ConflictJson>(loserSql(table, columns), [JSON.stringify(batch)]);
+        if (rows.length < batch.length) throw notResolvable(`rows of ${collection} have no versions yet`);
         bytes += JSON.stringify(rows).length;
         if (bytes > keptMax.bytes) throw tooMuch();
         records.push(...rows.map((row) => this.#record(collection, row)));

@@ -93,7 +93,7 @@ export class Aliases {
     if (new Set(names).size < names.length) throw invalid('changes: contains an alias twice');
     await using store = new TopologyStore(this.#nodes.all);
     const before = await store.read();
-    const changes = wanted.map((one) => allowedChange(before, one, rights));
+    const changes = wanted.map((change) => allowedChange(before, change, rights));
     const topology = await store.decide({ kind: 'change-aliases', changes }, principal);
     this.#decided = newestOf([this.#decided, topology]);
     this.#learn(topology);

@@ -451,8 +451,8 @@ function withQuantization(
   const { index, vectorType, dimension, attached } = rest;
   if (attached !== undefined && index.type !== 'async') return asked === undefined ? rest : definition;
   const known = quantizationsOf[vectorType];
-  const fits = (one: Quantization): boolean =>
-    index.type === 'none' || dimension <= indexDimensionMax[indexedAs(rest, one).vectorType];
+  const fits = (candidate: Quantization): boolean =>
+    index.type === 'none' || dimension <= indexDimensionMax[indexedAs(rest, candidate).vectorType];
   const quantization = asked ?? (index.type === 'async' ? undefined : known.find(fits)) ?? 'none';
   if (!known.includes(quantization))
     throw invalid(

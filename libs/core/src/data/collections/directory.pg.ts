@@ -137,7 +137,8 @@ export class CollectionDirectory {
       throw new PgquorumError('stale_shard_map', `collection ${name} has just switched to another model`);
     const names = new Set(found.map?.flatMap(({ replicas, next }) => [...replicas, ...(next ?? [])]));
     // The map names a node that this process does not know yet: it has just joined.
-    if ([...names].some((one) => this.#nodes.byName(one) === undefined)) await this.#nodes.probeNow(deadline);
+    if ([...names].some((nodeName) => this.#nodes.byName(nodeName) === undefined))
+      await this.#nodes.probeNow(deadline);
     return found;
   }
 
@@ -152,7 +153,7 @@ export class CollectionDirectory {
           .anyOrder(name)
           .map((node) => node.run(deadline, (client) => readCollection(client, name))),
       );
-      const rows = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
+      const rows = asked.flatMap((outcome) => (outcome.status === 'fulfilled' ? [outcome.value] : []));
       if (rows.length > 0) return this.#keep(name, rows);
       if (isOver(deadline)) throw timeOver(deadline);
       return null;

@@ -91,7 +91,7 @@ async function onEach<State extends object>(nodes: Nodes, select: string, collec
         return rows.map((row) => ({ node: node.name, ...row }));
       }),
   );
-  return asked.flatMap((one) => (one.status === 'fulfilled' ? one.value : []));
+  return asked.flatMap((outcome) => (outcome.status === 'fulfilled' ? outcome.value : []));
 }
 
 /** The size of one copy of each collection. A collection that could not be measured is missing. */
@@ -107,7 +107,7 @@ export async function sizesOf(
       .filter(({ isUp }) => isUp)
       .map(async (node) => ({ node: node.name, sizes: await node.run(deadline, sizesOn) })),
   );
-  const answers = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
+  const answers = asked.flatMap((outcome) => (outcome.status === 'fulfilled' ? [outcome.value] : []));
   const sizes = new Map<string, Size>();
   for (const { name, map } of collections) {
     const parts = answers.flatMap(({ node, sizes: all }) =>
@@ -118,11 +118,11 @@ export async function sizesOf(
     const copies = map?.map(({ replicas }) => used.filter(({ node }) => replicas.includes(node)).length) ?? [
       used.length,
     ];
-    const mean = copies.reduce((sum, one) => sum + one, 0) / copies.length;
+    const mean = copies.reduce((sum, count) => sum + count, 0) / copies.length;
     if (mean === 0) continue;
     const total = (field: 'rows' | 'bytes') =>
       Math.round(used.reduce((sum, part) => sum + part[field], 0) / mean);
-    const estimated = used.some((part) => part.estimated) || copies.some((one) => one !== mean);
+    const estimated = used.some((part) => part.estimated) || copies.some((count) => count !== mean);
     sizes.set(name, { rows: total('rows'), bytes: total('bytes'), estimated });
   }
   return sizes;

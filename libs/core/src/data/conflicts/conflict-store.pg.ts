@@ -230,7 +230,7 @@ async function countOn(client: pg.ClientBase, filter: ConflictFilter & Scoped): 
   const collections =
     filter.collection === null
       ? await listCollections(client)
-      : [await readCollection(client, filter.collection)].filter((one) => one !== null);
+      : [await readCollection(client, filter.collection)].filter((collection) => collection !== null);
   const counts: ConflictCount[] = [];
   for (const collection of collections) {
     const options = await noiseOptions(client, collection);
@@ -313,10 +313,12 @@ async function queryScopes<T>(
       ),
     );
     const failed = usable.filter((_, at) => answers[at]!.status === 'rejected');
-    const causes = answers.flatMap((one) => (one.status === 'rejected' ? [one.reason as unknown] : []));
+    const causes = answers.flatMap((answer) =>
+      answer.status === 'rejected' ? [answer.reason as unknown] : [],
+    );
     const other = causes.find((cause) => !isNodeFailure(cause));
     if (other !== undefined) throw other;
-    if (failed.length === 0) return answers.map((one) => (one as PromiseFulfilledResult<T>).value);
+    if (failed.length === 0) return answers.map((answer) => (answer as PromiseFulfilledResult<T>).value);
     lost = causes[0];
     left = usable.filter((node) => !failed.includes(node));
   }
@@ -353,7 +355,7 @@ function mergePages<Row>(
 ): Page<Row> {
   const ends = pages.flatMap(({ more }) => (more === null ? [] : [more]));
   const end = ends.reduce<ListPosition | null>(
-    (first, one) => (first === null || isBefore(one, first) ? one : first),
+    (first, position) => (first === null || isBefore(position, first) ? position : first),
     null,
   );
   const known = pages

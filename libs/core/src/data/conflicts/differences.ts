@@ -58,7 +58,7 @@ export function pairsOf(loserRow: Row | null, winnerRow: Row | null): FieldPair[
  * the shared end.
  */
 export function changedPart(text: string, other: string): [before: string, changed: string, after: string] {
-  const wordsOf = (one: string): string[] => one.match(/[\p{L}\p{N}.]+|./gsu) ?? [];
+  const wordsOf = (phrase: string): string[] => phrase.match(/[\p{L}\p{N}.]+|./gsu) ?? [];
   const own = wordsOf(text);
   const theirs = wordsOf(other);
   const shorter = Math.min(own.length, theirs.length);

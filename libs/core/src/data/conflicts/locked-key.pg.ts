@@ -98,8 +98,8 @@ export class LockedKey {
   /**
    * Writes a whole row, whether one exists or not. Columns that are not named keep their value, or get their default.
    */
-  async put(given: RowTexts): Promise<void> {
-    const row = Object.fromEntries(Object.entries(given).filter(([name]) => !this.#isOfOtherModel(name)));
+  async put(texts: RowTexts): Promise<void> {
+    const row = Object.fromEntries(Object.entries(texts).filter(([name]) => !this.#isOfOtherModel(name)));
     if (this.row !== null) return this.patch(row);
     const written = await this.client.query(insertRowSql(this.table, this.#named(row)), [
       JSON.stringify(row),
@@ -142,9 +142,10 @@ export class LockedKey {
   #isOfOtherModel(name: string): boolean {
     const present = embeddingColumn(this.table);
     if (present === null || name === present) return false;
-    if (this.table.embedded?.columns.some((one) => one.name === name)) return true;
+    if (this.table.embedded?.columns.some((column) => column.name === name)) return true;
     return (
-      splitNumber(name).stem === splitNumber(present).stem && !this.columns.some((one) => one.name === name)
+      splitNumber(name).stem === splitNumber(present).stem &&
+      !this.columns.some((column) => column.name === name)
     );
   }
 

@@ -34,8 +34,10 @@ export async function provokeConflict(
     throw invalid(
       `collection: ${name} must be a table that pgquorum has created, and that every node writes`,
     );
-  const [one, other] = router.replicasOf(collection, shardOf(id, table)).filter((node) => node.takesWrites);
-  if (one === undefined || other === undefined)
+  const [replica, other] = router
+    .replicasOf(collection, shardOf(id, table))
+    .filter((node) => node.takesWrites);
+  if (replica === undefined || other === undefined)
     throw new PgquorumError('replicas_unavailable', 'a conflict needs two replicas that take writes');
   const update = async (client: pg.PoolClient, node: Node, fields: object): Promise<void> => {
     const sql = `update ${quoteTable(tableNameOf(table))} set metadata = coalesce(metadata, '{}') || $2 where id = $1`;
@@ -45,11 +47,11 @@ export async function provokeConflict(
     if (rowCount === 0)
       throw new PgquorumError('vector_not_found', `node ${node.name} has no such row in ${name}`);
   };
-  await one.run(deadline, (outer) =>
+  await replica.run(deadline, (outer) =>
     transaction(outer, async () => {
-      await update(outer, one, first);
+      await update(outer, replica, first);
       await other.run(deadline, (inner) => update(inner, other, second));
     }),
   );
-  return { first: one.name, second: other.name };
+  return { first: replica.name, second: other.name };
 }

@@ -49,9 +49,9 @@ export function conflictQuery({
   return { ...conflictFilter(filter), limit, after: after && { foundAt: after[0]!, id: after[1]! } };
 }
 
-export function conflictFilter(given: Partial<ConflictFilter>): ConflictFilter {
-  const { collection = null, key = null, state = null, kind = null, origin = null } = given;
-  const { since = null, until = null, noise = null, keyPrefix = null } = given;
+export function conflictFilter(fields: Partial<ConflictFilter>): ConflictFilter {
+  const { collection = null, key = null, state = null, kind = null, origin = null } = fields;
+  const { since = null, until = null, noise = null, keyPrefix = null } = fields;
   return { collection, key, keyPrefix, state, kind, origin, since, until, noise };
 }
 

@@ -250,6 +250,6 @@ const once = <T>(
     const { collection, shard } = record;
     if (!expected.some(({ kind }) => kind === 'replicas'))
       await assertTopology(client, { kind: 'replicas', collection, shards: [shard], epochs: [null] });
-    for (const one of expected) await assertTopology(client, one);
+    for (const topology of expected) await assertTopology(client, topology);
     return { done: await work(client, record) };
   });

@@ -44,9 +44,9 @@ export class ResolveCalls {
     this.#transactions = transactions;
   }
 
-  async resolve({ resolution, ifMatch: given, ...call }: ResolveCall): Promise<ResolveResult> {
+  async resolve({ resolution, ifMatch: rawIfMatch, ...call }: ResolveCall): Promise<ResolveResult> {
     const wanted = wantedOf(resolution);
-    const ifMatch = parseIfMatch(given);
+    const ifMatch = parseIfMatch(rawIfMatch);
     const { done, answer } = await this.#transactions.run(call, (client, record) =>
       resolveOn(client, { record, wanted, ifMatch }),
     );
@@ -107,8 +107,8 @@ function resolvedRow(collection: CollectionRow, record: ConflictJson, wanted: Wa
   if (metadata !== undefined && intoMetadata === null)
     throw new PgquorumError('invalid_metadata', 'metadata: the table has no metadata column');
   const field = tenantFieldOf(definition);
-  const metadataOf = (given: unknown): RowTexts => ({
-    [intoMetadata!]: metadataText(withTenantField(given, field, record.key)),
+  const metadataOf = (rawMetadata: unknown): RowTexts => ({
+    [intoMetadata!]: metadataText(withTenantField(rawMetadata, field, record.key)),
   });
   const columns: RowTexts = {
     ...(metadata === undefined ? {} : metadataOf(metadata)),

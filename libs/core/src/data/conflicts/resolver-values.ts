@@ -50,8 +50,8 @@ export type Verdict =
   | { readonly kind: 'row'; readonly row: RowTexts };
 
 /** Throws a ResolverFailure that says what is wrong with the result. */
-export function verdictOf(given: Given): Verdict {
-  const { result } = given;
+export function verdictOf(returned: Given): Verdict {
+  const { result } = returned;
   if (result === 'ours' || result === 'theirs') return { kind: result };
   const shape = `it must be 'ours', 'theirs', {deleted: true} or {row: {column: value}}`;
   if (!isObject(result)) throw new ResolverFailure(`returned ${nameOf(result)}; ${shape}`);
@@ -61,7 +61,7 @@ export function verdictOf(given: Given): Verdict {
   if (result['deleted'] === true) return { kind: 'deleted' };
   const row = result['row'];
   if (!isObject(row)) throw new ResolverFailure(`returned no row; ${shape}`);
-  return { kind: 'row', row: rowTexts(row, given) };
+  return { kind: 'row', row: rowTexts(row, returned) };
 }
 
 /**
@@ -71,7 +71,7 @@ function rowTexts(row: Record<string, unknown>, { columns, table, sides }: Given
   const base = sides.find((side) => side !== null) ?? {};
   const texts: Record<string, string | null> = { ...base };
   for (const [name, value] of Object.entries(row)) {
-    const column = columns.find((one) => one.name === name);
+    const column = columns.find((candidate) => candidate.name === name);
     if (column === undefined)
       throw new ResolverFailure(`returned a column ${name}, which the table does not have`);
     const kept = sides.find(
@@ -119,7 +119,7 @@ function vectorText(value: unknown, { name, type }: TableColumn): string {
     throw new ResolverFailure(
       `returned ${value.length} dimensions for the vector ${name}, which has ${dimension}`,
     );
-  if (!value.every((one) => typeof one === 'number' && Number.isFinite(one)))
+  if (!value.every((element) => typeof element === 'number' && Number.isFinite(element)))
     throw new ResolverFailure(`returned something other than finite numbers in the vector ${name}`);
   return JSON.stringify(value);
 }

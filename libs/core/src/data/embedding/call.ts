@@ -71,7 +71,7 @@ function vectorsOf(text: string, count: number): CallOutcome {
   if (vectors.length !== count || vectors.some(({ length }) => length === 0))
     return { kind: 'misfit', why: 'does not answer with one embedding for each text' };
   // No search would find a vector that has only zeros, or a value that is not finite. A NaN arrives in JSON as null.
-  if (!vectors.every((one) => one.every(Number.isFinite) && one.some((value) => value !== 0)))
+  if (!vectors.every((vector) => vector.every(Number.isFinite) && vector.some((value) => value !== 0)))
     return {
       kind: 'broken',
       why: 'answers with a vector that has only zeros, or values that are no numbers',
@@ -82,8 +82,8 @@ function vectorsOf(text: string, count: number): CallOutcome {
 /** Some servers send numbers although they were asked for base64. */
 function floatsOf(embedding: unknown): Float32Array {
   if (typeof embedding !== 'string')
-    return Float32Array.from(Array.isArray(embedding) ? embedding : [], (one) =>
-      typeof one === 'number' ? one : NaN,
+    return Float32Array.from(Array.isArray(embedding) ? embedding : [], (element) =>
+      typeof element === 'number' ? element : NaN,
     );
   const bytes = Uint8Array.from(Buffer.from(embedding, 'base64'));
   return bytes.length % 4 === 0 ? new Float32Array(bytes.buffer) : new Float32Array();
@@ -93,7 +93,9 @@ function failureOf({ status, headers }: Response, text: string): CallOutcome {
   // Do not pass the endpoint's message on: it may quote the API key.
   if (status === 401 || status === 403) return { kind: 'misfit', why: `refuses the key (${status})` };
   const body = parsed(text) as { error?: { message?: unknown }; message?: unknown } | null;
-  const message = [body?.error?.message, body?.error, body?.message].find((one) => typeof one === 'string');
+  const message = [body?.error?.message, body?.error, body?.message].find(
+    (candidate) => typeof candidate === 'string',
+  );
   const shown = message
     ?.slice(0, messageLengthMax)
     .toWellFormed()

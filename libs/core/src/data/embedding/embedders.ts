@@ -25,7 +25,9 @@ export class Embedders {
   constructor(settings: readonly EmbedderEndpoint[] = [], registry: Registry) {
     const count = countersOf(registry);
     this.known = settings.map(({ name, model }) => ({ name, model }));
-    this.#endpoints = new Map(settings.map((one) => [one.name, new Endpoint(one, count(one.name))]));
+    this.#endpoints = new Map(
+      settings.map((embedder) => [embedder.name, new Endpoint(embedder, count(embedder.name))]),
+    );
     this.#settings = settings;
   }
 
@@ -37,11 +39,11 @@ export class Embedders {
   /** Returns each embedding in the binary format of the column, or why there is none. */
   async embed(column: EmbeddedColumn, texts: Texts): Promise<(Buffer | PgquorumError)[]> {
     const { embedder, dimension } = column;
-    return (await this.#embed(embedder, texts)).map((one) => {
-      if (isPgquorumError(one)) return one;
-      if (one.length !== dimension) return otherDimension(embedder, one.length, dimension);
+    return (await this.#embed(embedder, texts)).map((embedding) => {
+      if (isPgquorumError(embedding)) return embedding;
+      if (embedding.length !== dimension) return otherDimension(embedder, embedding.length, dimension);
       try {
-        return embeddingBytes(one, column);
+        return embeddingBytes(embedding, column);
       } catch (cause) {
         if (!isPgquorumError(cause)) throw cause;
         return new PgquorumError(

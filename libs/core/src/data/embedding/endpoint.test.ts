@@ -15,8 +15,8 @@ function open(more: Partial<EmbedderEndpoint> = {}) {
   const settings = { name: 'test', url: server.url, key: endpointKey, batchSize: 8, concurrency: 2, ...more };
   const endpoint = new Endpoint(settings, () => undefined);
   return async (texts: readonly string[], withinMs = 60_000) =>
-    (await endpoint.embed(texts, { embedder: { model }, deadline: deadlineIn(withinMs) })).map((one) =>
-      isPgquorumError(one) ? `${one.code}: ${one.detail}` : [...one],
+    (await endpoint.embed(texts, { embedder: { model }, deadline: deadlineIn(withinMs) })).map((result) =>
+      isPgquorumError(result) ? `${result.code}: ${result.detail}` : [...result],
     );
 }
 

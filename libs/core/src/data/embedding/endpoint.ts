@@ -78,13 +78,13 @@ export class Endpoint {
     const results = texts.map((text) => {
       const { promise, resolve } = Promise.withResolvers<Embedding>();
       const finish = (result: Embedding): void => {
-        if (one.isFinished) return;
-        one.isFinished = true;
+        if (waiting.isFinished) return;
+        waiting.isFinished = true;
         resolve(result);
-        one.onFinished?.();
+        waiting.onFinished?.();
         call.onResult?.();
       };
-      const one: Waiting = {
+      const waiting: Waiting = {
         ...call,
         text,
         finish,
@@ -92,7 +92,7 @@ export class Endpoint {
         failures: 0,
         batchMax: this.#settings.batchSize,
       };
-      added.push(one);
+      added.push(waiting);
       return promise;
     });
     const giveUp = (): void => {
@@ -100,7 +100,7 @@ export class Endpoint {
         'down',
         this.#trouble?.why ?? `needs more than ${call.deadline.timeoutMs} ms`,
       );
-      for (const one of added) one.finish(error);
+      for (const waiting of added) waiting.finish(error);
       this.#waiting = this.#waiting.filter(({ isFinished }) => !isFinished);
     };
     const { signal } = call.deadline;
@@ -136,22 +136,22 @@ export class Endpoint {
     const [{ embedder, batchMax }] = this.#waiting as [Waiting];
     const taken = new Set<Waiting>();
     let characters = 0;
-    for (const one of this.#waiting) {
+    for (const waiting of this.#waiting) {
       const isAlike =
-        one.embedder.model === embedder.model && one.embedder.dimensions === embedder.dimensions;
-      if (!isAlike || one.batchMax !== batchMax) continue;
-      characters += one.text.length;
+        waiting.embedder.model === embedder.model && waiting.embedder.dimensions === embedder.dimensions;
+      if (!isAlike || waiting.batchMax !== batchMax) continue;
+      characters += waiting.text.length;
       if (taken.size === batchMax || (taken.size > 0 && characters > callCharactersMax)) break;
-      taken.add(one);
+      taken.add(waiting);
     }
-    this.#waiting = this.#waiting.filter((one) => !taken.has(one));
+    this.#waiting = this.#waiting.filter((waiting) => !taken.has(waiting));
     return [...taken];
   }
 
   async #call(batch: readonly Waiting[]): Promise<void> {
     const unwanted = new AbortController();
     let open = batch.length;
-    for (const one of batch) one.onFinished = () => void (--open === 0 && unwanted.abort());
+    for (const waiting of batch) waiting.onFinished = () => void (--open === 0 && unwanted.abort());
     const beganMs = monotonicMs();
     const texts = batch.map(({ text }) => text);
     const outcome = await callEndpoint(this.#settings, batch[0]!.embedder, texts, unwanted.signal);
@@ -159,19 +159,19 @@ export class Endpoint {
     if (unwanted.signal.aborted) return;
     if (outcome.kind !== 'ok') return this.#failed(batch, outcome);
     this.#trouble = null;
-    batch.forEach((one, at) => one.finish(outcome.vectors[at]!));
+    batch.forEach((waiting, at) => waiting.finish(outcome.vectors[at]!));
   }
 
   #failed(batch: readonly Waiting[], { kind, why, retryAfterMs = 0 }: CallOutcome & { kind: Failure }): void {
     const mayPass = kind === 'down' || kind === 'broken';
-    if (mayPass) for (const one of batch) one.failures += 1;
+    if (mayPass) for (const waiting of batch) waiting.failures += 1;
     const isRepeated = ({ failures }: Waiting): boolean =>
       kind === 'busy' || (mayPass && failures < failuresMax);
     if (batch.some(isRepeated)) this.#pauseAfter(why, retryAfterMs);
     const isDivided = (kind === 'refused' || kind === 'broken') && batch.length > 1;
-    for (const one of batch.filter((one) => !isRepeated(one)))
-      if (isDivided) one.batchMax = Math.ceil(batch.length / 2);
-      else one.finish(this.#error(kind, why));
+    for (const waiting of batch.filter((candidate) => !isRepeated(candidate)))
+      if (isDivided) waiting.batchMax = Math.ceil(batch.length / 2);
+      else waiting.finish(this.#error(kind, why));
     this.#enqueue(batch);
   }
 

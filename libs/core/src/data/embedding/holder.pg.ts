@@ -231,11 +231,11 @@ export class Holder implements AsyncDisposable {
       (error.code === 'text_refused' || (mayBeOfText(error) && (works || row.hasFailed)));
     const unwritten = new Map<string, WaitingRow & { error?: string }>();
     for (const row of rows) if (row.lacks.length === 0) unwritten.set(row.key, row);
-    for (const one of outcomes.filter(({ isWritten }) => isWritten !== true))
-      if (isOfText(one)) unwritten.set(one.row.key, { ...one.row, error: one.error!.detail });
-      else if (!unwritten.has(one.row.key)) unwritten.set(one.row.key, one.row);
+    for (const outcome of outcomes.filter(({ isWritten }) => isWritten !== true))
+      if (isOfText(outcome)) unwritten.set(outcome.row.key, { ...outcome.row, error: outcome.error!.detail });
+      else if (!unwritten.has(outcome.row.key)) unwritten.set(outcome.row.key, outcome.row);
     await postpone(client, table, [...unwritten.values()], againMs);
-    const trouble = outcomes.find((one) => one.error !== undefined && !isOfText(one));
+    const trouble = outcomes.find((outcome) => outcome.error !== undefined && !isOfText(outcome));
     return trouble?.error!.detail ?? (outcomes.length > 0 ? null : undefined);
   }
 

@@ -174,17 +174,21 @@ class Move {
     const oldAfterMs = this.#scannedAtMs === null ? 0 : Math.min(freshMs, monotonicMs() - this.#scannedAtMs);
     const states = await awaitAll(nodes.map(({ client }) => readState(client, collection, oldAfterMs)));
     if (states.includes(undefined)) throw givenUp();
-    this.#scannedAtMs = states.every((one) => one!.isScanned) ? (this.#scannedAtMs ?? monotonicMs()) : null;
-    const waiting = Math.max(...states.map((one) => one!.waiting));
-    const failed = states.reduce((sum, one) => sum + one!.failed, 0);
+    this.#scannedAtMs = states.every((state) => state!.isScanned)
+      ? (this.#scannedAtMs ?? monotonicMs())
+      : null;
+    const waiting = Math.max(...states.map((state) => state!.waiting));
+    const failed = states.reduce((sum, state) => sum + state!.failed, 0);
     const total = Math.max(this.#checkpoint.total ?? 0, waiting);
     const isNew = total !== this.#checkpoint.total;
     this.#checkpoint = { ...this.#checkpoint, total };
     await this.#job.report(this.#progress(waiting), isNew ? this.#checkpoint : undefined);
     // Only the node that has tried a text knows that it has failed. On the other nodes its row still counts as waiting.
     // So a node counts as filled if its old and failed queue entries do not outnumber the failures of all nodes.
-    if (states.every((one) => one!.isScanned && one!.old + one!.failed <= failed)) return null;
-    return states.find((one) => one!.problem !== null)?.problem ?? `${waiting} rows wait for their embedding`;
+    if (states.every((state) => state!.isScanned && state!.old + state!.failed <= failed)) return null;
+    return (
+      states.find((state) => state!.problem !== null)?.problem ?? `${waiting} rows wait for their embedding`
+    );
   }
 
   #progress(waiting: number) {
@@ -202,7 +206,7 @@ class Move {
     const found = await this.#onAll((nodes, table) =>
       awaitAll(nodes.map(({ client }) => findMissing(client, table, from, next.into))),
     );
-    const key = found.find((one) => one !== undefined);
+    const key = found.find((missingKey) => missingKey !== undefined);
     if (key === undefined) return;
     throw jobWaits(
       `rows such as ${JSON.stringify(key)} would lose their embedding, because they have no text, or one that ` +

@@ -30,15 +30,15 @@ export async function embedItems<T extends WriteItem | PatchItem>(
   embedding: Embedding,
   parsed: readonly ParsedItem<T>[],
 ): Promise<readonly ParsedItem<T>[]> {
-  const texts = parsed.flatMap((one) => (one.ok ? (one.item.text ?? []) : []));
+  const texts = parsed.flatMap((parsedItem) => (parsedItem.ok ? (parsedItem.item.text ?? []) : []));
   const { embedder } = embedding.collection.definition;
   if (texts.length === 0 || embedder === undefined) return parsed;
   const next = await embed(embedding, 'passage', texts);
-  return parsed.map((one) => {
-    if (!one.ok || one.item.text === undefined) return one;
+  return parsed.map((parsedItem) => {
+    if (!parsedItem.ok || parsedItem.item.text === undefined) return parsedItem;
     const found = next();
-    if (isPgquorumError(found)) return { ok: false, id: one.item.id, error: found };
-    return { ok: true, item: { ...one.item, embedding: found } };
+    if (isPgquorumError(found)) return { ok: false, id: parsedItem.item.id, error: found };
+    return { ok: true, item: { ...parsedItem.item, embedding: found } };
   });
 }
 
@@ -46,12 +46,12 @@ export async function embedSearches(
   embedding: Embedding,
   searches: readonly (SearchRequest | PgquorumError)[],
 ): Promise<readonly (SearchRequest | PgquorumError)[]> {
-  const texts = searches.flatMap((one) => (isPgquorumError(one) ? [] : (one.meaning ?? [])));
+  const texts = searches.flatMap((search) => (isPgquorumError(search) ? [] : (search.meaning ?? [])));
   if (texts.length === 0) return searches;
   const next = await embed(embedding, 'query', texts);
-  return searches.map((one) => {
-    if (isPgquorumError(one) || one.meaning === null) return one;
+  return searches.map((search) => {
+    if (isPgquorumError(search) || search.meaning === null) return search;
     const found = next();
-    return isPgquorumError(found) ? found : { ...one, near: { kind: 'embedding', embedding: found } };
+    return isPgquorumError(found) ? found : { ...search, near: { kind: 'embedding', embedding: found } };
   });
 }

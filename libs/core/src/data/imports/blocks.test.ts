@@ -22,8 +22,8 @@ test('a body has the same lines in the same blocks, however it comes in parts', 
     maxLength: 1200,
   });
   fc.assert(
-    fc.property(lines, sizes, fc.boolean(), (given, parts, ends) => {
-      const body = Buffer.from(given.join('\n') + (ends ? '\n' : ''));
+    fc.property(lines, sizes, fc.boolean(), (texts, parts, ends) => {
+      const body = Buffer.from(texts.join('\n') + (ends ? '\n' : ''));
       const blocks = cut(body, parts);
       const whole = cut(body, [body.length + 1]);
       expect(blocks.map(blockDigest)).toEqual(whole.map(blockDigest));

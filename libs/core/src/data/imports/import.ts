@@ -69,16 +69,16 @@ async function writeBody(
   const failures: unknown[] = [];
   const isOver = (): boolean => failures.length > 0 || stopped.aborted;
   const begin = ({ ids, write }: ReadyBlock): void => {
-    const one: Running = {
+    const block: Running = {
       ids,
       over: write()
         .then(
           (outcome) => tally.add(outcome),
           (cause: unknown) => void failures.push(cause),
         )
-        .finally(() => running.delete(one)),
+        .finally(() => running.delete(block)),
     };
-    running.add(one);
+    running.add(block);
   };
   const take = async (block: Block): Promise<void> => {
     const { before, lines } = block;
@@ -104,8 +104,8 @@ async function writeBody(
   if (failures.length > 0) throw failures[0];
 }
 
-function haveOneInCommon(some: ReadonlySet<string>, others: ReadonlySet<string>): boolean {
-  for (const id of others) if (some.has(id)) return true;
+function haveOneInCommon(ids: ReadonlySet<string>, others: ReadonlySet<string>): boolean {
+  for (const id of others) if (ids.has(id)) return true;
   return false;
 }
 

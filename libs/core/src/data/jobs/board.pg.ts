@@ -66,7 +66,7 @@ export class JobBoard {
     const stored: unknown = JSON.parse(JSON.stringify(request.arguments));
     for (const state of ['running', 'waiting'] as const) {
       const { items } = await this.list({ state, kind: request.kind, limit: unfinishedMax, after: null });
-      const job = items.find((one) => isDeepStrictEqual(one.arguments, stored));
+      const job = items.find((candidate) => isDeepStrictEqual(candidate.arguments, stored));
       if (job !== undefined) return job;
     }
     return this.start(request);
@@ -89,19 +89,19 @@ export class JobBoard {
       );
       return rows[0]?.fresh === true;
     });
-    return new Set(asked.flatMap((one) => ('answer' in one && one.answer ? [one.node] : [])));
+    return new Set(asked.flatMap((reply) => ('answer' in reply && reply.answer ? [reply.node] : [])));
   }
 
   async list(query: JobQuery): Promise<JobList> {
     const asked = await askEach(this.#nodes.all, answerWithinMs, (client) =>
       listJobs(client, query).catch(ifRemoved([])),
     );
-    const pages = asked.flatMap((one) =>
-      'answer' in one ? [one.answer.map((job) => jobView(job, one.node.name))] : [],
+    const pages = asked.flatMap((reply) =>
+      'answer' in reply ? [reply.answer.map((job) => jobView(job, reply.node.name))] : [],
     );
     if (pages.length === 0)
       throw new PgquorumError('replicas_unavailable', 'no node could be asked for its jobs');
-    const unreachable = asked.flatMap((one) => ('failure' in one ? [one.node.name] : []));
+    const unreachable = asked.flatMap((reply) => ('failure' in reply ? [reply.node.name] : []));
     return { ...mergePages(pages, query.limit), ...(unreachable.length > 0 ? { unreachable } : {}) };
   }
 
@@ -115,20 +115,20 @@ export class JobBoard {
   }
 
   async #find(
-    given: string,
+    rawId: string,
     act: (client: Parameters<typeof readJob>[0], id: string) => Promise<Job | null>,
   ): Promise<JobView> {
-    const id = checkJobId(given);
+    const id = checkJobId(rawId);
     const asked = await askEach(this.#nodes.all, answerWithinMs, (client) =>
       act(client, id).catch(ifRemoved(null)),
     );
-    for (const one of asked)
-      if ('answer' in one && one.answer !== null) return jobView(one.answer, one.node.name);
-    const lost = asked.filter((one) => 'failure' in one);
+    for (const reply of asked)
+      if ('answer' in reply && reply.answer !== null) return jobView(reply.answer, reply.node.name);
+    const lost = asked.filter((reply) => 'failure' in reply);
     if (lost.length > 0)
       throw new PgquorumError(
         'replicas_unavailable',
-        `job ${id} may be stored on ${lost.map((one) => one.node.name).join(', ')}, which cannot be reached`,
+        `job ${id} may be stored on ${lost.map((reply) => reply.node.name).join(', ')}, which cannot be reached`,
         { cause: lost[0]!.failure },
       );
     throw new PgquorumError('job_not_found', `job ${id}`);

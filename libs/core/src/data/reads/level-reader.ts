@@ -72,11 +72,11 @@ export class LevelReader {
 
   /** Returns the results by id. */
   async read(
-    given: CollectionRow,
+    knownCollection: CollectionRow,
     items: readonly KeyItem[],
     options: LevelReadOptions,
   ): Promise<Map<string, ReadResult>> {
-    let collection = given;
+    let collection = knownCollection;
     const found = new Map<string, ReadResult>();
     for (let staleTries = 0; ; staleTries += 1) {
       const groups = this.#groups(
@@ -257,8 +257,10 @@ export class LevelReader {
     const gathered = await Promise.allSettled(
       [...others].map(([node, digests]) => this.#gather(group, { ...answers, node, digests }, deadline)),
     );
-    for (const one of gathered) if (one.status === 'rejected') throw one.reason;
-    const lost = gathered.flatMap((one) => (one.status === 'fulfilled' && one.value ? [one.value] : []));
+    for (const outcome of gathered) if (outcome.status === 'rejected') throw outcome.reason;
+    const lost = gathered.flatMap((outcome) =>
+      outcome.status === 'fulfilled' && outcome.value ? [outcome.value] : [],
+    );
     if (lost.length > 0) return lost[0]!;
     const read = await this.#router.replicas
       .of(home)
@@ -339,7 +341,7 @@ export class LevelReader {
  */
 const untilEnough = (asked: readonly Promise<unknown>[], isEnough: () => boolean): Promise<void> =>
   new Promise((resolve, reject) => {
-    for (const one of asked) one.then(() => isEnough() && resolve(), reject);
+    for (const request of asked) request.then(() => isEnough() && resolve(), reject);
     Promise.all(asked).then(() => resolve(), reject);
   });
 
@@ -358,10 +360,10 @@ const agree = ({ rows, others }: Answers, id: string): boolean =>
   [...others.values()].every((digests) => same(rows.get(id), digests.get(id)));
 
 function same(a: Digest | undefined, b: Digest | undefined): boolean {
-  const one = a?.seen ?? null;
+  const clock = a?.seen ?? null;
   const other = b?.seen ?? null;
-  if (one === null || other === null) return one === other;
-  return a!.origin === b!.origin && a!.counter === b!.counter && sameClock(one, other);
+  if (clock === null || other === null) return clock === other;
+  return a!.origin === b!.origin && a!.counter === b!.counter && sameClock(clock, other);
 }
 
 function hasMore(a: Digest | undefined, than: Digest | undefined): boolean {

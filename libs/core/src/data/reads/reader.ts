@@ -65,9 +65,11 @@ export class Reader {
     parsed: readonly ParsedItem<KeyItem>[],
     options: ReadCallOptions,
   ): Promise<ReadResult[]> {
-    const items = parsed.flatMap((one) => (one.ok ? [one.item] : []));
+    const items = parsed.flatMap((parsedItem) => (parsedItem.ok ? [parsedItem.item] : []));
     const found = await this.#untilSeen(collection, items, options);
-    return parsed.map((one) => (one.ok ? found.get(one.item.id)! : { id: one.id, error: one.error }));
+    return parsed.map((parsedItem) =>
+      parsedItem.ok ? found.get(parsedItem.item.id)! : { id: parsedItem.id, error: parsedItem.error },
+    );
   }
 
   /**
@@ -86,8 +88,8 @@ export class Reader {
       level: 'quorum',
     });
     return {
-      preferred: new Map(found.flatMap((one) => ('error' in one ? [] : [[one.id, one.node]]))),
-      unknown: found.flatMap((one) => ('error' in one && !isNotFound(one) ? [one] : [])),
+      preferred: new Map(found.flatMap((result) => ('error' in result ? [] : [[result.id, result.node]]))),
+      unknown: found.flatMap((result) => ('error' in result && !isNotFound(result) ? [result] : [])),
     };
   }
 
@@ -241,10 +243,11 @@ export class Reader {
     const holders = items.map(({ shard }) => placement.replicasOf(collection, shard));
     const others = nodes
       .inOrder(holders[0]!, usualReplica(collection))
-      .filter((one) => one !== node && one.isUp && !nodes.lacks(one, collection.name));
+      .filter((peer) => peer !== node && peer.isUp && !nodes.lacks(peer, collection.name));
     return (
-      others.find((one) => one.silentMs < stalledMs && holders.every((names) => names.includes(one.name))) ??
-      null
+      others.find(
+        (peer) => peer.silentMs < stalledMs && holders.every((names) => names.includes(peer.name)),
+      ) ?? null
     );
   }
 }

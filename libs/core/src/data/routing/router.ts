@@ -325,7 +325,7 @@ export function enough(asked: readonly Promise<unknown>[], isEnough: () => boole
     const check = (): void => {
       if (isEnough()) resolve();
     };
-    for (const one of asked) one.then(check, check);
+    for (const request of asked) request.then(check, check);
     void Promise.allSettled(asked).then(() => resolve());
   });
 }

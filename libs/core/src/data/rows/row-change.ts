@@ -23,12 +23,12 @@ export interface ChangeRequest {
 
 export function parseRowChange(
   collection: CollectionRow,
-  { filter: given, all, metadata }: ChangeRequest,
+  { filter: rawFilter, all, metadata }: ChangeRequest,
   tenant: string | null,
 ): RowChange {
   if (all !== undefined && typeof all !== 'boolean') throw invalid('all: must be true or false');
-  const filter = parseRowFilter(collection, given, tenant);
-  if (all !== true && passesAll((given ?? {}) as Filter))
+  const filter = parseRowFilter(collection, rawFilter, tenant);
+  if (all !== true && passesAll((rawFilter ?? {}) as Filter))
     throw invalid(
       'filter: is missing or empty, so every row would match; if you mean all rows, send "all": true',
     );

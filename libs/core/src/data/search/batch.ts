@@ -41,7 +41,10 @@ export async function parseSearches(
   });
   const parsed = await mapInSlices(searches, (search) => attempt(() => parseSearch(search, definition)));
   // All searches together may return only as many matches as a single search.
-  const wanted = parsed.reduce((sum, one) => sum + (one instanceof PgquorumError ? 0 : rowsOf(one)), 0);
+  const wanted = parsed.reduce(
+    (sum, search) => sum + (search instanceof PgquorumError ? 0 : rowsOf(search)),
+    0,
+  );
   if (wanted > kMax)
     throw new PgquorumError(
       'request_too_large',

@@ -17,8 +17,8 @@ export function parseFields(value: unknown): readonly string[] | null {
   if (value === undefined) return null;
   if (!Array.isArray(value) || value.length > fieldsMax)
     throw invalid(`fields: must be an array of at most ${fieldsMax} names`);
-  const isField = (one: unknown): one is string =>
-    typeof one === 'string' && one.length <= 200 && one.isWellFormed() && fieldForm.test(one);
+  const isField = (field: unknown): field is string =>
+    typeof field === 'string' && field.length <= 200 && field.isWellFormed() && fieldForm.test(field);
   if (!value.every(isField))
     throw invalid('fields: each must be a field of the metadata, such as author.name, or $columns.<name>');
   return value;
@@ -27,7 +27,7 @@ export function parseFields(value: unknown): readonly string[] | null {
 /** SQL: the metadata with only these fields. A field that a row lacks is left out. */
 export function chosenMetadataSql(metadata: string, fields: readonly string[] | null, bind: Bind): string {
   if (fields === null) return metadata;
-  const paths = fields.filter((one) => !one.startsWith(columnPrefix)).map((one) => one.split('.'));
+  const paths = fields.filter((field) => !field.startsWith(columnPrefix)).map((field) => field.split('.'));
   return paths.length === 0 ? `'{}'::jsonb` : `coalesce(${objectSql(metadata, paths, bind)}, '{}')`;
 }
 

@@ -88,8 +88,12 @@ export function rowFilterSql(
 }
 
 /** Throws if the filter is invalid. Returns null if it is missing or `{}`, and there is no tenant. */
-export function parseRowFilter(collection: Filtered, given: unknown, tenant: string | null): Filter | null {
-  const filter = tenantFilter(collection, given, tenant);
+export function parseRowFilter(
+  collection: Filtered,
+  rawFilter: unknown,
+  tenant: string | null,
+): Filter | null {
+  const filter = tenantFilter(collection, rawFilter, tenant);
   if (filter == null || (isObject(filter) && Object.keys(filter).length === 0)) return null;
   rowFilterSql(collection, filter, { bind: () => '$1' });
   return filter as Filter;
@@ -148,17 +152,17 @@ const isIndexable = (value: unknown): boolean => value !== null && isScalar(valu
  */
 function servedPart(whole: Condition, collection: Filtered, indexes: FilterIndexes): Condition | null {
   let lookedUp = 0;
-  const isServed = (one: Comparison): boolean => {
-    const { kind, names } = one;
-    const values = kind === 'in' ? one.values : kind === 'contains' ? [one.value] : [null];
+  const isServed = (comparison: Comparison): boolean => {
+    const { kind, names } = comparison;
+    const values = kind === 'in' ? comparison.values : kind === 'contains' ? [comparison.value] : [null];
     if (names[0] === '$id')
       return kind === 'in' || (kind === 'order' && collection.table.attached === undefined);
     if (names[0] === '$columns') {
-      const { name, kind: type } = columnOf(collection, one);
+      const { name, kind: type } = columnOf(collection, comparison);
       const isSorted = kind === 'in' || (kind === 'order' && type !== 'text');
       return type !== 'json' && isSorted && indexes.columns.includes(name);
     }
-    if (!isMetadata(one, collection)) return false;
+    if (!isMetadata(comparison, collection)) return false;
     if (kind === 'order') return indexes.ranges.includes(names.join('.'));
     if (!indexes.metadata || names.some(isPosition) || !values.every(isIndexable)) return false;
     if (values.length <= shortListMax) return true;
@@ -196,9 +200,11 @@ function lookupSql(served: Condition, target: Target): string {
   const among = (select: string): string => `t.ctid = any(array(${select}))`;
   const parts = partsOf(served).map((part) => {
     if (part.kind === 'or') {
-      const branches = part.parts.map((one) => lookupSql(one, target));
+      const branches = part.parts.map((branch) => lookupSql(branch, target));
       if (!hasSubquery(part, collection)) return `(${branches.join(' or ')})`;
-      const found = branches.map((one) => `select t.ctid from ${rows} t where ${one}`).join(' union all ');
+      const found = branches
+        .map((branch) => `select t.ctid from ${rows} t where ${branch}`)
+        .join(' union all ');
       // Rows of different partitions can have the same ctid, so the condition is checked again.
       return `(${conditionSql(part, target)}) is true and ${among(found)}`;
     }

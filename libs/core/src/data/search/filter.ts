@@ -83,7 +83,7 @@ const unknownOperator = (path: string): PgquorumError =>
   );
 
 function allOf(conditions: readonly Condition[]): Condition {
-  const parts = conditions.flatMap((one) => (one.kind === 'and' ? one.parts : [one]));
+  const parts = conditions.flatMap((condition) => (condition.kind === 'and' ? condition.parts : [condition]));
   return parts.length === 1 ? parts[0]! : { kind: 'and', parts };
 }
 
@@ -112,7 +112,9 @@ function parseObject(filter: unknown, place: Place): Condition {
       if (key !== '$and' && key !== '$or') return parseField(key, value, here);
       if (!Array.isArray(value) || value.length === 0)
         throw invalid(`${here.path}: must be an array with at least one filter`);
-      const parts = value.map((one, at) => parseObject(one, deeper({ ...here, path: `${here.path}.${at}` })));
+      const parts = value.map((part, at) =>
+        parseObject(part, deeper({ ...here, path: `${here.path}.${at}` })),
+      );
       return key === '$and' ? allOf(parts) : { kind: 'or', parts };
     }),
   );

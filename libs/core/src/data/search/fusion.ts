@@ -47,7 +47,7 @@ export function fuse(request: SearchRequest, sides: readonly SearchOutcome[]): S
 
 /** Combines what several results report beside their matches: the shards, the nodes and the explanations. */
 export const together = (found: readonly SearchResult[]): SearchResult => ({
-  ...found.reduce((least, one) => (one.shardsSearched < least.shardsSearched ? one : least)),
+  ...found.reduce((least, result) => (result.shardsSearched < least.shardsSearched ? result : least)),
   nodes: [...new Set(found.flatMap(({ nodes }) => nodes))],
   ...(found[0]!.explain === undefined ? {} : { explain: found.flatMap(({ explain }) => explain ?? []) }),
 });

@@ -269,22 +269,22 @@ async function findWith(
   const { index } = finding;
   const expected = describeIndex(index);
   let ofNode = expected;
-  const run = async (some: readonly Planned[]): Promise<Row[][]> => {
+  const run = async (batch: readonly Planned[]): Promise<Row[][]> => {
     const found = await runSearches(
       client,
-      await mapInSlices(some, ({ search, way }) =>
+      await mapInSlices(batch, ({ search, way }) =>
         searchStatement(collection, search, { shards, way, index }),
       ),
       finding,
     );
-    ofNode = found.findLast((one) => (one.index ?? expected) !== expected)?.index ?? ofNode;
-    const asksForIndex = some.some(({ search, way }) => search.request.explain && way.kind === 'nearest');
+    ofNode = found.findLast((result) => (result.index ?? expected) !== expected)?.index ?? ofNode;
+    const asksForIndex = batch.some(({ search, way }) => search.request.explain && way.kind === 'nearest');
     const { node, samples, deadline } = finding;
     const isIndexed =
       !asksForIndex ||
       typeof index !== 'string' ||
       (await samples.tableOf(client, { node, collection }, timeoutOf(deadline))).hasVectorIndex;
-    return some.map(({ search, way, sample }, at) => {
+    return batch.map(({ search, way, sample }, at) => {
       const { rows, ms } = found[at]!;
       const used = quantizationOf(indexOf(way, index));
       if (search.request.explain)
@@ -301,9 +301,12 @@ async function findWith(
   const first = await awaitAll(searches.map((search) => plan(search, planning)));
   const [planned, found] = await againIfLarge([first, await run(first)], { planning, run });
   const againIfShort = async (wayOf: (one: Planned) => SearchPlan | null): Promise<void> => {
-    const short = planned.flatMap((one, at) => {
-      const way = readsVectorIndex(one.way) && found[at]!.length < one.search.request.k ? wayOf(one) : null;
-      return way === null ? [] : [{ ...one, way, at }];
+    const short = planned.flatMap((plannedSearch, at) => {
+      const way =
+        readsVectorIndex(plannedSearch.way) && found[at]!.length < plannedSearch.search.request.k
+          ? wayOf(plannedSearch)
+          : null;
+      return way === null ? [] : [{ ...plannedSearch, way, at }];
     });
     if (short.length === 0 || ofNode !== expected) return;
     for (const [place, rows] of (await run(short)).entries()) found[short[place]!.at] = rows;
@@ -348,8 +351,8 @@ async function againIfLarge(
   const anew = await awaitAll(empty.map(({ search }) => plan(search, { ...planning, measures: true })));
   const again = await run(anew);
   return [
-    planned.map((one) => anew[empty.indexOf(one)] ?? one),
-    planned.map((one, at) => again[empty.indexOf(one)] ?? found[at]!),
+    planned.map((plannedSearch) => anew[empty.indexOf(plannedSearch)] ?? plannedSearch),
+    planned.map((plannedSearch, at) => again[empty.indexOf(plannedSearch)] ?? found[at]!),
   ];
 }
 
@@ -424,9 +427,9 @@ async function runSearches(
     const bound = [timeout];
     // Send the values as parameters: the statement is prepared, and the server keeps each distinct SQL text until the
     // connection ends.
-    const set = settings.map((one) => {
-      const value = 'sql' in one ? one.sql : `$${bound.push(String(one.value))}`;
-      return `set_config('${one.name}', ${value}, true) as "${one.name}"`;
+    const set = settings.map((parameter) => {
+      const value = 'sql' in parameter ? parameter.sql : `$${bound.push(String(parameter.value))}`;
+      return `set_config('${parameter.name}', ${value}, true) as "${parameter.name}"`;
     });
     const setting = statement(`select set_config('statement_timeout', $1, true), ${set.join(', ')}`);
     const [applied, began, found, ended] = await inOneAnswer(client, () =>

@@ -11,8 +11,8 @@ const sample = (passing: number): Sample => ({
   found: null,
   indexes,
 });
-const way = (k: number, given: Sample, isFilterIndexed = false) =>
-  planFilteredSearch(k, given, isFilterIndexed);
+const way = (k: number, sampled: Sample, isFilterIndexed = false) =>
+  planFilteredSearch(k, sampled, isFilterIndexed);
 const all = { kind: 'all' };
 
 test('if many rows pass the filter, the vector index is read, up to twice as far as an even spread needs', () => {

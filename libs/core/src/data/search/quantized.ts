@@ -105,7 +105,7 @@ export function indexOfNodeSql(
 function quantizationOfTableSql(table: CollectionTable, definition: CollectionDefinition): string {
   const known = quantizationsOf[definition.vectorType];
   const list = (names: readonly string[]): string => `array[${names.map(quoteText).join(', ')}]::name[]`;
-  const place = `array_position(${list(known.map((one) => opclassOf(definition, one)))},
+  const place = `array_position(${list(known.map((quantization) => opclassOf(definition, quantization)))},
     (select o.opcname from pg_opclass o where o.oid = i.indclass[0]))`;
   const named = (name: string): string => `to_regclass(${quoteText(quoteTable({ ...table, name }))})`;
   return `(select (${list(known)})[p.place]::text

@@ -176,8 +176,8 @@ function parseWords(
   near: SearchRequest['near'],
 ): Pick<SearchRequest, 'text' | 'meaning' | 'textMatch' | 'textWeight' | 'by'> {
   const { textSearch, embedder } = definition;
-  const { textMatch = 'any', textWeight: given = 0.5 } = body;
-  const textWeight = isRawNumber(given) ? rawNumber(given) : given;
+  const { textMatch = 'any', textWeight: rawWeight = 0.5 } = body;
+  const textWeight = isRawNumber(rawWeight) ? rawNumber(rawWeight) : rawWeight;
   const sent = parseText(body['text']);
   const isEmbedded = near.kind === 'none' && embedder !== undefined;
   const meaning = isEmbedded && textWeight !== 1 ? sent : null;
@@ -256,7 +256,7 @@ function parseInclude(value: unknown, { conflicts }: CollectionDefinition): read
   if (value === undefined) return ['metadata'];
   if (!Array.isArray(value)) throw invalid('include: must be an array');
   const include = new Set(
-    value.map((one) => oneOf('include', one, ['embedding', 'metadata', 'version', 'crdt'])),
+    value.map((part) => oneOf('include', part, ['embedding', 'metadata', 'version', 'crdt'])),
   );
   if (include.has('crdt') && conflicts.crdt === undefined)
     throw new PgquorumError('crdt_unknown_field', 'include: the collection declares no CRDT fields');

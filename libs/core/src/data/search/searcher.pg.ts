@@ -61,12 +61,12 @@ export class Searcher {
     requests: readonly (SearchRequest | PgquorumError)[],
     deadline: Deadline,
   ): Promise<SearchOutcome[]> {
-    const outcomes = requests.map((one): SearchOutcome | undefined =>
-      isPgquorumError(one) ? one : undefined,
+    const outcomes = requests.map((request): SearchOutcome | undefined =>
+      isPgquorumError(request) ? request : undefined,
     );
-    let open = requests.flatMap((one, at) => {
-      if (isPgquorumError(one)) return [];
-      const page = pageOf(one);
+    let open = requests.flatMap((request, at) => {
+      if (isPgquorumError(request)) return [];
+      const page = pageOf(request);
       return [{ at, page, search: page.next().value as SearchRequest }];
     });
     // A request with `groupBy` may need further searches (page.ts). In each round, the next searches of all requests
@@ -249,7 +249,7 @@ function nearOf(
 }
 
 const explained = (search: Search, found: readonly FoundRows[]): Pick<SearchResult, 'explain'> =>
-  search.request.explain ? { explain: found.flatMap((one) => one.explained.get(search) ?? []) } : {};
+  search.request.explain ? { explain: found.flatMap((rows) => rows.explained.get(search) ?? []) } : {};
 
 /**
  * Drops rows beyond `maxDistance`. This is not a condition in the SQL: if too few rows were near enough, the index scan

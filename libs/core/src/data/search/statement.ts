@@ -298,7 +298,7 @@ function takenSql(table: CollectionTable, embedding: string): string {
 
 /** Joins the versions `v` to the nearest rows `n`, if the answer needs them. */
 function versionsSql(table: CollectionTable, { include }: SearchRequest): string {
-  if (!include.some((one) => one === 'version' || one === 'crdt')) return '';
+  if (!include.some((part) => part === 'version' || part === 'crdt')) return '';
   const isVersion = keyEqualsSql(inVersions(table), 'v', (at) => `n.key${at}`);
   return ` left join ${versionTable(table)} v on ${isVersion}`;
 }

@@ -97,19 +97,22 @@ export function plainChange(table: CollectionTable, tenant: string, change: Data
   const id = plainId(tenant, keyText(change.key));
   const isOwn = table.attached === undefined;
   const key: KeyTexts = isOwn ? [id] : change.key.slice(1);
-  const record = (one: ConflictRecord): ConflictRecord => ({
-    ...one,
+  const record = (conflict: ConflictRecord): ConflictRecord => ({
+    ...conflict,
     key,
     // All values of this row are texts, so `JSON.parse` rounds no number.
-    row: isOwn && one.row !== null ? JSON.stringify({ ...(JSON.parse(one.row) as object), id }) : one.row,
+    row:
+      isOwn && conflict.row !== null
+        ? JSON.stringify({ ...(JSON.parse(conflict.row) as object), id })
+        : conflict.row,
   });
-  const row = <T extends RowDelta>(one: T): T =>
+  const row = <T extends RowDelta>(image: T): T =>
     isOwn
       ? {
-          ...one,
-          values: one.values.map((value, at) => (one.table.columns[at]!.isKey ? Buffer.from(id) : value)),
+          ...image,
+          values: image.values.map((value, at) => (image.table.columns[at]!.isKey ? Buffer.from(id) : value)),
         }
-      : one;
+      : image;
   if (change.kind === 'conflict') return { ...change, key, record: record(change.record) };
   // Leave out `original`, which only nodes need.
   const { original: _, delta, shown, ...rest } = change;

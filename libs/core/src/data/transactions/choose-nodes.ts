@@ -39,17 +39,18 @@ export class NodeChooser {
   }
 
   /** Transactions that visit nodes in this order do not deadlock between nodes. */
-  inOrder(some: Iterable<RoutedNode>): RoutedNode[] {
+  inOrder(nodes: Iterable<RoutedNode>): RoutedNode[] {
     const { topology } = this.#router.nodes;
     const place = (node: RoutedNode): number => nodeNamed(topology, node.name)?.member ?? node.number;
-    return [...some].toSorted((a, b) => place(a) - place(b));
+    return [...nodes].toSorted((a, b) => place(a) - place(b));
   }
 
   /** Returns the node for a shard. Throws `transaction_aborted` if that node cannot be used now. */
   nodeOf(of: ShardOf): RoutedNode {
     const replicas = this.#replicasOf(of);
     const node =
-      replicas.find((one) => this.#countsAsUp(one, of)) ?? replicas.find((one) => this.#isUsable(one, of));
+      replicas.find((replica) => this.#countsAsUp(replica, of)) ??
+      replicas.find((replica) => this.#isUsable(replica, of));
     if (node !== undefined && this.#isUsable(node, of)) return node;
     const what = `shard ${of.shard} of ${of.collection.name}`;
     throw aborted(

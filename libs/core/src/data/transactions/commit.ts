@@ -104,7 +104,7 @@ class Commit {
     this.#isFenced = transaction.isFenced;
     this.#plan = plan;
     this.#writers = writersOf(transaction, plan);
-    this.#readers = transaction.participants.filter((one) => !this.#writers.includes(one));
+    this.#readers = transaction.participants.filter((participant) => !this.#writers.includes(participant));
     const { id, key, results, level = null } = plan;
     const rows = this.#writers.flatMap(rowsOf);
     this.#committed = { id, level, rows, ...(key && { key }), ...(results && { results }) };
@@ -216,7 +216,7 @@ class Commit {
         awaitAll([writer.transaction.mark(this.#markerOf(writer)), this.#partsOf(writer)]),
       ),
     );
-    const parts = read.flatMap(([, some]) => some);
+    const parts = read.flatMap(([, writerParts]) => writerParts);
     this.#checkSize(parts);
     failpoint('transaction-marked');
     await this.#prepare();
@@ -321,7 +321,7 @@ class Commit {
             })),
       ),
     );
-    return [...new Map(all.map((one) => [JSON.stringify(one), one])).values()];
+    return [...new Map(all.map((lease) => [JSON.stringify(lease), lease])).values()];
   }
 
   async #abort(reason: string): Promise<Committed> {

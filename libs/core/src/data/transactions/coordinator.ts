@@ -190,11 +190,11 @@ export class Coordinator {
   #isDraining = false;
   #isClosed = false;
 
-  constructor({ onEnd = () => undefined, ...given }: CoordinatorOptions) {
-    const { router, replicas, settings } = given;
+  constructor({ onEnd = () => undefined, ...options }: CoordinatorOptions) {
+    const { router, replicas, settings } = options;
     this.#onEnd = onEnd;
     this.#parts = {
-      ...given,
+      ...options,
       chooser: new NodeChooser(router, settings.failureTimeoutMs),
       holders: new LeaseHolders(router.nodes, replicas),
     };
@@ -219,7 +219,9 @@ export class Coordinator {
         ageMs: wallClockMs() - beganMs,
         expiresAt: new Date(beganMs + deadline.timeoutMs).toISOString(),
         nodes:
-          transaction?.participants.flatMap((one) => (one.transaction.isLost ? [] : [one.node.name])) ?? [],
+          transaction?.participants.flatMap((participant) =>
+            participant.transaction.isLost ? [] : [participant.node.name],
+          ) ?? [],
       };
     });
   }
@@ -517,7 +519,7 @@ export class Coordinator {
     // Writes outside transactions hash their collection's name where this has ''. No collection name is empty, so the
     // request ids never collide.
     const request = keyedRequestId(hash([principal, '', idempotencyKey].join('\0')));
-    const level = asked ?? strongest(collections.map((one) => levelOf(one, asked, settings)));
+    const level = asked ?? strongest(collections.map((collection) => levelOf(collection, asked, settings)));
     return { request, bodyHash: hash(body).toString('hex'), level: level ?? settings.consistencyLevel };
   }
 
@@ -528,9 +530,9 @@ export class Coordinator {
   async #collectionsOf(operations: readonly unknown[], deadline: Deadline): Promise<CollectionRow[]> {
     const { directory } = this.#parts.router;
     const found = await Promise.allSettled(
-      operations.map(async (one) => directory.get(headOf(one).collection, deadline)),
+      operations.map(async (operation) => directory.get(headOf(operation).collection, deadline)),
     );
-    return found.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
+    return found.flatMap((outcome) => (outcome.status === 'fulfilled' ? [outcome.value] : []));
   }
 
   /**

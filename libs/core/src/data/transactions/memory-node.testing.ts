@@ -82,7 +82,8 @@ export class MemoryNode {
   crash(): void {
     this.store.crash();
     this.opened.clear();
-    for (const one of this.transactions) if (one.state === 'open') this.end(one, 'rollback');
+    for (const transaction of this.transactions)
+      if (transaction.state === 'open') this.end(transaction, 'rollback');
   }
 
   begin(): ServerTransaction {
@@ -155,7 +156,7 @@ export class MemoryNode {
   traceOf(id: string, node: string): Trace {
     const marker = this.markers.get(`${id} ${node}`);
     if (typeof marker === 'object') return marker.answer === null ? 'redone' : 'committed';
-    return node === this.store.name && this.prepared.some((one) => one.marker!.uuid === id)
+    return node === this.store.name && this.prepared.some((transaction) => transaction.marker!.uuid === id)
       ? 'prepared'
       : 'none';
   }
@@ -165,7 +166,7 @@ export class MemoryNode {
   }
 
   decisionOf(id: string): TransactionDecision | undefined {
-    return this.log.decisions.find((one) => one.id === id);
+    return this.log.decisions.find((decision) => decision.id === id);
   }
 
   /** The committed parts of other nodes that are not finished, and have no marker here. */
@@ -183,7 +184,8 @@ export class MemoryNode {
     const isInTheWay = ({ node, collections }: DecidedPart): boolean =>
       (isOnlyWriter || (livenessNamed(this.log.topology, node)?.state ?? 'up') !== 'up') &&
       collections.some(
-        (one) => one.collection === collection && one.shards.some((shard) => shards.includes(shard)),
+        (written) =>
+          written.collection === collection && written.shards.some((shard) => shards.includes(shard)),
       );
     if (!this.store.isConfirmed || this.lackingParts.some(isInTheWay))
       throw refusal(
@@ -224,10 +226,10 @@ export class MemoryNode {
 }
 
 export const partsOf = ({ id, parts, isFinished }: TransactionDecision): DecidedPart[] =>
-  [...Map.groupBy(parts, ({ node }) => node)].map(([node, some]) => ({
+  [...Map.groupBy(parts, ({ node }) => node)].map(([node, nodeParts]) => ({
     id,
     node,
     isFinished,
-    origin: some[0]!.origin,
-    collections: some.map(({ collection, shards }) => ({ collection, shards })),
+    origin: nodeParts[0]!.origin,
+    collections: nodeParts.map(({ collection, shards }) => ({ collection, shards })),
   }));

@@ -179,10 +179,10 @@ function decisionsOf(node: MemoryNode, { afterIndex, finishedForMs, reached }: W
     const sinceMs = finishedMs === undefined ? null : monotonicMs() - finishedMs;
     return { id, index, ageMs: monotonicMs() - storedMs, finishedForMs: sinceMs, parts: partsOf(decision) };
   });
-  const isDue = (one: Decided): boolean =>
-    one.finishedForMs === null ||
-    (one.finishedForMs >= finishedForMs && one.parts.every((part) => reached.includes(part.node)));
-  return all.filter((one) => one.index > afterIndex && isDue(one)).slice(0, decisionsPerPage);
+  const isDue = (decision: Decided): boolean =>
+    decision.finishedForMs === null ||
+    (decision.finishedForMs >= finishedForMs && decision.parts.every((part) => reached.includes(part.node)));
+  return all.filter((decision) => decision.index > afterIndex && isDue(decision)).slice(0, decisionsPerPage);
 }
 
 const hasNoFilters = (): Promise<never> =>
@@ -286,7 +286,7 @@ class MemoryTransaction implements NodeTransaction {
     expected: readonly ExpectedTopology[],
   ): Promise<unknown> {
     return this.#run(() => {
-      for (const one of expected) assertTopology(this.#node.store, one, collection);
+      for (const topology of expected) assertTopology(this.#node.store, topology, collection);
       if (added.length > 0 && collection.map !== undefined)
         this.#node.checkSettled(collection.name, added, collection.definition.replicationFactor === 1);
     });

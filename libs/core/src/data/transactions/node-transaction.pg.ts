@@ -142,7 +142,7 @@ export class PostgresTransaction implements NodeTransaction {
     this.#state = 'open';
     return awaitAll([
       begun,
-      ...expected.map((one) => assertTopology(this.#client, one)),
+      ...expected.map((topology) => assertTopology(this.#client, topology)),
       added.length === 0 || (map === undefined && writers === undefined)
         ? undefined
         : run(this.#client, settledStatement, [name, added, hasOneWriter]),

@@ -81,8 +81,8 @@ export interface OperationResult {
 export const isWrite = ({ kind }: Operation): boolean => kind !== 'get' && kind !== 'check';
 
 /** Whether an operation only reads. Takes the operation as the caller sent it, before it is checked. */
-export const isRead = (given: unknown): boolean =>
-  isObject(given) && (given['op'] === 'get' || given['op'] === 'check');
+export const isRead = (operation: unknown): boolean =>
+  isObject(operation) && (operation['op'] === 'get' || operation['op'] === 'check');
 
 /**
  * Whether the operation relies on locks, and so must run on the same node as all other transactions that use its keys.
@@ -93,12 +93,12 @@ export const needsLock = (operation: Operation): boolean =>
   (operation.kind === 'patch' && operation.items.some(({ ifMatch }) => ifMatch !== null));
 
 /** Returns the kind and the collection name of an operation. Makes only the checks that need no collection. */
-export function headOf(given: unknown): { readonly op: OperationName; readonly collection: string } {
-  if (!isObject(given)) throw invalid('an operation must be an object');
-  const op = oneOf('op', given['op'], operationNames);
-  const { collection } = given;
+export function headOf(operation: unknown): { readonly op: OperationName; readonly collection: string } {
+  if (!isObject(operation)) throw invalid('an operation must be an object');
+  const op = oneOf('op', operation['op'], operationNames);
+  const { collection } = operation;
   if (typeof collection !== 'string') throw invalid('collection: must be the name of a collection');
-  checkFields(given, '', ['op', 'collection', ...fieldsOf[op]]);
+  checkFields(operation, '', ['op', 'collection', ...fieldsOf[op]]);
   return { op, collection };
 }
 
@@ -106,12 +106,12 @@ type Fields = Readonly<Record<string, unknown>>;
 
 /** Parses one operation. Unlike in a batch, one invalid item makes the whole operation fail. */
 export async function parseOperation(
-  given: unknown,
+  rawOperation: unknown,
   collection: CollectionRow,
   tenant: string | null,
 ): Promise<Operation> {
-  const { op } = headOf(given);
-  const fields = given as Fields;
+  const { op } = headOf(rawOperation);
+  const fields = rawOperation as Fields;
   const storedIdOf = storedIds(collection, tenant);
   const key = (): KeyItem => {
     const id = storedIdOf(fields['id']);
@@ -172,9 +172,9 @@ export function onShard(operation: Operation, shard: number | undefined): Operat
 }
 
 function allOf<T>(field: string, parsed: readonly ParsedItem<T>[]): T[] {
-  return parsed.map((one, at) => {
-    if (one.ok) return one.item;
-    throw new PgquorumError(one.error.code, `${field}.${at}: ${one.error.detail}`);
+  return parsed.map((parsedItem, at) => {
+    if (parsedItem.ok) return parsedItem.item;
+    throw new PgquorumError(parsedItem.error.code, `${field}.${at}: ${parsedItem.error.detail}`);
   });
 }
 

@@ -81,10 +81,10 @@ export async function findCommitted(
   deadline: Deadline,
 ): Promise<Committed | null> {
   const found = await askAll(parts, deadline, (replica, within) => replica.readMarkers(uuid, within));
-  const answers = found.flatMap((one) => one ?? []);
+  const answers = found.flatMap((nodeAnswers) => nodeAnswers ?? []);
   if (answers.length === 0) return null;
   // If a replicator has redone the commit from the Raft log, the marker has no answer.
-  const answer = answers.find((one) => one !== null);
+  const answer = answers.find((candidate) => candidate !== null);
   return answer === undefined ? { id: uuid, level: null, rows: [] } : (parseLossless(answer) as Committed);
 }
 
@@ -109,9 +109,9 @@ export async function settleOutcome(
     const isCommitted = findings.includes('committed');
     const found = isCommitted ? await findCommitted(parts, uuid, deadline) : null;
     if (found !== null) return { ...found, id };
-    if (!isCommitted && (findings.includes('aborted') || findings.every((one) => one === 'never')))
+    if (!isCommitted && (findings.includes('aborted') || findings.every((finding) => finding === 'never')))
       return 'never';
-    if (findings.every((one) => one === 'never' || one === 'lost'))
+    if (findings.every((finding) => finding === 'never' || finding === 'lost'))
       throw new PgquorumError(
         'transaction_not_found',
         `transaction ${id} may have committed on a database that has since been removed or replaced; read its rows ` +
@@ -157,8 +157,8 @@ export async function acknowledge(
   const nodes = [...new Set(rows.map(({ node }) => node))];
   const level = options.level ?? committed.level ?? undefined;
   const reached = await Promise.all(
-    [...Map.groupBy(rows, ({ collection }) => collection)].map(async ([name, some]) => {
-      const ofCollection = { ...committed, rows: some };
+    [...Map.groupBy(rows, ({ collection }) => collection)].map(async ([name, collectionRows]) => {
+      const ofCollection = { ...committed, rows: collectionRows };
       // With two phases, the Raft log has already checked the leases.
       return acknowledgeIn(parts, name, ofCollection, {
         ...options,
@@ -174,7 +174,7 @@ export async function acknowledge(
   );
   return {
     id,
-    consistency: weakest(reached.map((one) => one.level)) ?? level ?? parts.settings.consistencyLevel,
+    consistency: weakest(reached.map((result) => result.level)) ?? level ?? parts.settings.consistencyLevel,
     nodes,
     tokens: Object.fromEntries(reached.flatMap(({ name, token }) => (token === null ? [] : [[name, token]]))),
   };
@@ -210,7 +210,7 @@ async function acknowledgeIn(
     tokenOfWrites(context, writes, router.replicas),
   ]);
   const all = [...acknowledged.values()];
-  const refusal = all.find((one) => one.refusal !== undefined)?.refusal;
+  const refusal = all.find((acknowledgement) => acknowledgement.refusal !== undefined)?.refusal;
   if (refusal !== undefined) throw refusal;
   const late = all.find(({ kind }) => kind === 'not-met');
   if (late !== undefined && onTimeout === 'fail')

@@ -134,9 +134,9 @@ export class Participant {
     return this.writtenUses.flatMap(({ collection, holders, written }) => {
       const rows = [...written].filter(([, { shard, row }]) => row !== null && holders.has(shard));
       return [...Map.groupBy(rows, ([, { shard }]) => holders.get(shard)!.generation.number)].map(
-        ([generation, some]) => ({
+        ([generation, group]) => ({
           collection,
-          ids: some.map(([id]) => id),
+          ids: group.map(([id]) => id),
           epoch: versionEpoch(collection.epoch, generation),
         }),
       );
@@ -148,8 +148,8 @@ export class Participant {
     const all: (readonly WrittenKey[])[] = [];
     // A write that takes no key locks may insert a row after the transaction has read that key as missing. `onlyNew`
     // keeps the upsert from replacing that row.
-    for (const [onlyNew, some] of Map.groupBy(items, ({ id }) => locked.get(id) === false)) {
-      const written = await this.transaction.upsert(collection, some, onlyNew);
+    for (const [onlyNew, group] of Map.groupBy(items, ({ id }) => locked.get(id) === false)) {
+      const written = await this.transaction.upsert(collection, group, onlyNew);
       if (onlyNew && written.some(({ own }) => !own)) throw insertedMeanwhile(collection);
       all.push(written);
     }

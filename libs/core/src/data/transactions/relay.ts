@@ -311,7 +311,7 @@ async function encodeRequest({ kind, id, from, operation, ...work }: Request): P
   const { vectors, ...rest } = operation;
   const end = ']}}';
   const start = encode({ ...request, operation: { ...rest, vectors: [] } }).slice(0, -end.length);
-  return start + (await mapInSlices(vectors as unknown[], (one) => encode(one ?? null))).join() + end;
+  return start + (await mapInSlices(vectors as unknown[], (vector) => encode(vector ?? null))).join() + end;
 }
 
 /**
@@ -320,8 +320,10 @@ async function encodeRequest({ kind, id, from, operation, ...work }: Request): P
  */
 function encode(message: unknown): string {
   return JSON.stringify(message, function (this: Record<string, unknown>, key, value: unknown) {
-    const given = this[key];
-    if (!ArrayBuffer.isView(given)) return value;
-    return { base64: Buffer.from(given.buffer, given.byteOffset, given.byteLength).toString('base64') };
+    const original = this[key];
+    if (!ArrayBuffer.isView(original)) return value;
+    return {
+      base64: Buffer.from(original.buffer, original.byteOffset, original.byteLength).toString('base64'),
+    };
   });
 }

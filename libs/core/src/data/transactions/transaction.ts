@@ -133,15 +133,19 @@ export class Transaction {
   }
 
   /** Runs the operations in their order on each node. If one fails, the transaction is rolled back. */
-  async execute(given: readonly unknown[], deadline: Deadline, shard?: number): Promise<OperationResult[]> {
+  async execute(
+    rawOperations: readonly unknown[],
+    deadline: Deadline,
+    shard?: number,
+  ): Promise<OperationResult[]> {
     this.#readBytes = 0;
     const where: { at?: number | undefined; node?: string; collection?: string } = {};
     try {
       return await this.until(deadline, async () => {
         const operations: Operation[] = [];
-        for (const [at, one] of given.entries()) {
+        for (const [at, rawOperation] of rawOperations.entries()) {
           where.at = at;
-          operations.push(onShard(await this.#parse(one, deadline), shard));
+          operations.push(onShard(await this.#parse(rawOperation, deadline), shard));
         }
         where.at = undefined;
         const steps = await this.#assign(operations, deadline);
@@ -192,7 +196,7 @@ export class Transaction {
     where: Parameters<typeof failureOf>[1] = {},
   ): Promise<unknown> {
     const wasCut = this.#cut.signal.aborted || isOver(deadline);
-    const tooLarge = (await this.end(cause)).find((one) => hasCode(one, 'answer_too_large'));
+    const tooLarge = (await this.end(cause)).find((reason) => hasCode(reason, 'answer_too_large'));
     if (tooLarge !== undefined) return tooLarge;
     if (wasCut)
       return aborted(
@@ -217,7 +221,9 @@ export class Transaction {
     this.#participants.clear();
     const withinMs = Math.max(0, ...participants.map(({ node }) => sessionTimeoutMs(node.address, 1000)));
     const timer = setTimer(() => this.cut(), withinMs);
-    const reasons = await Promise.all(participants.map((one) => one.transaction.end(failure)));
+    const reasons = await Promise.all(
+      participants.map((participant) => participant.transaction.end(failure)),
+    );
     clearTimer(timer);
     return reasons;
   }
@@ -233,11 +239,11 @@ export class Transaction {
     );
   }
 
-  async #parse(given: unknown, deadline: Deadline): Promise<Operation> {
-    const { collection: name } = headOf(given);
+  async #parse(rawOperation: unknown, deadline: Deadline): Promise<Operation> {
+    const { collection: name } = headOf(rawOperation);
     if (!this.#collections.has(name))
       this.#collections.set(name, await this.#parts.router.directory.get(name, deadline));
-    const operation = await parseOperation(given, this.#collections.get(name)!, this.#plan.tenant);
+    const operation = await parseOperation(rawOperation, this.#collections.get(name)!, this.#plan.tenant);
     if (isWrite(operation)) this.#parts.router.nodes.checkTables(name);
     this.#count(operation.items.reduce((sum, item) => sum + bytesOf(item), 0));
     return operation;
@@ -260,10 +266,10 @@ export class Transaction {
   /** Divides the operations among the nodes, and checks before the first write that they can commit together. */
   async #assign(operations: readonly Operation[], deadline: Deadline): Promise<Map<RoutedNode, Step[]>> {
     const { chooser, replicator } = this.#parts;
-    const shardsOf = (one: Operation): readonly ShardNumber[] =>
-      one.kind === 'delete-where'
-        ? (one.shards ?? shardsFrom(one.collection.table, 0))
-        : [...new Set(one.items.map(({ shard }) => shard))];
+    const shardsOf = (operation: Operation): readonly ShardNumber[] =>
+      operation.kind === 'delete-where'
+        ? (operation.shards ?? shardsFrom(operation.collection.table, 0))
+        : [...new Set(operation.items.map(({ shard }) => shard))];
     const wanted = operations.map((operation) =>
       shardsOf(operation).map((shard) => ({ collection: operation.collection, shard })),
     );
@@ -273,7 +279,7 @@ export class Transaction {
         : chooser.holdingAll(wanted.flat());
     if (
       !this.#isFenced &&
-      operations.some((one) => needsLock(one) && this.#levelOf(one.collection) !== 'one')
+      operations.some((operation) => needsLock(operation) && this.#levelOf(operation.collection) !== 'one')
     )
       await this.#fence(deadline);
     await this.#findHolders(wanted.flat(), deadline);
@@ -287,9 +293,9 @@ export class Transaction {
           this.#places.set(place, single ?? this.#parts.holders.recent(of) ?? chooser.nodeOf(of));
         return this.#places.get(place)!;
       });
-      for (const [node, some] of byNode) {
+      for (const [node, nodeShards] of byNode) {
         if (!steps.has(node)) steps.set(node, []);
-        steps.get(node)!.push({ at, operation, shards: some.map(({ shard }) => shard) });
+        steps.get(node)!.push({ at, operation, shards: nodeShards.map(({ shard }) => shard) });
       }
       if (!isWrite(operation)) continue;
       for (const { collection, shard } of wanted[at]!) {
@@ -376,7 +382,7 @@ export class Transaction {
       ({ node, hasWritten }) => hasWritten || steps.get(node)?.some(({ operation }) => isWrite(operation)),
     );
     if (writing.length < 2) return;
-    const allowed = await awaitAll(writing.map((one) => one.transaction.allowsPrepared()));
+    const allowed = await awaitAll(writing.map((participant) => participant.transaction.allowsPrepared()));
     const names = writing.map(({ node }) => node.name);
     const unable = names.filter((_, at) => !allowed[at]);
     if (unable.length > 0) throw preparingDisabled(`writes on the nodes ${names.join(', ')}`, unable);

@@ -51,8 +51,8 @@ export function checkPatched(collection: Collection, body: Readonly<Record<strin
 export function storedIds(collection: Collection, tenant: string | null): StoredIdOf {
   const { table, definition } = collection;
   checkTenant(collection, tenant);
-  return (given) => {
-    const id = storedId(table, tenant, checkKey(given));
+  return (rawId) => {
+    const id = storedId(table, tenant, checkKey(rawId));
     if (tenant !== null && Buffer.byteLength(id) > keyBytesMax)
       throw new PgquorumError(
         'invalid_key',

@@ -59,10 +59,10 @@ async function round(
   if (left.size === 0) return;
   const over = Promise.withResolvers<unknown>();
   const patient: Patient = new Set();
-  const wait = async (node: RoutedNode, some: readonly Awaited[]): Promise<void> => {
-    const source = nodes.byName(some[0]!.coordinator) ?? node;
-    const arrived = await replicas.of(node).awaitWrites(source, { collection, keys: some }, patient);
-    for (const key of some) {
+  const wait = async (node: RoutedNode, originWrites: readonly Awaited[]): Promise<void> => {
+    const source = nodes.byName(originWrites[0]!.coordinator) ?? node;
+    const arrived = await replicas.of(node).awaitWrites(source, { collection, keys: originWrites }, patient);
+    for (const key of originWrites) {
       if (arrived.has(key)) key.holders.add(node.name);
       if (isDone(key)) left.delete(key);
     }
@@ -72,7 +72,7 @@ async function round(
     const lacks = ({ sets, holders }: Awaited): boolean =>
       node.isUp && everyReplica(sets).includes(node.name) && !holders.has(node.name);
     const byOrigin = Map.groupBy([...left].filter(lacks), ({ coordinator }) => coordinator);
-    return [...byOrigin.values()].map((some) => wait(node, some));
+    return [...byOrigin.values()].map((originWrites) => wait(node, originWrites));
   });
   void Promise.all(waits).then(over.resolve);
   const withinMs = roundMs + roundTrips * Math.max(...nodes.all.map(roundTripTo));

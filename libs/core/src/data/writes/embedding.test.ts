@@ -133,6 +133,6 @@ test.each([
   ['other digits', '102', 'invalid_vector'],
   ['white space', '10\n', 'invalid_vector'],
   ['numbers', [1, 0, 1], 'invalid_vector'],
-])('%s are refused', (_name, given, message) => {
-  expect(() => parseBits(given, 3)).toThrow(message);
+])('%s are refused', (_name, input, message) => {
+  expect(() => parseBits(input, 3)).toThrow(message);
 });

@@ -139,8 +139,8 @@ function fromNumbers(numbers: readonly unknown[], shape: EmbeddingShape, arena: 
   const limit = limitOf(shape);
   const floats = arena.take(numbers.length);
   for (let at = 0; at < numbers.length; at++) {
-    const given = numbers[at];
-    const number = typeof given === 'object' && isRawNumber(given) ? rawNumber(given) : given;
+    const element = numbers[at];
+    const number = typeof element === 'object' && isRawNumber(element) ? rawNumber(element) : element;
     if (typeof number !== 'number') throw invalidVector(`embedding.${at}: is not a finite number`);
     floats[at] = number;
     // Checks the stored float, not the given number: 1e39 is finite until it is stored. The negation also rejects NaN.
@@ -244,15 +244,15 @@ export function hasDirection(embedding: Embedding | EmbeddingView, precision: Pr
 
 /* Converts a vector of bits from the text of 0 and 1 that users send to Postgres's binary format of `bit`. */
 
-export function parseBits(given: unknown, dimension: number): string {
-  if (typeof given !== 'string' || !/^[01]*$/.test(given))
+export function parseBits(input: unknown, dimension: number): string {
+  if (typeof input !== 'string' || !/^[01]*$/.test(input))
     throw new PgquorumError('invalid_vector', 'embedding: must be a string of 0 and 1');
-  if (given.length !== dimension)
+  if (input.length !== dimension)
     throw new PgquorumError(
       'dimension_mismatch',
-      `embedding: has ${given.length} dimensions, but the collection has ${dimension}`,
+      `embedding: has ${input.length} dimensions, but the collection has ${dimension}`,
     );
-  return given;
+  return input;
 }
 
 /** Format: the number of bits, then eight bits per byte, highest bit first. The last byte is padded with zeros. */

@@ -40,23 +40,23 @@ export class GroupCommit {
   readonly #delays = new Map<string, CommitDelay>();
 
   /** Resolves with the outcome of the whole transaction, which may have keys of other requests too. */
-  async commit<T extends KeyItem, R>(replica: Replica, given: NodeWrite<T, R>): Promise<R> {
+  async commit<T extends KeyItem, R>(replica: Replica, write: NodeWrite<T, R>): Promise<R> {
     const {
       collection: { name },
       part,
       progress,
-    } = given;
+    } = write;
     let delay = this.#delays.get(name);
     if (delay === undefined)
       this.#delays.set(name, (delay = new CommitDelay(() => this.#delays.delete(name))));
-    await delay.admit(given.answered);
+    await delay.admit(write.answered);
     let queues = this.#queues.get(replica);
     if (queues === undefined) this.#queues.set(replica, (queues = new Map()));
     let queue = queues.get(name);
     if (queue === undefined) queues.set(name, (queue = queueFor(replica)));
     try {
       return (await queue.run({
-        ...given,
+        ...write,
         keys: part.items.map(({ id }) => id),
         bytes: part.items.reduce((sum, item) => sum + bytesOf(item), 0),
         inDoubt: () => {
@@ -74,10 +74,10 @@ function queueFor(replica: Replica): Queue {
   return new GroupQueue({
     groupsMax: half,
     aloneMax: half,
-    mayShare: (one, other) => one.write === other.write && one.collection === other.collection,
+    mayShare: (request, other) => request.write === other.write && request.collection === other.collection,
     runGroup: (group, lockTimeoutMs) => commitTogether(replica, group, { lockTimeoutMs, isShort: true }),
-    runAlone: (one, lockTimeoutMs) =>
-      retry(() => commitTogether(replica, [one], { lockTimeoutMs, isShort: false }), afterDeadlocks),
+    runAlone: (request, lockTimeoutMs) =>
+      retry(() => commitTogether(replica, [request], { lockTimeoutMs, isShort: false }), afterDeadlocks),
     classify: classifyGroupFailure,
     node: replica.node,
   });
@@ -100,7 +100,7 @@ async function commitTogether(
       ...limits,
     });
   } catch (cause) {
-    for (const one of group) one.progress.commitSent = progress.commitSent;
+    for (const request of group) request.progress.commitSent = progress.commitSent;
     throw cause;
   }
 }

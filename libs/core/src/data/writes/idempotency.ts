@@ -44,7 +44,7 @@ export async function recallRequest(
     recall: (replica, query) => replica.recallWrites(query, table, keys),
     isAll: (recorded) => {
       const current = new Set(
-        recorded.flatMap((one) => (!one.isUnchanged && one.hlc !== null ? one.id : [])),
+        recorded.flatMap((record) => (!record.isUnchanged && record.hlc !== null ? record.id : [])),
       );
       return keys.every((key) => current.has(key));
     },
@@ -81,7 +81,7 @@ export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
   const up = counted.filter((node) => node.isUp);
   const asked = (up.length > 0 ? up : counted).map(take);
   await new Promise<void>((resolve, reject) => {
-    for (const one of asked) one.then(() => options.isAll(recorded) && resolve(), reject);
+    for (const request of asked) request.then(() => options.isAll(recorded) && resolve(), reject);
     Promise.all(asked).then(() => resolve(), reject);
   });
   if (answers === 0 || !(isMet('quorum', options.sets, complete) || options.isAll(recorded)))
@@ -101,10 +101,10 @@ export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
  * hlc) is better than one without. The second write of a request is better than the first one (superseded-writes.ts).
  * Any write is better than none.
  */
-const isBetter = (one: RecordedKey, than: RecordedKey | undefined): boolean =>
+const isBetter = (record: RecordedKey, than: RecordedKey | undefined): boolean =>
   than === undefined ||
   than.isUnchanged ||
-  (!one.isUnchanged &&
-    (one.origin === than.origin && one.counter !== than.counter
-      ? BigInt(one.counter) > BigInt(than.counter)
-      : one.hlc !== null && (than.hlc === null || BigInt(one.hlc) > BigInt(than.hlc))));
+  (!record.isUnchanged &&
+    (record.origin === than.origin && record.counter !== than.counter
+      ? BigInt(record.counter) > BigInt(than.counter)
+      : record.hlc !== null && (than.hlc === null || BigInt(record.hlc) > BigInt(than.hlc))));

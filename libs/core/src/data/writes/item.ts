@@ -59,8 +59,8 @@ export function keyProblem(id: unknown): string | null {
   return id.isWellFormed() ? null : 'id: contains an unpaired surrogate';
 }
 
-export function checkKey(given: unknown): string {
-  const id = idText(given);
+export function checkKey(rawId: unknown): string {
+  const id = idText(rawId);
   const problem = keyProblem(id);
   if (problem !== null) throw new PgquorumError('invalid_key', problem);
   return id as string;
@@ -131,12 +131,12 @@ export function parseIds(
   );
 }
 
-function attempt<T>(given: unknown, parse: () => T): ParsedItem<T> {
+function attempt<T>(rawId: unknown, parse: () => T): ParsedItem<T> {
   try {
     return { ok: true, item: parse() };
   } catch (error) {
     if (!isPgquorumError(error)) throw error;
-    const id = idText(given);
+    const id = idText(rawId);
     return { ok: false, id: typeof id === 'string' ? id.slice(0, keyBytesMax).toWellFormed() : null, error };
   }
 }

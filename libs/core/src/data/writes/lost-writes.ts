@@ -92,7 +92,7 @@ export async function earlierOutcomes(
       nodes,
     }),
   );
-  return hasOtherTry ? outcomes.map((one) => (one === 'lost' ? otherTry() : one)) : outcomes;
+  return hasOtherTry ? outcomes.map((outcome) => (outcome === 'lost' ? otherTry() : outcome)) : outcomes;
 }
 
 /**
@@ -139,7 +139,7 @@ function outcomeOf(
   const isSuperseded = evidence.some(({ hasSeen }) => hasSeen) && !covers(newest!.clock, dot);
   if (isSuperseded || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
   if (writers === undefined || level === 'one') return 'won';
-  const generation = Math.max(0, ...evidence.map((one) => one.generation ?? 0));
+  const generation = Math.max(0, ...evidence.map((answer) => answer.generation ?? 0));
   // Whether the named node may have been the shard's writer since the newest known version. It may then have a write
   // of the row that will win when it arrives.
   const mayBeSupersededOn = (name: string): boolean =>

@@ -64,10 +64,10 @@ export function storeRecord(
   replicas: Replicas,
   order: readonly RoutedNode[],
   deadline: Deadline,
-  given: Omit<RequestRecord, 'atMs'>,
+  record: Omit<RequestRecord, 'atMs'>,
 ): Promise<Stored> {
   return withFirst(order, async (node) => ({
-    record: await replicas.of(node).createRecord(given, deadline),
+    record: await replicas.of(node).createRecord(record, deadline),
     holders: [node.name],
   }));
 }
@@ -86,19 +86,19 @@ const resendPauseMs = 100;
 export async function replicateRecord(
   replicas: Replicas,
   { record, holders: known }: Stored,
-  { level, deadline, sets: given }: RecordLevel,
+  { level, deadline, sets: replicaSets }: RecordLevel,
 ): Promise<Consistency> {
   if (level === 'one') return level;
   const { nodes } = replicas;
   const holders = new Set(known);
   const rivals = new Set<string>();
-  const sets = (): ReplicaLists => given ?? everyNode(nodes);
+  const sets = (): ReplicaLists => replicaSets ?? everyNode(nodes);
   const lacking = (): RoutedNode[] =>
     everyReplica(sets())
       .flatMap((name) => nodes.byName(name) ?? [])
       .filter((node) => node.takesWrites && !holders.has(node.name) && !rivals.has(node.name));
   const isReached = (): boolean =>
-    level === 'all' && given === undefined
+    level === 'all' && replicaSets === undefined
       ? isMet('quorum', sets(), holders) && lacking().length === 0
       : isMet(level, sets(), holders);
   const send = async (node: RoutedNode): Promise<void> => {
@@ -106,7 +106,7 @@ export async function replicateRecord(
   };
   const isSuperseded = (): boolean =>
     rivals.size > 0 &&
-    !isMet('quorum', sets(), new Set(everyReplica(sets()).filter((one) => !rivals.has(one))));
+    !isMet('quorum', sets(), new Set(everyReplica(sets()).filter((replica) => !rivals.has(replica))));
   const isDone = (): boolean => {
     if (isReached()) return true;
     if (isSuperseded())

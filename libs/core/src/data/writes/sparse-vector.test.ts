@@ -16,12 +16,12 @@ const elements = fc.uniqueArray(
 
 test('what was parsed is in order, has no zeros, and comes back from its text', () => {
   fc.assert(
-    fc.property(elements, (given) => {
+    fc.property(elements, (entries) => {
       const { kind: _, ...parsed } = parseSparse(
-        { indices: given.map(({ index }) => index), values: given.map(({ value }) => value) },
+        { indices: entries.map(({ index }) => index), values: entries.map(({ value }) => value) },
         shape,
       );
-      const expected = given.filter(({ value }) => value !== 0).toSorted((a, b) => a.index - b.index);
+      const expected = entries.filter(({ value }) => value !== 0).toSorted((a, b) => a.index - b.index);
       expect(parsed).toEqual({
         indices: expected.map(({ index }) => index),
         values: expected.map(({ value }) => value),
@@ -73,6 +73,6 @@ test.each([
   ['a value that no float holds', { indices: [0], values: [1e39] }, 'embedding.values.0'],
   ['a value that is no number', { indices: [0, 1], values: [1, null] }, 'embedding.values.1'],
   ['an unknown field', { indices: [], values: [], kind: 1 }, 'embedding.kind'],
-])('%s is refused', (_name, given, message) => {
-  expect(() => parseSparse(given, shape)).toThrow(message);
+])('%s is refused', (_name, input, message) => {
+  expect(() => parseSparse(input, shape)).toThrow(message);
 });

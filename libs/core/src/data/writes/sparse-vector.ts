@@ -37,9 +37,9 @@ export interface SparseShape {
 const headerBytes = 12;
 const invalidVector = (detail: string) => new PgquorumError('invalid_vector', detail);
 
-export function parseSparse(given: Readonly<Record<string, unknown>>, shape: SparseShape): SparseVector {
-  checkFields(given, 'embedding', ['indices', 'values', 'dimension']);
-  const { indices, values, dimension } = given;
+export function parseSparse(input: Readonly<Record<string, unknown>>, shape: SparseShape): SparseVector {
+  checkFields(input, 'embedding', ['indices', 'values', 'dimension']);
+  const { indices, values, dimension } = input;
   if (!Array.isArray(indices)) throw invalidVector('embedding.indices: must be an array of whole numbers');
   if (!Array.isArray(values)) throw invalidVector('embedding.values: must be an array of numbers');
   if (indices.length !== values.length)
@@ -69,24 +69,24 @@ export function parseSparse(given: Readonly<Record<string, unknown>>, shape: Spa
   };
 }
 
-function checkDimension(given: unknown, dimension: number): void {
-  if (typeof given !== 'number' || !Number.isInteger(given))
+function checkDimension(claimed: unknown, dimension: number): void {
+  if (typeof claimed !== 'number' || !Number.isInteger(claimed))
     throw invalidVector('embedding.dimension: must be a whole number');
-  if (given !== dimension)
+  if (claimed !== dimension)
     throw new PgquorumError(
       'dimension_mismatch',
-      `embedding: has ${given} dimensions, but the collection has ${dimension}`,
+      `embedding: has ${claimed} dimensions, but the collection has ${dimension}`,
     );
 }
 
-function indexOf(given: unknown, at: number, dimension: number): number {
-  if (typeof given !== 'number' || !Number.isInteger(given) || given < 0 || given >= dimension)
+function indexOf(index: unknown, at: number, dimension: number): number {
+  if (typeof index !== 'number' || !Number.isInteger(index) || index < 0 || index >= dimension)
     throw invalidVector(`embedding.indices.${at}: must be a whole number from 0 to ${dimension - 1}`);
-  return given;
+  return index;
 }
 
-function valueOf(given: unknown, at: number): number {
-  const number = typeof given === 'object' && isRawNumber(given) ? rawNumber(given) : given;
+function valueOf(value: unknown, at: number): number {
+  const number = typeof value === 'object' && isRawNumber(value) ? rawNumber(value) : value;
   // Checks the stored float, not the given number: 1e39 is finite until it is stored.
   const float = typeof number === 'number' ? Math.fround(number) : Number.NaN;
   if (!(Math.abs(float) < valueLimit))

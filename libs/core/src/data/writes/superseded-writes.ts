@@ -106,9 +106,9 @@ export async function judge(
 ): Promise<Judgement> {
   const judgement: Judgement = { carried: new Set(), remedies: new Map() };
   const repeated: { readonly write: CommittedWrite; readonly verdict: Verdict }[] = [];
-  for (const one of contested) {
-    const { write } = one;
-    const verdict = verdictOf(replicas, context, one, request);
+  for (const contest of contested) {
+    const { write } = contest;
+    const verdict = verdictOf(replicas, context, contest, request);
     if (verdict === 'carried') judgement.carried.add(write.id);
     else if (verdict !== 'unopposed') {
       if (write.kind === 'new') judgement.remedies.set(write.id, { kind: 'write-again' });
@@ -153,7 +153,7 @@ function pastOf(
   // For each try, list the nodes on which it has won. `write` is only one of the tries, and another may have won.
   const wonOn = [write.dots[0]!, ...all.flatMap(({ won }) => won)].map((dot) => [
     nodes.nameOf(dot.origin),
-    ...[...fates].flatMap(([name, { won }]) => (won.some((one) => sameDot(one, dot)) ? name : [])),
+    ...[...fates].flatMap(([name, { won }]) => (won.some((winner) => sameDot(winner, dot)) ? name : [])),
   ]);
   const hasWonWith = (others: readonly string[]): boolean =>
     wonOn.some((names) => isMet('quorum', sets, new Set([...names, ...others])));

@@ -58,5 +58,5 @@ export async function positionsOf(
         .catch(() => null); // no token then
     }),
   );
-  return found.every((one) => one !== null) ? found : null;
+  return found.every((position) => position !== null) ? found : null;
 }

@@ -85,7 +85,7 @@ export class Writer {
     const first = await this.#coordinate(attempt, parsed, deleting);
     const missed = parsed.filter((_, at) => isNotFound(first.results[at]!));
     const { preferred, unknown } = await locate(missed);
-    const elsewhere = missed.filter((one) => one.ok && preferred.has(one.item.id));
+    const elsewhere = missed.filter((parsedItem) => parsedItem.ok && preferred.has(parsedItem.item.id));
     const second = await this.#coordinate({ ...attempt, preferred }, elsewhere, deleting);
     const again = new Map([...unknown, ...second.results].map((result) => [result.id, result]));
     return this.#keepUnchanged(attempt, parsed, {
@@ -135,7 +135,9 @@ export class Writer {
     const coordination = new Coordination({ ...attempt, answered }, kind, items);
     const { results, token, records } = await coordination.run().finally(resolve);
     return {
-      results: parsed.map((one) => (one.ok ? results.get(one.item.id)! : { id: one.id, error: one.error })),
+      results: parsed.map((parsedItem) =>
+        parsedItem.ok ? results.get(parsedItem.item.id)! : { id: parsedItem.id, error: parsedItem.error },
+      ),
       token,
       records,
     };
@@ -153,7 +155,9 @@ export class Writer {
     const { router, request, collection, deadline, level, keyed, onTimeout } = attempt;
     const isUnchanged = (result: ItemResult): boolean =>
       'error' in result ? isNotFound(result) : records.has(result.id);
-    const items = parsed.flatMap((one, at) => (one.ok && isUnchanged(results[at]!) ? [one.item] : []));
+    const items = parsed.flatMap((parsedItem, at) =>
+      parsedItem.ok && isUnchanged(results[at]!) ? [parsedItem.item] : [],
+    );
     if (keyed === null || items.length === 0) return { results, token };
     const content = JSON.stringify(items.map(({ id }) => records.get(id) ?? { id }));
     const name = hashOf('', content).toString('base64url');
@@ -183,6 +187,6 @@ export class Writer {
       const detail = `the write is committed, but its idempotency key could not be stored: ${error.detail}`;
       return { id: result.id, error: new PgquorumError('write_outcome_unknown', detail, { cause: error }) };
     };
-    return { results: results.map((one) => (isUnchanged(one) ? unrecorded(one) : one)), token };
+    return { results: results.map((result) => (isUnchanged(result) ? unrecorded(result) : result)), token };
   }
 }

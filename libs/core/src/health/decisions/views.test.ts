@@ -24,7 +24,11 @@ function state(
   });
   const usual = { index: 9, reconciled: 9, applied: 9, isRunning: true, term: 2, leader: 1, since, jobs: [] };
   return {
-    topology: { ...noTopology, index: 9, nodes: new Map(members.map((one) => [String(one), nodeOf(one)])) },
+    topology: {
+      ...noTopology,
+      index: 9,
+      nodes: new Map(members.map((member) => [String(member), nodeOf(member)])),
+    },
     reports: members.flatMap((member) =>
       reports[member] === null ? [] : { ...usual, member, voters: members, ...reports[member] },
     ),

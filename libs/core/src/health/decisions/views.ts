@@ -52,7 +52,9 @@ export const votersOf = ({ reports }: ControlState): readonly number[] => latest
  */
 export function leaderView(state: ControlState): LeaderView {
   const term = Math.max(0, ...state.reports.map((report) => report.term));
-  const naming = state.reports.filter((one) => one.isRunning && one.term === term && one.leader !== null);
+  const naming = state.reports.filter(
+    (report) => report.isRunning && report.term === term && report.leader !== null,
+  );
   const own = naming.find(({ member, leader }) => member === leader);
   const voters = votersOf(state);
   const isMajority = naming.filter(({ member }) => voters.includes(member)).length * 2 > voters.length;

@@ -42,7 +42,7 @@ function clashes({ nodes }: Evidence): Finding[] {
 
 function orphans({ nodes }: Evidence): Finding[] {
   const found = nodes.flatMap(({ name: node, details }) =>
-    (details?.orphans ?? []).map((one) => ({ ...one, node })),
+    (details?.orphans ?? []).map((constraint) => ({ ...constraint, node })),
   );
   return [...Map.groupBy(found, ({ collection, name }) => `${collection} ${name}`).values()].map(
     (reports) => {

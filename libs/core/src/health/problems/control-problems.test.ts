@@ -27,7 +27,7 @@ const nodeOf = (number: number) =>
 const topology: NodeFacts['topology'] = {
   ...noTopology,
   index: 9,
-  nodes: new Map([1, 2, 3].map((one) => [String(one), nodeOf(one)])),
+  nodes: new Map([1, 2, 3].map((member) => [String(member), nodeOf(member)])),
 };
 
 const control = (member: number, facts: Partial<MemberStatus> = {}): MemberStatus => ({
@@ -67,7 +67,7 @@ const evidenceOf = (...all: Given[]): Evidence => ({
   })),
 });
 const codes = (evidence: Evidence): string[] => controlFindings(evidence, []).map(({ code }) => code);
-const ofThree = (given: Given): string[] => codes(evidenceOf(given, given, given));
+const ofThree = (facts: Given): string[] => codes(evidenceOf(facts, facts, facts));
 
 test('an election is a problem only when it lasts', () => {
   expect(ofThree({ leader: null, since: ago(4000) })).toEqual([]);

@@ -46,11 +46,12 @@ function groupOf({ nodes, witnesses = [], limits }: Evidence, ofNodes: readonly 
   const all = [...nodes.flatMap(({ member }) => member ?? []), ...witnesses];
   const present = presentNodes(reportedTopology(nodes));
   const voters =
-    all.filter((one) => one.voters.length > 0).toSorted((a, b) => b.applied - a.applied)[0]?.voters ?? [];
+    all.filter((status) => status.voters.length > 0).toSorted((a, b) => b.applied - a.applied)[0]?.voters ??
+    [];
   const silent = nodes.filter(({ facts }) => isSilent(facts, limits)).map(({ name }) => name);
   const able = all.filter(({ unwritable }) => unwritable === null);
   return {
-    voters: voters.map((member) => present.find((one) => one.member === member)?.name ?? String(member)),
+    voters: voters.map((member) => present.find((node) => node.member === member)?.name ?? String(member)),
     witnesses: present.filter(({ role }) => role === 'witness').map(({ name }) => name),
     able,
     unwritable: ofNodes.filter(({ code }) => cannotWrite.includes(code)),
@@ -58,8 +59,8 @@ function groupOf({ nodes, witnesses = [], limits }: Evidence, ofNodes: readonly 
   };
 }
 
-const missingFrom = (some: readonly MemberStatus[], voters: readonly string[]): string[] =>
-  voters.filter((voter) => !some.some(({ name }) => name === voter));
+const missingFrom = (members: readonly MemberStatus[], voters: readonly string[]): string[] =>
+  voters.filter((voter) => !members.some(({ name }) => name === voter));
 const areTooMany = (missing: readonly string[], { voters }: Group): boolean =>
   missing.length > 0 && missing.length * 2 >= voters.length;
 
@@ -70,7 +71,7 @@ const areTooMany = (missing: readonly string[], { voters }: Group): boolean =>
 const hasLeader = ({ able, running }: Group): boolean =>
   running.some(
     ({ member, leader }) =>
-      leader === member || (leader !== null && !able.some((one) => one.member === leader)),
+      leader === member || (leader !== null && !able.some((status) => status.member === leader)),
   );
 
 /** Whether the answers of the witnesses can change the findings. */
@@ -120,7 +121,7 @@ const ifGone = (missing: readonly string[], { witnesses }: Pick<Group, 'witnesse
             another one`
         : ifLost(name),
     )
-    .reduce((all, one) => advise`${all}; ${one}`);
+    .reduce((all, advice) => advise`${all}; ${advice}`);
 
 function tooFewVoters(missing: readonly string[], group: Group, ofNodes: readonly Finding[]): Finding {
   const { voters } = group;
@@ -247,7 +248,7 @@ function newEra({ nodes }: Evidence, group: Group): Finding[] {
   const down = presentNodes(topology).filter((node) => livenessOf(topology, node) !== 'up');
   const lacking = missingFrom(having, group.voters);
   const silent = lacking.filter(
-    (name) => !group.witnesses.includes(name) || down.some((one) => one.name === name),
+    (name) => !group.witnesses.includes(name) || down.some((node) => node.name === name),
   );
   const missing = silent.length > 0 ? silent : lacking;
   const why =
@@ -275,7 +276,7 @@ function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
   const newest = newestMember(nodes)?.index ?? 0;
   return nodes.flatMap((node): Finding[] => {
     const { name, facts, details, undoneSinceMs: sinceMs } = node;
-    const member = running.find((one) => one.name === name);
+    const member = running.find((status) => status.name === name);
     if (member === undefined || sinceMs === undefined || facts?.joining !== false || facts.leaving) return [];
     if (!isPastGrace(member, limits) || member.nowMs - sinceMs <= graceMs(limits)) return [];
     if (details!.behind.length > 0) return [];
@@ -310,9 +311,9 @@ const judgements = {
 
 function judgedByLeader({ nodes, limits }: Evidence, group: Group, ofNodes: readonly Finding[]): Finding[] {
   const topology = reportedTopology(nodes);
-  const witnesses = witnessesOf(topology).map((one) => ({
-    name: one.name,
-    liveness: livenessOf(topology, one),
+  const witnesses = witnessesOf(topology).map((witness) => ({
+    name: witness.name,
+    liveness: livenessOf(topology, witness),
   }));
   return [...nodes, ...witnesses].flatMap(({ name, liveness: state = 'up' }): Finding[] => {
     if (state === 'up') return [];

@@ -62,7 +62,7 @@ export function edgeFindings({ nodes, edges, limits }: Evidence): Finding[] {
     // the pauses that it causes are left out.
     const causing = [...(ends.to.details?.changedTables ?? []), ...(ends.to.details?.behind ?? [])];
     const ownPauses = paused.filter(
-      (one) => !causing.some(({ collection }) => collection === one.collection),
+      (pause) => !causing.some(({ collection }) => collection === pause.collection),
     );
     const found = [
       ...(failing.has(edge) ? [stuck(ends)] : []),

@@ -12,7 +12,7 @@ type State = NonNullable<Health['embedding']>[number];
 const patienceMs = { usual: 300_000, afterFailure: 10_000 };
 
 export const embeddingOf = ({ nodes }: Evidence): State[] =>
-  nodes.flatMap(({ name, details }) => (details?.embedding ?? []).map((one) => ({ node: name, ...one })));
+  nodes.flatMap(({ name, details }) => (details?.embedding ?? []).map((state) => ({ node: name, ...state })));
 
 export const embeddingFindings = (evidence: Evidence): Finding[] =>
   [...Map.groupBy(embeddingOf(evidence), ({ collection }) => collection).values()].flatMap((states) => [
@@ -26,7 +26,7 @@ function behind(states: readonly State[]): Finding[] {
       problem !== null && (waiting === 0 || waitsMs > patienceMs.afterFailure),
   );
   // Only the node that tried to embed a text knows that this failed. The other nodes count the row as waiting.
-  const failures = states.reduce((sum, one) => sum + one.failed, 0);
+  const failures = states.reduce((sum, nodeState) => sum + nodeState.failed, 0);
   const state =
     troubled ??
     states.find(({ waiting, failed, waitsMs }) => waiting + failed > failures && waitsMs > patienceMs.usual);

@@ -41,7 +41,7 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...backupScheduleFindings(evidence, ofControl),
     ...archiveFindings(evidence),
   ];
-  return oncePerCause(all.filter((one) => !isExplained(one, all)));
+  return oncePerCause(all.filter((finding) => !isExplained(finding, all)));
 }
 
 /**
@@ -83,13 +83,16 @@ const effectsNamedMax = 3;
  */
 export function oncePerCause(findings: readonly Finding[]): Finding[] {
   const causes: { readonly first: Finding; readonly more: string[] }[] = [];
-  for (const one of findings) {
+  for (const finding of findings) {
     const same = causes.find(
-      ({ first: { why, next, collection = one.collection } }) =>
-        effects.has(one.code) && why === one.why && next === one.next && collection === one.collection,
+      ({ first: { why, next, collection = finding.collection } }) =>
+        effects.has(finding.code) &&
+        why === finding.why &&
+        next === finding.next &&
+        collection === finding.collection,
     );
-    if (same === undefined) causes.push({ first: one, more: [] });
-    else same.more.push(one.what);
+    if (same === undefined) causes.push({ first: finding, more: [] });
+    else same.more.push(finding.what);
   }
   return causes.map(({ first, more }) => {
     const rest = more.length > effectsNamedMax ? [`and ${more.length - effectsNamedMax} more effects`] : [];

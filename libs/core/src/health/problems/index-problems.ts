@@ -11,7 +11,9 @@ import type { Explanation, Finding, Health } from './problem.ts';
 type Index = IndexState & { readonly collection: string };
 
 export const vectorIndexesOf = ({ nodes }: Evidence): NonNullable<Health['vectorIndexes']> =>
-  nodes.flatMap(({ name, details }) => (details?.vectorIndexes ?? []).map((one) => ({ node: name, ...one })));
+  nodes.flatMap(({ name, details }) =>
+    (details?.vectorIndexes ?? []).map((index) => ({ node: name, ...index })),
+  );
 
 export const indexFindings = ({ nodes, limits }: Evidence): Finding[] =>
   nodes.flatMap((node) =>

@@ -21,7 +21,7 @@ export function lostWritesOf({ nodes, limits }: Evidence): LostWrites[] {
     );
     const sum = (figure: 'count' | 'rate'): number =>
       [...Map.groupBy(parts, ({ key }) => key).values()].reduce(
-        (total, same) => total + Math.max(...same.map((one) => one[figure])),
+        (total, same) => total + Math.max(...same.map((part) => part[figure])),
         0,
       );
     const count = sum('count');
@@ -34,11 +34,11 @@ export function lostWritesOf({ nodes, limits }: Evidence): LostWrites[] {
 function mergeAdvice({ nodes }: Evidence, collection: string): string {
   const { merging } = nodes
     .flatMap(({ details }) => details?.lostWrites ?? [])
-    .find((one) => one.collection === collection)!;
+    .find((lost) => lost.collection === collection)!;
   if (!merging) return '';
   const { rules, possible } = merging;
   const advice = [counterAdvice(collection, rules, possible), columnsAdvice(collection, rules)];
-  return advice.map((one) => (one === null ? '' : `${one}; `)).join('');
+  return advice.map((sentence) => (sentence === null ? '' : `${sentence}; `)).join('');
 }
 
 export const lostWriteFindings = (evidence: Evidence): Finding[] =>

@@ -36,18 +36,18 @@ export function schemaFindings(schemas: readonly NamedSchema[]): Finding[] {
   });
 }
 
-function differences(one: NamedSchema, other: NamedSchema): string[] {
+function differences(schema: NamedSchema, other: NamedSchema): string[] {
   const lacking = (name: string): NamedSchema | undefined =>
-    [one, other].find(({ objects }) => objects[name] === undefined);
+    [schema, other].find(({ objects }) => objects[name] === undefined);
   // Major versions of Postgres print the same query in different ways.
-  const isComparable = (name: string): boolean => one.major === other.major || !name.startsWith('view ');
+  const isComparable = (name: string): boolean => schema.major === other.major || !name.startsWith('view ');
   // Columns are sorted last, so that a missing table is among the few differences that the message names.
-  const names = Object.keys({ ...one.objects, ...other.objects }).toSorted(
+  const names = Object.keys({ ...schema.objects, ...other.objects }).toSorted(
     (a, b) => Number(a.startsWith('column ')) - Number(b.startsWith('column ')),
   );
   return names.flatMap((name) => {
     const node = lacking(name);
     if (node !== undefined) return `${node.name} lacks ${name}`;
-    return one.objects[name] !== other.objects[name] && isComparable(name) ? `${name} differs` : [];
+    return schema.objects[name] !== other.objects[name] && isComparable(name) ? `${name} differs` : [];
   });
 }

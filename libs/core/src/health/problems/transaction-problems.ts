@@ -62,7 +62,7 @@ export function whyInDoubt(
     ...explanationOf(other),
     why: `${waits}: ${other.why}`,
   });
-  const withCode = (code: Other['code']) => others.find((one) => one.code === code);
+  const withCode = (code: Other['code']) => others.find((problem) => problem.code === code);
   const lacksDecision = state === 'undecided';
   const noMajority = lacksDecision ? withCode('too_few_voters') : undefined;
   if (noMajority !== undefined) return because('it waits for a decision', noMajority);

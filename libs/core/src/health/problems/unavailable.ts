@@ -43,7 +43,7 @@ export function findUnavailable(evidence: Evidence, findings: readonly Finding[]
   const outages = outagesOf(evidence);
   const alike = Object.keys(reasons).flatMap((reason) => [
     ...Map.groupBy(
-      outages.filter((one) => one.reason === reason),
+      outages.filter((outage) => outage.reason === reason),
       ({ shards, total, consistency }) => [consistency, total, shards].join(),
     ).values(),
   ]);
@@ -94,16 +94,18 @@ function outagesOf(evidence: Evidence): Outage[] {
     closedShards(evidence).map(({ collection, shards }) => [collection, new Set(shards)]),
   );
   const changed = new Set(
-    nodes.flatMap(({ details }) => details?.changedTables ?? []).map((one) => one.collection),
+    nodes.flatMap(({ details }) => details?.changedTables ?? []).map((table) => table.collection),
   );
   const everyNode = [nodes.filter(({ facts }) => facts?.joining !== true).map(({ name }) => name)];
-  const copies = nodes.flatMap((node) => (node.placed ?? []).map((one): Copy => ({ ...one, node })));
+  const copies = nodes.flatMap((node) =>
+    (node.placed ?? []).map((placement): Copy => ({ ...placement, node })),
+  );
   return [...Map.groupBy(copies, ({ collection }) => collection)].flatMap(([collection, all]) => {
     const newest = all.reduce((a, b) => (b.revision > a.revision ? b : a));
     const level = newest.consistency ?? limits.consistencyLevel;
     // A node that cannot apply the last change to a collection's definition gets no requests for that collection.
     const lacks = ({ name, details }: ExaminedNode): boolean =>
-      details?.behind.some((one) => one.collection === collection) === true &&
+      details?.behind.some((lagging) => lagging.collection === collection) === true &&
       !all.some(({ node, revision }) => node.name === name && revision === newest.revision);
     const up = nodes.filter((node) => node.facts !== null && !lacks(node));
     const serving = namesOf(up.filter(({ facts }) => !facts!.joining && !facts!.leaving));

@@ -32,11 +32,11 @@ export function replicaStatuses(
 ): ReplicaView[] {
   const down = new Set(reports.filter((report) => report.facts === null).map((report) => report.name));
   return reports.map((report) => {
-    const incoming = allEdges.filter((one) => one.to === report.name);
-    const counted = incoming.some((one) => !down.has(one.from))
-      ? incoming.filter((one) => !down.has(one.from))
+    const incoming = allEdges.filter((edge) => edge.to === report.name);
+    const counted = incoming.some((edge) => !down.has(edge.from))
+      ? incoming.filter((edge) => !down.has(edge.from))
       : incoming;
-    const lags = counted.flatMap((one) => one.ms ?? []);
+    const lags = counted.flatMap((edge) => edge.ms ?? []);
     const lagMs = lags.length > 0 && lags.length === counted.length ? Math.max(...lags) : null;
     return {
       id: report.name,
@@ -51,5 +51,5 @@ function statusOf({ facts }: NodeReport, counted: readonly Edge[]): ReplicaStatu
   if (facts === null) return 'down';
   if (facts.leaving || facts.leavingShards > 0) return 'leaving';
   if (facts.joining || facts.joiningShards > 0) return 'joining';
-  return worstFirst.find((state) => counted.some((one) => one.state === state)) ?? 'active';
+  return worstFirst.find((state) => counted.some((edge) => edge.state === state)) ?? 'active';
 }

@@ -32,8 +32,8 @@ const limits = {
 const nowMs = 1_000_000;
 
 /** Computes the health, and reduces each problem to its `what`. */
-function health(nodes: readonly NodeReport[], found: readonly Edge[], given: typeof limits) {
-  const evidence = { nodes, edges: found, limits: given };
+function health(nodes: readonly NodeReport[], found: readonly Edge[], healthLimits: typeof limits) {
+  const evidence = { nodes, edges: found, limits: healthLimits };
   const all = healthOf(evidence, new FirstSeen().date(findProblems(evidence), nowMs));
   return { ...all, problems: all.problems.map(({ what }) => what) };
 }
@@ -203,8 +203,8 @@ test.each([
   ['its slot is gone, and the other is leaving', { sources: [wal(2)] }, { slots: [], leaving: true }, gap],
   ['the other is prepared for pg_upgrade', { sources: [wal(2)] }, prepared, []],
   ['it was restored, and the other is down', { identity: 'it went back' }, null, ['node n1: it went back']],
-] as const)('readiness with a node of which is known: %s', (_, one, other, reasons) => {
-  expect(notReadyReasons([report(1, one), report(2, other)])).toEqual(reasons);
+] as const)('readiness with a node of which is known: %s', (_, facts, other, reasons) => {
+  expect(notReadyReasons([report(1, facts), report(2, other)])).toEqual(reasons);
 });
 
 test.each([
@@ -376,8 +376,8 @@ describe('clocks', () => {
 
   test('a node whose clock is too far off is degraded and named, and replication is as ready as before', () => {
     const reports = three(nowMs);
-    expect(reports.map((one) => one.clockOffsetMs)).toEqual([0, 0.4, -86_400_000]);
-    expect(reports.map((one) => nodeStatus(one, limits))).toEqual(['alive', 'alive', 'degraded']);
+    expect(reports.map((node) => node.clockOffsetMs)).toEqual([0, 0.4, -86_400_000]);
+    expect(reports.map((node) => nodeStatus(node, limits))).toEqual(['alive', 'alive', 'degraded']);
     expect(health(reports, [], limits)).toEqual({
       status: 'degraded',
       healthyNodes: 2,
@@ -391,7 +391,7 @@ describe('clocks', () => {
 
   test('findings that are old, or of a time before the clock was set, say nothing', () => {
     for (const atMs of [nowMs - 60_000, nowMs + 3_600_000])
-      expect(three(atMs).map((one) => one.clockOffsetMs)).toEqual([null, null, null]);
+      expect(three(atMs).map((node) => node.clockOffsetMs)).toEqual([null, null, null]);
   });
 
   test('a node that can not be reached has no offset, though others have seen its clock', () => {
@@ -399,7 +399,7 @@ describe('clocks', () => {
       [report(1, { clocks: { atMs: nowMs, found } }), report(2, {}), report(3, null)],
       limits,
     );
-    expect(reports.map((one) => one.clockOffsetMs)).toEqual([0, 0.4, null]);
+    expect(reports.map((node) => node.clockOffsetMs)).toEqual([0, 0.4, null]);
   });
 });
 
@@ -461,7 +461,7 @@ describe('one cause is one problem', () => {
     [
       'edge_resync',
       {
-        ...following(3, { sources: [1, 2].map((one) => ({ ...wal(one), state: 'resync' })) }),
+        ...following(3, { sources: [1, 2].map((origin) => ({ ...wal(origin), state: 'resync' })) }),
         liveness: 'returning',
       },
     ],

@@ -153,9 +153,11 @@ function edge(from: NodeReport, to: NodeReport, limits: StatusLimits, gatewayNow
       problem: `${to.name} cannot be reached`,
     };
   const source = sourceOf(from, to);
-  const progress = to.facts.progress.find((one) => one.origin === from.number && one.log === source?.log);
+  const progress = to.facts.progress.find(
+    (candidate) => candidate.origin === from.number && candidate.log === source?.log,
+  );
   const ms = lagMs(from.facts, progress, limits, gatewayNowMs);
-  const aside = to.facts.parked.find((one) => one.origin === from.number);
+  const aside = to.facts.parked.find((parked) => parked.origin === from.number);
   const behind = changesBehind(from.facts, progress);
   const measured = {
     ms,
@@ -229,8 +231,10 @@ type Source = NodeFacts['sources'][number] | undefined;
  * parts: the capture at the origin sends its changes to the topic, and `to` reads the topic.
  */
 function sourceOf(from: NodeReport, to: NodeReport): Source {
-  const source = to.facts?.sources.find((one) => one.origin === from.number && one.log !== 'capture');
-  const feed = from.facts?.sources.find((one) => one.log === 'capture');
+  const source = to.facts?.sources.find(
+    (candidate) => candidate.origin === from.number && candidate.log !== 'capture',
+  );
+  const feed = from.facts?.sources.find((candidate) => candidate.log === 'capture');
   if (source === undefined || feed === undefined) return source;
   const state = feed.state === 'ready' ? source.state : feed.state;
   return { ...source, state, slot: source.slot ?? feed.slot, problem: source.problem ?? feed.problem };
@@ -241,7 +245,7 @@ function edgeProblem(from: NodeReport, to: NodeReport, source: Source): string |
   if (source === undefined) return `${to.name} does not receive the changes of ${from.name}`;
   const doubted = [from, to].find(({ facts }) => facts !== null && facts.identity !== null);
   if (doubted !== undefined) return `${doubted.name}: ${doubted.facts!.identity}`;
-  const pause = to.facts?.pauses.find((one) => one.origin === from.number);
+  const pause = to.facts?.pauses.find((candidate) => candidate.origin === from.number);
   const paused = pause === undefined ? null : describePause(pause);
   // A resync cannot end while a collection is paused, so report both.
   if (source.problem !== null)
@@ -272,7 +276,7 @@ function edgeState({
   if (ms === null) return 'syncing';
   // Check the lag first. A paused collection must not hide that the others lag too.
   if (ms > limits.lagReadyMaxMs) return 'lagging';
-  return to.facts?.pauses.some((one) => one.origin === from.number) === true ? 'paused' : 'active';
+  return to.facts?.pauses.some((pause) => pause.origin === from.number) === true ? 'paused' : 'active';
 }
 
 const saysMissed = (problem: string): boolean => /position_lost|resync/i.test(problem);

@@ -28,16 +28,16 @@ export class Flows {
 
   /** Adds the rate to each edge. The rate is null at the first call, and after a long time without a call. */
   of({ edges, readAtMs }: Reading): (Edge & { readonly changesPerSecond: number | null })[] {
-    const ageOf = (one: Pick<Reading, 'readAtMs'>): number => readAtMs - one.readAtMs;
-    const usable = this.#earlier.filter((one) => ageOf(one) <= baseAgeMs.max);
+    const ageOf = (reading: Pick<Reading, 'readAtMs'>): number => readAtMs - reading.readAtMs;
+    const usable = this.#earlier.filter((reading) => ageOf(reading) <= baseAgeMs.max);
     const kept = usable.slice(
       Math.max(
         0,
-        usable.findLastIndex((one) => ageOf(one) >= windowMs),
+        usable.findLastIndex((reading) => ageOf(reading) >= windowMs),
       ),
     );
     this.#earlier = kept.at(-1)?.readAtMs === readAtMs ? kept : [...kept, { edges, readAtMs }];
-    const base = kept.find((one) => ageOf(one) >= baseAgeMs.min);
+    const base = kept.find((reading) => ageOf(reading) >= baseAgeMs.min);
     return edges.map((edge) => {
       const was = base?.edges.find(({ from, to }) => from === edge.from && to === edge.to)?.applied;
       const isKnown = was != null && edge.applied !== null;

@@ -21,7 +21,9 @@ const storeSql = `with later as materialized (select set_config('synchronous_com
   on conflict do nothing`;
 
 export async function storeSample(client: Querying, { atMs, figures }: Sample): Promise<void> {
-  const columns = (['origin', 'target', 'value'] as const).map((name) => figures.map((one) => one[name]));
+  const columns = (['origin', 'target', 'value'] as const).map((name) =>
+    figures.map((figure) => figure[name]),
+  );
   await client.query({ name: 'sample', text: storeSql, values: [atMs, ...columns] });
 }
 
@@ -72,7 +74,7 @@ export async function readTraffic(nodes: Nodes, rangeMs: number, periodMs: numbe
   const fromMs = endMs - steps * stepMs;
   const read = async (client: pg.PoolClient) =>
     (await client.query<StoredSeries>(readSql, [fromMs, stepMs, endMs])).rows;
-  const answers = (await askEach(nodes.live, answerWithinMs, read)).filter((one) => 'answer' in one);
+  const answers = (await askEach(nodes.live, answerWithinMs, read)).filter((reply) => 'answer' in reply);
   if (answers.length === 0)
     throw new PgquorumError('replicas_unavailable', 'no node could be asked for its samples');
   const all = answers.flatMap(({ answer }) => answer);
@@ -87,7 +89,7 @@ export async function readTraffic(nodes: Nodes, rangeMs: number, periodMs: numbe
       from === to ? { name: from, writesPerSecond: values } : [],
     ),
     edges: series.flatMap(({ from, to, values }) => (from === to ? [] : { from, to, lagMs: values })),
-    unreachable: nodes.all.flatMap((node) => (answers.some((one) => one.node === node) ? [] : node.name)),
+    unreachable: nodes.all.flatMap((node) => (answers.some((reply) => reply.node === node) ? [] : node.name)),
   };
 }
 

@@ -22,7 +22,7 @@ function reading(readAtMs: number, dots: readonly (number | null)[], lagMs = 0):
 function samples(...readings: Reading[]): Record<string, number>[] {
   const sampler = new Sampler('n1', 10_000);
   return readings
-    .flatMap((one) => sampler.add(one, () => 0) ?? [])
+    .flatMap((nextReading) => sampler.add(nextReading, () => 0) ?? [])
     .map(({ atMs, figures }) => ({
       atMs,
       ...Object.fromEntries(figures.map(({ origin, target, value }) => [`${origin}>${target}`, value])),

@@ -109,13 +109,14 @@ async function emitElsewhere(
   changed: readonly Observation[],
 ): Promise<void> {
   const topology = reportedTopology(reports);
-  const nameOf = (number: number): string | undefined => reports.find((one) => one.number === number)?.name;
+  const nameOf = (number: number): string | undefined =>
+    reports.find((report) => report.number === number)?.name;
   for (const { name, address } of led()) {
     const watched = new Set<string | undefined>([name, ...guardiansOf(topology, name)]);
     const unseen = changed.filter(
       ({ origin, target }) => !watched.has(nameOf(origin)) || !watched.has(nameOf(target)),
     );
-    const canWrite = reports.find((one) => one.name === name)?.facts?.unwritable === null;
+    const canWrite = reports.find((report) => report.name === name)?.facts?.unwritable === null;
     if (name === own.name || unseen.length === 0 || !canWrite) continue;
     await withConnection(address, connection, (client) => emit(client, unseen)).catch((cause: unknown) => {
       if (!isOutOfService(cause)) throw cause;

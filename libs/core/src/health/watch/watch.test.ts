@@ -45,10 +45,12 @@ test('a state counts once it was seen twice in a row, and is emitted once', () =
   const before = new Map<string, string>();
   const emitted = new Map<string, string>();
   const poll = (state: string): string[] =>
-    debounced([{ kind: 'edge', origin: 1, target: 2, state, facts: {} }], before, emitted).map((one) => {
-      emitted.set(keyOf(one), one.state);
-      return one.state;
-    });
+    debounced([{ kind: 'edge', origin: 1, target: 2, state, facts: {} }], before, emitted).map(
+      (observation) => {
+        emitted.set(keyOf(observation), observation.state);
+        return observation.state;
+      },
+    );
   expect(['active', 'active', 'active', 'down', 'active', 'active', 'down', 'down'].flatMap(poll)).toEqual([
     'active',
     'down',

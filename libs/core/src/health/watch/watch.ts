@@ -70,11 +70,11 @@ export function debounced(
   before: Map<string, string>,
   emitted: Watched['emitted'],
 ): Observation[] {
-  return observations.filter((one) => {
-    const key = keyOf(one);
-    const same = before.get(key) === one.state;
-    before.set(key, one.state);
-    return same && emitted.get(key) !== one.state;
+  return observations.filter((observation) => {
+    const key = keyOf(observation);
+    const same = before.get(key) === observation.state;
+    before.set(key, observation.state);
+    return same && emitted.get(key) !== observation.state;
   });
 }
 

@@ -34,7 +34,8 @@ export async function listedNodes(
     throw new PgquorumError('settings_invalid', 'PGQUORUM_NODES or PGQUORUM_DISCOVERY: one is required');
   const records = await findRecords(discovery);
   const found = namedNodes(await Promise.all(records.map(identify)), { cluster, initialNodes });
-  for (const one of found.ignored) say(`DNS names ${placeOf(one)}, which is left out: ${one.problem}`);
+  for (const database of found.ignored)
+    say(`DNS names ${placeOf(database)}, which is left out: ${database.problem}`);
   return found.nodes;
 }
 

@@ -46,7 +46,9 @@ export const placeOf = ({ host, port }: DnsRecord): string => `${host} port ${po
 export function namedNodes(answers: readonly (Database | Unusable)[], expected: Expected): Discovered {
   const unusable = answers.filter((answer) => 'problem' in answer);
   const reached = answers.filter((answer) => 'key' in answer);
-  const databases = reached.filter((one) => one === reached.find(({ key }) => key === one.key));
+  const databases = reached.filter(
+    (database) => database === reached.find(({ key }) => key === database.key),
+  );
   const [newest] = databases.toSorted((a, b) => b.topology.index - a.topology.index);
   if (newest === undefined) throw failed('no database that DNS names can be used', unusable);
   for (const database of databases) checkCluster(database, newest, expected.cluster);
@@ -79,7 +81,7 @@ export function namedNodes(answers: readonly (Database | Unusable)[], expected: 
 }
 
 function failed(what: string, unusable: readonly Unusable[]): PgquorumError {
-  const reasons = unusable.map((one) => `${placeOf(one)}: ${one.problem}`).join('; ');
+  const reasons = unusable.map((answer) => `${placeOf(answer)}: ${answer.problem}`).join('; ');
   return new PgquorumError('discovery_failed', reasons === '' ? what : `${what} (${reasons})`);
 }
 
@@ -146,7 +148,9 @@ function initialNames(databases: readonly Database[]): string[] {
     return /^[a-z]/.test(name) && !isAddress ? name : `n-${name}`;
   };
   const names = [false, true]
-    .flatMap((withPort) => [1, 2, 3].map((labels) => databases.map((one) => nameOf(one, labels, withPort))))
+    .flatMap((withPort) =>
+      [1, 2, 3].map((labels) => databases.map((database) => nameOf(database, labels, withPort))),
+    )
     .find((all) => new Set(all).size === all.length && all.every((name) => nodeNamePattern.test(name)));
   if (names === undefined)
     throw failed(

@@ -555,7 +555,7 @@ class IdentityWatch {
 
   async #ask(own: PeerIdentity, asked: readonly ClusterNode[]): Promise<Map<string, PeerFacts>> {
     for (const name of this.#reached.keys())
-      if (!asked.some((one) => one.name === name)) await this.#drop(name);
+      if (!asked.some((node) => node.name === name)) await this.#drop(name);
     const found = new Map<string, PeerFacts>();
     await Promise.all(
       asked.map(async (peer) => {

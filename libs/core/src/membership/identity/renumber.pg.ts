@@ -151,7 +151,7 @@ async function recoverHistory(client: pg.Client, adoptFromPeers: () => Promise<v
         log,
         reason,
         // Positions in a topic stay valid, even if the node was restored.
-        phase: log === 'wal' || fresh.rows.some((one) => one.origin === origin) ? 'noting' : 'copying',
+        phase: log === 'wal' || fresh.rows.some((row) => row.origin === origin) ? 'noting' : 'copying',
         synced: null,
         again: true,
         wentBack: true,

@@ -33,7 +33,7 @@ export async function createAttachedSchemas(
   const model = (nodes.find(({ joining }) => joining !== true) ?? nodes[0]!).address;
   await using sessions = sessionsOn([
     model,
-    ...nodes.map(({ address }) => address).filter((one) => one !== model),
+    ...nodes.map(({ address }) => address).filter((address) => address !== model),
     joiner,
   ]);
   const collections = await listCollections(await sessions.on(model.name));

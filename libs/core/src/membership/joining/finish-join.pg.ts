@@ -228,12 +228,12 @@ async function vectorIndexes(
       fromAny([other], (peer) => transaction(peer, () => vectorIndexesOf(peer, attached))),
     ),
   );
-  const answers = asked.flatMap((one) =>
-    one.status === 'fulfilled' ? [Map.groupBy(one.value, ({ table }) => quoteTable(table))] : [],
+  const answers = asked.flatMap((outcome) =>
+    outcome.status === 'fulfilled' ? [Map.groupBy(outcome.value, ({ table }) => quoteTable(table))] : [],
   );
-  if (answers.length === 0) throw asked.find((one) => one.status === 'rejected')!.reason;
-  const tables = new Set(answers.flatMap((one) => [...one.keys()]));
-  return [...tables].flatMap((table) => answers.find((one) => one.has(table))!.get(table)!);
+  if (answers.length === 0) throw asked.find((outcome) => outcome.status === 'rejected')!.reason;
+  const tables = new Set(answers.flatMap((answer) => [...answer.keys()]));
+  return [...tables].flatMap((table) => answers.find((answer) => answer.has(table))!.get(table)!);
 }
 
 /**

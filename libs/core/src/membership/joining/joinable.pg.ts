@@ -50,7 +50,7 @@ async function serverProblems({ joiner, nodes, needs }: JoinableOptions): Promis
   const report = await preflight({ ...needs, nodes: [...nodes.map(({ address }) => address), joiner] });
   const errors = report.findings.filter(({ severity }) => severity === 'error');
   const everywhere = (check: string): boolean =>
-    nodes.every(({ name }) => errors.some((one) => one.node === name && one.check === check));
+    nodes.every(({ name }) => errors.some((error) => error.node === name && error.check === check));
   return errors
     .filter(({ node, check }) => node === joiner.name && !everywhere(check))
     .map(({ seen, why, fix }) => {
@@ -177,7 +177,7 @@ async function tableProblems(
   if (here.table === null) {
     const { schema, others } = await missingFor(client, like);
     const first = others.map(
-      (one) => `${here.node} has no ${one}, which ${target} needs: create it on ${here.node}`,
+      (object) => `${here.node} has no ${object}, which ${target} needs: create it on ${here.node}`,
     );
     const before = schema ? `create schema ${quoteName(like.schema)}; ` : '';
     const statements = before + creation(like, sequences, here.node);
@@ -186,7 +186,8 @@ async function tableProblems(
   if (here.table.collection === table.collection) return []; // its registration was interrupted
   return [
     ...tableDifferences(like, here.table).map(
-      (one) => `${target} on ${here.node} differs from the table on ${inspected[0]!.node}: ${one}`,
+      (difference) =>
+        `${target} on ${here.node} differs from the table on ${inspected[0]!.node}: ${difference}`,
     ),
     ...(here.table.hasRows
       ? [`${target} on ${here.node} has rows, but a joining node must have none (truncate ${target})`]

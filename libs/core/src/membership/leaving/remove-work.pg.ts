@@ -284,8 +284,8 @@ class Removal implements AsyncDisposable {
     const command = { kind: 'begin-removal', name: node, lost, job: this.#job.id } as const;
     try {
       // Update the topology first: a node may have finished joining a moment ago.
-      for (const one of survivors)
-        await on(one, async (client) => proposeOwnState(store, client, await store.read()));
+      for (const survivor of survivors)
+        await on(survivor, async (client) => proposeOwnState(store, client, await store.read()));
       await store.decide(command, this.#given.by);
     } catch (cause) {
       if (!lost || !hasCode(cause, 'replicas_unavailable')) throw cause;

@@ -57,9 +57,9 @@ const refused = (detail: string): PgquorumError => new PgquorumError('pg_upgrade
 export async function prepareForPgUpgrade(options: PrepareOptions): Promise<PreparedNode> {
   await using sessions = new Sessions(await findNodes(options), connection);
   const open = await sessions.onAll('to prepare a node for pg_upgrade');
-  const all = await awaitAll(open.map((one) => identify(one, options.cluster)));
+  const all = await awaitAll(open.map((session) => identify(session, options.cluster)));
   const own = all.find(({ node }) => node.name === options.node)!;
-  const peers = all.filter((one) => one !== own);
+  const peers = all.filter((candidate) => candidate !== own);
   for (const { node, client } of peers)
     if ((await readPreparation(client)) !== null)
       throw refused(`node ${node.name} is prepared already: upgrade one node at a time`);

@@ -290,7 +290,7 @@ async function readObjects(client: pg.Client, { hasSchema }: Catalog): Promise<O
     : [];
   const collections = isReadable ? await rowsOf<CollectionFact>(collectionsSql) : [];
   const ofOthers = collections.filter(({ owned }) => !owned);
-  const notOwned = await refused(client, ofOthers, (one) => trials.ownRelation(tableOf(one)));
+  const notOwned = await refused(client, ofOthers, (collection) => trials.ownRelation(tableOf(collection)));
   const objects = await rowsOf<ServerFacts['foreignObjects'][number]>(foreignSql);
   const tables = await rowsOf<ServerFacts['foreignTables'][number]>(
     foreignTablesSql,
@@ -302,7 +302,7 @@ async function readObjects(client: pg.Client, { hasSchema }: Catalog): Promise<O
   return {
     initialized,
     inDoubt: showsDoubts ? await rowsOf<DoubtFact>(inDoubtSql) : [],
-    collections: collections.map((one) => ({ ...one, owned: !notOwned.includes(one) })),
+    collections: collections.map((collection) => ({ ...collection, owned: !notOwned.includes(collection) })),
     foreignObjects: await refused(client, objects, ({ kind, name }) =>
       ['table', 'view', 'sequence'].includes(kind)
         ? trials.ownRelation(name)

@@ -225,11 +225,11 @@ test('the setup script allows prepared transactions only if the server must be r
       wal_level: { value: walLevel, source: 'default' },
       max_prepared_transactions: { value: '0', source: 'default' },
     };
-    const one = node(1, { settings });
+    const inspection = node(1, { settings });
     return setupOf(
       { name: 'n1', url: 'postgres://a@b/c', zone: 'z', weight: 1 },
-      one,
-      report([one]).findings,
+      inspection,
+      report([inspection]).findings,
     );
   };
   expect(setup('logical')).toMatchObject({ script: null, restart: 'no' });

@@ -53,7 +53,9 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
     ]),
     ...vectors(reached),
     ...together(reached, needs),
-  ].map((one) => atProvider(reached.find(({ name }) => name === one.node)?.facts.provider ?? null, one));
+  ].map((found) =>
+    atProvider(reached.find(({ name }) => name === found.node)?.facts.provider ?? null, found),
+  );
   return {
     ok: findings.every(({ severity }) => severity !== 'error'),
     nodes: inspections.map((inspection) => ({

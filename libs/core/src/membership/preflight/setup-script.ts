@@ -75,14 +75,15 @@ export function setupOf(node: NodeAddress, inspection: Inspection, findings: rea
       ' ',
     ),
     ...fix!.statements.map(
-      (one) => `${fix!.as === 'administrator' && optionalRights.has(check) ? ifPermitted(one) : one};`,
+      (statement) =>
+        `${fix!.as === 'administrator' && optionalRights.has(check) ? ifPermitted(statement) : statement};`,
     ),
   ]);
   const connect = `\\connect ${quoteName(inspection.facts.database)}`;
   return {
     script: fixed.length === 0 ? null : [stopOnError, connect, ...lines].join('\n'),
     restart: restarts ? 'yes' : 'no',
-    others: findings.filter((one) => !fixed.includes(one) && one.severity !== 'advice'),
+    others: findings.filter((finding) => !fixed.includes(finding) && finding.severity !== 'advice'),
   };
 }
 

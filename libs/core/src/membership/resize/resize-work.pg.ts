@@ -76,8 +76,8 @@ function stepsOf(
   const { nodes } = place;
   const takers = [...add.flatMap(({ name, withoutShards }) => (withoutShards ? [] : name)), ...giveShards];
   const adding = add.map((node, at) => (inner: Inner) => {
-    const given = { ...node, withoutShards: node.withoutShards ?? 'joining' };
-    return works.add({ ...inner, arguments: given, secret: job.secret[at]! }, place);
+    const args = { ...node, withoutShards: node.withoutShards ?? 'joining' };
+    return works.add({ ...inner, arguments: args, secret: job.secret[at]! }, place);
   });
   const filling = async (inner: Inner): Promise<unknown> => {
     if (!inner.isRollback) await placeNodes(nodes, { names: takers, from: 'any', to: null }, by);
@@ -87,8 +87,8 @@ function stepsOf(
     // Skip a node that is already gone. It may have been declared lost meanwhile.
     if (inner.checkpoint === null && !nodes.some(({ name }) => name === node)) return null;
     if (!inner.isRollback) await placeNodes(nodes, { names: remove, from: null, to: 'leaving' }, by);
-    const given = { node, lost: false, despite: null, topics: 'keep', by } as const;
-    return works.remove({ ...inner, arguments: given, secret: undefined }, place);
+    const args = { node, lost: false, despite: null, topics: 'keep', by } as const;
+    return works.remove({ ...inner, arguments: args, secret: undefined }, place);
   });
   return [...adding, ...(takers.length > 0 ? [filling] : []), ...removing];
 }

@@ -180,7 +180,7 @@ export async function setUp(options: InitOptions, surveyed: Survey): Promise<Clu
     );
     const topology = newestOf(found.map((entry) => entry.topology));
     if (!sameNames(nodeAddresses(topology, options.nodes, options.adding), addresses)) return null;
-    const places = open.map((one, at) => ({ ...one, ...judged(found[at]!, topology, options) }));
+    const places = open.map((session, at) => ({ ...session, ...judged(found[at]!, topology, options) }));
     for (const { problem } of places) if (problem !== null) throw problem;
     await withWatchdog(open, () =>
       awaitAll(

@@ -47,7 +47,8 @@ export async function joinNode({ like, ...options }: JoinOptions): Promise<void>
   await dryRun(like, () =>
     transaction(client, async () => {
       // The tables of the other node must stay as they are while they are copied.
-      for (const one of [like, client]) await lockBriefly(one, () => lockCollections(one));
+      for (const nodeClient of [like, client])
+        await lockBriefly(nodeClient, () => lockCollections(nodeClient));
       for (const decided of (await readTopology(like)).collections.values())
         await reconcileCollection(client, decided, { node: joiner.name, when: 'joining', like });
       failpoint('join-collections-made');

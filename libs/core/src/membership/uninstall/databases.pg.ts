@@ -70,12 +70,12 @@ export async function findDatabases(options: FindOptions): Promise<Databases> {
       return [];
     });
   const listed = await readAll(nodes);
-  const topology = newestOf([noTopology, ...listed.map((one) => one.topology)]);
+  const topology = newestOf([noTopology, ...listed.map((database) => database.topology)]);
   requireUsable(topology);
   const members = presentNodes(topology);
   const isMember = ({ name }: { readonly name: string }): boolean =>
     topology.index === 0 || members.some((member) => member.name === name);
-  const further = members.filter(({ name }) => !nodes.some((one) => one.name === name));
+  const further = members.filter(({ name }) => !nodes.some((node) => node.name === name));
   if (force && listed.length > 0) {
     skipped.push(...further.map(({ name }) => ({ name, why: 'it is not in PGQUORUM_NODES' })));
     return { topology, all: listed, skipped };
@@ -90,7 +90,7 @@ export async function findDatabases(options: FindOptions): Promise<Databases> {
       `${down.why}; it may have rows that the other nodes lack: start it, or remove it from the cluster`,
     );
   // Leave removed nodes alone. Such a node may have come back with writes that no other node has.
-  const isForeign = (one: Database): boolean => !isMember(one) && one.kind !== 'plain';
+  const isForeign = (database: Database): boolean => !isMember(database) && database.kind !== 'plain';
   skipped.push(...listed.filter(isForeign).map(({ name }) => ({ name, why: 'it is not a member' })));
   return { topology, all: [...added, ...listed.filter(isMember)], skipped };
 }

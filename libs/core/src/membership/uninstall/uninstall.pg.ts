@@ -90,9 +90,9 @@ export async function uninstall(options: UninstallOptions): Promise<UninstallRep
 
 /** Opens the nodes that an interrupted uninstall has closed to writes. Skips nodes that do not answer. */
 export async function cancelUninstall(
-  given: Omit<UninstallOptions, 'force' | 'dryRun'>,
+  request: Omit<UninstallOptions, 'force' | 'dryRun'>,
 ): Promise<{ readonly opened: readonly string[]; readonly skipped: Databases['skipped'] }> {
-  const options = { ...given, withoutDown: true };
+  const options = { ...request, withoutDown: true };
   const found = await findDatabases(options);
   const plain = found.all.find(({ kind, isFlagged }) => kind === 'plain' && isFlagged);
   if (plain !== undefined)
@@ -183,10 +183,10 @@ class Uninstall {
     const open = await sessions.onAll();
     const nodes = nodesAmong(open, this.#found);
     const databases: UninstalledDatabase[] = [];
-    for (const [at, one] of open.entries()) {
-      const { name, client } = one;
+    for (const [at, session] of open.entries()) {
+      const { name, client } = session;
       const wasInstalled = all[at]!.kind !== 'plain';
-      if (wasInstalled) await refuseDependents(one);
+      if (wasInstalled) await refuseDependents(session);
       const kept = wasInstalled ? await dryRun(client, () => keepValues(client)) : [];
       databases.push({ name, wasInstalled, kept, originsLeft: [] });
     }
@@ -209,13 +209,15 @@ class Uninstall {
   async #compare(nodes: readonly Open[]): Promise<void> {
     const { all, topology } = this.#found;
     const holders = presentNodes(topology).filter(({ role }) => role !== 'witness');
-    const lacking = holders.find(({ name }) => all.find((one) => one.name === name)!.kind !== 'node');
+    const lacking = holders.find(
+      ({ name }) => all.find((database) => database.name === name)!.kind !== 'node',
+    );
     if (lacking !== undefined)
       throw refusedUnlessForced(
         'rows',
         `the database of ${lacking.name} is no node any more, so it cannot be compared: declare the node lost`,
       );
-    for (const one of nodes) await requireComplete(one, topology);
+    for (const node of nodes) await requireComplete(node, topology);
     for (const table of this.#tables) {
       await this.#options.onStep?.(`comparing ${table.collection} on all nodes`);
       const drain = await Drain.on(nodes, table, ofUninstall);
@@ -256,12 +258,12 @@ class Uninstall {
     const { cluster, onStep } = this.#options;
     const written = this.#isDecided ? [] : await this.#decide(nodesAmong(open, this.#found));
     const databases: UninstalledDatabase[] = [];
-    for (const [at, one] of open.entries()) {
+    for (const [at, session] of open.entries()) {
       const wasInstalled = this.#found.all[at]!.kind !== 'plain';
-      if (wasInstalled) await onStep?.(`removing pgquorum from ${one.name}`);
-      const kept = wasInstalled ? await whileLocked(this.#options, () => strip(one)) : [];
-      await sweep(one.client, cluster, one.name);
-      databases.push({ name: one.name, wasInstalled, kept, originsLeft: [] });
+      if (wasInstalled) await onStep?.(`removing pgquorum from ${session.name}`);
+      const kept = wasInstalled ? await whileLocked(this.#options, () => strip(session)) : [];
+      await sweep(session.client, cluster, session.name);
+      databases.push({ name: session.name, wasInstalled, kept, originsLeft: [] });
     }
     // Drop slots and origins a second time. Only now is it certain that no process has work left on any node.
     for (const [at, { client, name }] of open.entries())
@@ -331,7 +333,7 @@ class Uninstall {
 
   async #drain(nodes: readonly Open[]): Promise<void> {
     if (this.#options.force !== true)
-      for (const one of nodes) await requireComplete(one, this.#found.topology);
+      for (const node of nodes) await requireComplete(node, this.#found.topology);
     await awaitAll(
       this.#tables.map(async (table) => {
         const drain = await Drain.on(nodes, table, ofUninstall);

@@ -196,7 +196,7 @@ async function retire(name: string, { nodes, by }: WitnessOptions): Promise<Topo
   const topology = await store.read();
   const witness = nodeNamed(topology, name);
   if (witness?.role !== 'witness') throw new PgquorumError('node_not_found', `witness ${name}`);
-  const answers = (member: number): boolean => reached.some((one) => one.member === member);
+  const answers = (member: number): boolean => reached.some((status) => status.member === member);
   // No row depends on a witness. So if only witnesses are missing, the nodes may go on without a majority.
   const holders = presentNodes(topology).filter(
     ({ role, change }) => role !== 'witness' && change !== 'lost',

@@ -74,7 +74,7 @@ test('what is received is before what follows it, on both sides', () => {
       const here = Hlc.fromMs(a);
       const there = Hlc.fromMs(b);
       const next = here.receive(there, now);
-      for (const one of [here, there]) expect(next.compare(one)).toBeGreaterThan(0);
+      for (const earlier of [here, there]) expect(next.compare(earlier)).toBeGreaterThan(0);
       expect(next.compare(there.receive(here, now))).toBe(0);
     }),
   );

@@ -30,7 +30,7 @@ test('merging is commutative, associative and idempotent, and the least that is 
       expect(both.compare(b.merge(a))).toBe('equal');
       expect(both.merge(c).compare(a.merge(b.merge(c)))).toBe('equal');
       expect(a.merge(a)).toBe(a);
-      for (const one of [a, b]) expect(['before', 'equal']).toContain(one.compare(both));
+      for (const input of [a, b]) expect(['before', 'equal']).toContain(input.compare(both));
       const ac = a.compare(c);
       const bc = b.compare(c);
       if (ac !== 'after' && ac !== 'concurrent' && bc !== 'after' && bc !== 'concurrent')
@@ -78,8 +78,8 @@ test('pruning retired nodes keeps the order between clocks that include what all
   fc.assert(
     fc.property(clock, clock, clock, fc.subarray([1, 2, 3, 4]), (stable, x, y, retired) => {
       // Retired nodes no longer write, so no clock has a higher counter for them than `stable`.
-      const include = (one: VectorClock) => {
-        const merged = { ...stable.merge(one).counters };
+      const include = (original: VectorClock) => {
+        const merged = { ...stable.merge(original).counters };
         for (const node of retired) merged[node] = stable.get(node);
         return new VectorClock(merged);
       };
@@ -89,7 +89,7 @@ test('pruning retired nodes keeps the order between clocks that include what all
       const pb = b.prune({ retired, stable });
       expect(pa.compare(pb)).toBe(a.compare(b));
       for (const node of retired) expect(pa.get(node)).toBe(0);
-      for (const node of [1, 2, 3, 4].filter((one) => !retired.includes(one)))
+      for (const node of [1, 2, 3, 4].filter((number) => !retired.includes(number)))
         expect(pa.get(node)).toBe(a.get(node));
     }),
   );
@@ -106,10 +106,10 @@ test('an entry that some replica has not seen yet stays, retired or not', () => 
 });
 
 test('JSON is one small object, and what is no clock is refused', () => {
-  const one = new VectorClock({ 10: 2, 9: 1, 3: 0 });
-  expect(JSON.stringify(one)).toBe('{"9":1,"10":2}');
-  expect(VectorClock.fromJSON(JSON.parse(JSON.stringify(one)))).toEqual(one);
-  expect(String(one)).toBe('9.1 10.2');
+  const sample = new VectorClock({ 10: 2, 9: 1, 3: 0 });
+  expect(JSON.stringify(sample)).toBe('{"9":1,"10":2}');
+  expect(VectorClock.fromJSON(JSON.parse(JSON.stringify(sample)))).toEqual(sample);
+  expect(String(sample)).toBe('9.1 10.2');
   for (const wrong of [
     null,
     [],
@@ -130,9 +130,9 @@ test('goes through the protobuf message of the change log, with counters of more
   const type = protobuf
     .parse(readFileSync(file, 'utf8'), { keepCase: false })
     .root.lookupType('pgquorum.v1.Clock');
-  const one = new VectorClock({ 1: 5, 70000: Number.MAX_SAFE_INTEGER });
-  const bytes = type.encode(type.fromObject(one.toProto())).finish();
+  const sample = new VectorClock({ 1: 5, 70000: Number.MAX_SAFE_INTEGER });
+  const bytes = type.encode(type.fromObject(sample.toProto())).finish();
   for (const options of [{ longs: String }, { longs: Number }])
-    expect(VectorClock.fromProto(type.toObject(type.decode(bytes), options) as never)).toEqual(one);
+    expect(VectorClock.fromProto(type.toObject(type.decode(bytes), options) as never)).toEqual(sample);
   expect(VectorClock.fromProto({}).counters).toEqual({});
 });

@@ -67,7 +67,8 @@ export class VectorClock {
   static meet(clocks: readonly VectorClock[]): VectorClock {
     const [first, ...others] = clocks;
     const entries = Object.entries(first?.counters ?? {}).map(
-      ([node, counter]) => [node, Math.min(counter, ...others.map((one) => one.get(Number(node))))] as const,
+      ([node, counter]) =>
+        [node, Math.min(counter, ...others.map((clock) => clock.get(Number(node))))] as const,
     );
     return new VectorClock(Object.fromEntries(entries));
   }

@@ -68,7 +68,7 @@ export function foldable(incarnations: Incarnations): PendingRequest[] {
     for (const request in k)
       pending.set(request, pending.has(request) ? null : { request, incarnation, ...k[request]! });
   }
-  return [...pending.values()].filter((one) => one !== null);
+  return [...pending.values()].filter((request) => request !== null);
 }
 
 interface Counted {

@@ -12,7 +12,7 @@ import { valueOf, valuesOf } from './values.ts';
 
 const cases = JSON.parse(readFileSync(join(projectRoot, goldenFile), 'utf8')) as GoldenCase[];
 
-test.each(cases.map((one) => ({ name: one.name, one })))('$name', ({ one }) => {
+test.each(cases.map((goldenCase) => ({ name: goldenCase.name, one: goldenCase })))('$name', ({ one }) => {
   const before = JSON.stringify(one.state ?? null);
   const parsed = parseOperations(one.operations, goldenFields);
   const result = parsed.ok

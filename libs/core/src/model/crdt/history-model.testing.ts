@@ -17,7 +17,7 @@ export function modelValues(history: CrdtHistory, known: ReadonlySet<number>): R
     stock: total(alive, 'stock'),
     title: title(history, alive),
     tags: sortElements(
-      new Set(alive.flatMap((event) => added(events, event).map((one) => JSON.stringify(one)))),
+      new Set(alive.flatMap((event) => added(events, event).map((element) => JSON.stringify(element)))),
     ),
   };
 }
@@ -84,7 +84,7 @@ function titleTimes(history: CrdtHistory): Map<number, bigint> {
   for (const { id, seen, what } of history.events) {
     if (what.kind !== 'operate' || !('title' in what.operations)) continue;
     const shown = inIncarnations(history.events.filter((earlier) => seen.has(earlier.id)));
-    const earlier = shown.flatMap((one) => times.get(one.id) ?? []);
+    const earlier = shown.flatMap((shownEvent) => times.get(shownEvent.id) ?? []);
     times.set(
       id,
       earlier.reduce((greatest, time) => (time >= greatest ? time + 1n : greatest), what.hlc),

@@ -61,12 +61,12 @@ const spread: readonly CrdtStep[] = Array.from({ length: 2 * nodes }, (_, at) =>
   to: (at + 1) % nodes,
 }));
 const steps = fc.oneof(
-  { weight: 20, arbitrary: step.map((one): readonly CrdtStep[] => [one]) },
+  { weight: 20, arbitrary: step.map((single): readonly CrdtStep[] => [single]) },
   { weight: 1, arbitrary: fc.constant(spread) },
 );
 const history = fc.array(steps, { minLength: 4, maxLength: 60, size: 'max' }).map((list) => {
   const played = new CrdtHistory(nodes);
-  for (const one of list.flat()) played.play(one);
+  for (const nextStep of list.flat()) played.play(nextStep);
   return played;
 });
 const pick = fc.nat({ max: 1_000_000 });
@@ -105,8 +105,8 @@ describe('on states that nodes reach', () => {
         expectSame(merge(both, a), both);
         expectSame(merge(both, b), both);
         // A merge that adds nothing must return the same object, because callers detect that case by identity.
-        for (const one of [a, b])
-          expect(merge(both, { ...one, crdt: structuredClone(one.crdt) }).crdt).toBe(both.crdt);
+        for (const state of [a, b])
+          expect(merge(both, { ...state, crdt: structuredClone(state.crdt) }).crdt).toBe(both.crdt);
         const all = merge(both, c);
         expectSame(merge(all, merge(b, c)), all);
       }),
@@ -136,7 +136,7 @@ describe('on states that nodes reach', () => {
       fc.property(history, (played) => {
         const all = played.current.reduce(merge);
         const before = valuesOf(all.crdt, historyFields);
-        for (const one of spread) played.play(one);
+        for (const nextStep of spread) played.play(nextStep);
         for (let at = 0; at < nodes; at += 1) played.play({ kind: 'fold', node: at });
         const after = played.current.reduce(merge);
         expect(foldable(incarnationsOf(after.crdt))).toEqual([]);
@@ -157,7 +157,10 @@ describe('on states that nodes reach', () => {
         for (const [dot, { ops = {}, f = {}, k = {} }] of Object.entries(incarnations)) {
           expect(dot === '0.0' || covers(seen, dotOf(dot))).toBe(true);
           expect(includes(seen, ops)).toBe(true);
-          for (const dots of [...Object.values(f['tags']?.s ?? {}), ...Object.values(k).map((one) => one.at)])
+          for (const dots of [
+            ...Object.values(f['tags']?.s ?? {}),
+            ...Object.values(k).map((request) => request.at),
+          ])
             expect(includes(seen, dots)).toBe(true);
         }
         expect(crdt === null || JSON.stringify(crdt) !== '{"0.0":{}}').toBe(true);
@@ -194,11 +197,11 @@ test('folding leaves alone what is not stable, not its own, or in two incarnatio
   const request = '0190b2a4-0000-7000-8000-000000000001';
   const k = { [request]: { at: { 1: 4, 2: 9 }, d: { likes: 2 } } };
   const all = { fields: historyFields, me: 1 as NodeNumber, stable: () => true };
-  const one = { '1.1': { k } };
-  expect(fold({ ...all, state: one })).toEqual({ '1.1': { f: { likes: { g: { 1: 2 } } } } });
-  expect(fold({ ...all, state: one, stable: () => false })).toBe(one);
-  expect(fold({ ...all, state: one, me: 2 as NodeNumber })).toBe(one);
-  expect(fold({ ...all, state: one, fields: {} })).toBe(one);
+  const state = { '1.1': { k } };
+  expect(fold({ ...all, state })).toEqual({ '1.1': { f: { likes: { g: { 1: 2 } } } } });
+  expect(fold({ ...all, state, stable: () => false })).toBe(state);
+  expect(fold({ ...all, state, me: 2 as NodeNumber })).toBe(state);
+  expect(fold({ ...all, state, fields: {} })).toBe(state);
   const two = { '1.1': { k }, '2.2': { k: { [request]: { at: { 3: 1 }, d: { likes: 2 } } } } };
   expect(fold({ ...all, state: two })).toBe(two);
   const full = { '1.1': { k, f: { likes: { g: { 1: Number.MAX_SAFE_INTEGER } } } } };

@@ -24,11 +24,11 @@ function histories<T extends Mergeable<T>, D>(
     const current = Array.from({ length: nodes }, (_, at) => create(at + 1));
     const states = [...current];
     const done: D[] = [];
-    for (const one of steps) {
-      const old = current[one.node]!;
-      const next = 'from' in one ? old.merge(current[one.from]!) : act(old, one.done);
-      if (!('from' in one)) done.push(one.done);
-      current[one.node] = next;
+    for (const nextStep of steps) {
+      const old = current[nextStep.node]!;
+      const next = 'from' in nextStep ? old.merge(current[nextStep.from]!) : act(old, nextStep.done);
+      if (!('from' in nextStep)) done.push(nextStep.done);
+      current[nextStep.node] = next;
       states.push(next);
     }
     return { states, done, all: current.reduce((a, b) => a.merge(b)) };
@@ -41,7 +41,7 @@ function laws<T extends Mergeable<T>, D>(
 ): void {
   const triple = fc
     .tuple(played, fc.nat(), fc.nat(), fc.nat())
-    .map(([{ states }, ...at]) => at.map((one) => states[one % states.length]!));
+    .map(([{ states }, ...at]) => at.map((index) => states[index % states.length]!));
   const same = (a: T, b: T) => expect(a.toJSON()).toEqual(b.toJSON());
   test(`${name}: merging is commutative, associative and idempotent, and keeps what is in`, () => {
     fc.assert(
@@ -170,7 +170,9 @@ describe('OrSet', () => {
         const after = add ? before.add(value) : before.remove(value);
         expect(after.has(value)).toBe(add);
         expect(after.values).toEqual(
-          add ? new OrSet(9).merge(before).add(value).values : before.values.filter((one) => one !== value),
+          add
+            ? new OrSet(9).merge(before).add(value).values
+            : before.values.filter((element) => element !== value),
         );
         // Merging with the earlier state neither brings a removed element back nor loses an added one.
         expect(before.merge(after).has(value)).toBe(add);
@@ -186,7 +188,7 @@ describe('OrSet', () => {
   });
 
   test('sorts booleans, numbers and texts, comes back out of its JSON, and refuses what is no element', () => {
-    const set = (['b', 'a', 10, 9, true] as const).reduce((all, one) => all.add(one), new OrSet(1));
+    const set = (['b', 'a', 10, 9, true] as const).reduce((all, element) => all.add(element), new OrSet(1));
     expect(set.values).toEqual([true, 9, 10, 'a', 'b']);
     expect(new OrSet(2, JSON.parse(JSON.stringify(set)) as never).remove('a').values).toEqual([
       true,

@@ -108,11 +108,11 @@ function spreadOf(
  */
 function fillFromOthers(set: Draft, all: readonly Draft[], vacancies: Vacancies): boolean {
   if (vacancies(set.nodes) === 0) return false;
-  for (const given of [undefined, ...set.nodes.toReversed()])
-    for (const other of all.filter((one) => one !== set))
+  for (const offered of [undefined, ...set.nodes.toReversed()])
+    for (const other of all.filter((candidate) => candidate !== set))
       for (const taken of other.nodes.toReversed()) {
-        const own = [...set.nodes.filter((node) => node !== given), taken];
-        const theirs = [...other.nodes.filter((node) => node !== taken), ...(given ? [given] : [])];
+        const own = [...set.nodes.filter((node) => node !== offered), taken];
+        const theirs = [...other.nodes.filter((node) => node !== taken), ...(offered ? [offered] : [])];
         if (vacancies(own) >= vacancies(set.nodes) || vacancies(theirs) > vacancies(other.nodes)) continue;
         set.nodes = own;
         other.nodes = theirs;

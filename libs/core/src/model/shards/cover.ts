@@ -76,7 +76,7 @@ function greedy(wanted: readonly Held[], nodes: readonly string[]): readonly str
   let left = wanted;
   while (left.length > 0) {
     const gain = (name: string): number => left.filter(({ by }) => by.includes(name)).length;
-    const best = nodes.reduce((one, other) => (gain(other) > gain(one) ? other : one));
+    const best = nodes.reduce((leading, other) => (gain(other) > gain(leading) ? other : leading));
     chosen.push(best);
     left = left.filter(({ by }) => !by.includes(best));
   }

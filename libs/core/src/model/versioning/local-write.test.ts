@@ -39,7 +39,7 @@ test('a write has seen all that its node had, closes open losers, and forgets th
   const { state, superseded } = writeLocally(both, write({ drawn: 8 }));
   expect(state.winner.version).toMatchObject({ clock: { 1: 8, 2: 3 }, request: null });
   expect(state.losers).toEqual([]);
-  expect(superseded).toEqual(both.losers.map((one) => one.version.dot));
+  expect(superseded).toEqual(both.losers.map((loser) => loser.version.dot));
 });
 
 describe('the hlc', () => {

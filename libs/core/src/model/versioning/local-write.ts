@@ -74,7 +74,7 @@ export function writeLocally<R>(state: KeyState<R>, write: LocalWrite<R>): Local
   };
   return {
     state: { winner: { version, row: write.row }, seen: clock, losers: [] },
-    superseded: state.losers.map((one) => one.version.dot),
+    superseded: state.losers.map((loser) => loser.version.dot),
     sequence: counter,
   };
 }

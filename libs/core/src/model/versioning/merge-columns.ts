@@ -71,9 +71,10 @@ export function mergeColumns(
   };
   // Two attempts of one request count as one write. So a value that only the losing attempt wrote causes no conflict.
   const tries = versions.filter(
-    ({ request }, at) => request !== null && versions.findIndex((one) => one.request === request) < at,
+    ({ request }, at) =>
+      request !== null && versions.findIndex((version) => version.request === request) < at,
   );
-  const isTry = (dot: Dot): boolean => tries.some((one) => sameDot(one.dot, dot));
+  const isTry = (dot: Dot): boolean => tries.some((version) => sameDot(version.dot, dot));
   const [first, ...others] = versions.map((version, from): Side => {
     const { base, rivals, set, cells } = columnsOf(version);
     return { ...version, state: { base, ...(rivals && { rivals }), set, cells }, from, sources: new Map() };
@@ -108,8 +109,8 @@ const isSameEpoch = (a: Side, b: Side): boolean => a.epoch === b.epoch;
 function areRelated(a: Side, b: Side, { counters }: MergeRules): boolean {
   if (a.deleted || b.deleted) return false;
   if (a.state.base === b.state.base) return true;
-  const isKnownOrNew = (one: Side, to: Side): boolean =>
-    basesOf(one).every((base) => basesOf(to).includes(base) || !covers(to.clock, parseStamp(base)));
+  const isKnownOrNew = (side: Side, to: Side): boolean =>
+    basesOf(side).every((base) => basesOf(to).includes(base) || !covers(to.clock, parseStamp(base)));
   return counters.length > 0 && isKnownOrNew(a, b) && isKnownOrNew(b, a);
 }
 
@@ -204,7 +205,10 @@ const isTime = (column: string, { updatedAt }: MergeRules): boolean =>
  * Groups the columns that must be taken from the same version. Each column is in exactly one of the returned groups.
  */
 function groupsOf(columns: readonly string[], rules: MergeRules): (readonly string[])[] {
-  const groups = [...rules.groups, rules.mergesRows ? columns.filter((one) => !isTime(one, rules)) : []];
+  const groups = [
+    ...rules.groups,
+    rules.mergesRows ? columns.filter((column) => !isTime(column, rules)) : [],
+  ];
   let joined = columns.map((column) => [column]);
   for (const tied of groups) {
     const isTied = (group: readonly string[]): boolean => group.some((column) => tied.includes(column));

@@ -81,9 +81,9 @@ const shown = (state: KeyState<Row>) => ({
   seen: state.seen,
   // The row of an undone operation is not compared. It comes from the node that found the conflict, so it may differ.
   losers: Object.fromEntries(
-    state.losers.map((one) => [
-      dotText(one.version.dot),
-      isOperation(one.version) ? 'an operation' : one.row,
+    state.losers.map((loser) => [
+      dotText(loser.version.dot),
+      isOperation(loser.version) ? 'an operation' : loser.row,
     ]),
   ),
 });
@@ -91,7 +91,7 @@ const expectSame = (a: KeyState<Row>, b: KeyState<Row>) => expect(shown(a)).toEq
 
 function expectInvariants(state: KeyState<Row>): void {
   const versions = versionsOf(state)
-    .map((one) => one.version)
+    .map((stamped) => stamped.version)
     .filter((version) => !isOperation(version));
   for (const version of versions) {
     expect(includes(state.seen, version.clock)).toBe(true);
@@ -182,9 +182,9 @@ describe.each([
       fc.property(triple, ({ a, b, requests }) => {
         const both = mergeStates(a, b, requests);
         expect(includes(both.seen, a.seen)).toBe(true);
-        for (const one of versionsOf(both).filter(({ version }) => !isOperation(version)))
-          if (covers(a.seen, one.version.dot))
-            expect(versionsOf(a).some((other) => sameDot(other.version.dot, one.version.dot))).toBe(true);
+        for (const stamped of versionsOf(both).filter(({ version }) => !isOperation(version)))
+          if (covers(a.seen, stamped.version.dot))
+            expect(versionsOf(a).some((other) => sameDot(other.version.dot, stamped.version.dot))).toBe(true);
         if (a.winner !== null)
           expect(compareVersions(both.winner!.version, a.winner.version)).toBeGreaterThanOrEqual(0);
       }),
@@ -214,10 +214,12 @@ describe.each([
         const history = play(nodes, list);
         for (const { old, write } of history.replaced) {
           expect(includes(write.clock, old.seen)).toBe(true);
-          for (const one of versionsOf(old)) expect(compareVersions(write, one.version)).toBeGreaterThan(0);
+          for (const stamped of versionsOf(old))
+            expect(compareVersions(write, stamped.version)).toBeGreaterThan(0);
           for (const state of history.states) {
             if (!covers(state.seen, write.dot)) continue;
-            for (const one of versionsOf(state)) expect(covers(old.seen, one.version.dot)).toBe(false);
+            for (const stamped of versionsOf(state))
+              expect(covers(old.seen, stamped.version.dot)).toBe(false);
           }
         }
       }),
@@ -267,8 +269,8 @@ describe('derived writes', () => {
     fc.assert(
       fc.property(steps, (list) => {
         const { published, writes } = play(nodes, list);
-        const isOpen = (one: Stamped<Row>): boolean =>
-          writes.every((other) => other === one || !covers(other.version.clock, one.version.dot));
+        const isOpen = (write: Stamped<Row>): boolean =>
+          writes.every((other) => other === write || !covers(other.version.clock, write.version.dot));
         const open = writes.filter(isOpen).toSorted((a, b) => compareVersions(b.version, a.version));
         const end = endOf(published);
         expect(rowsOf(end).toSorted()).toEqual(open.map(({ row }) => row).toSorted());
@@ -330,21 +332,21 @@ describe('on states that merely keep the invariants', () => {
         { minLength: 1, maxLength: 9 },
       )
       .map((list) =>
-        list.map((one, at): Stamped<Row> => {
+        list.map((drawn, at): Stamped<Row> => {
           const dot = { origin: ((at % 3) + 1) as NodeNumber, counter: Math.floor(at / 3) + 1 };
           const clock: Clock = {
             ...Object.fromEntries(
-              one.clock.map((counter, index) => [index + 1, counter]).filter(([, counter]) => counter! > 0),
+              drawn.clock.map((counter, index) => [index + 1, counter]).filter(([, counter]) => counter! > 0),
             ),
             [dot.origin]: dot.counter,
           };
           const version: Version = {
-            epoch: BigInt(one.epoch) as Epoch,
-            hlc: BigInt(one.hlc) as HlcValue,
+            epoch: BigInt(drawn.epoch) as Epoch,
+            hlc: BigInt(drawn.hlc) as HlcValue,
             dot,
             clock,
             deleted: false,
-            request: one.request === null ? null : `request ${one.request}`,
+            request: drawn.request === null ? null : `request ${drawn.request}`,
             crdt: null,
           };
           return { version, row: dotText(dot) };
@@ -359,22 +361,22 @@ describe('on states that merely keep the invariants', () => {
   ): KeyState<Row> => {
     const chosen: Stamped<Row>[] = [];
     for (const at of choice) {
-      const one = versions[at % versions.length]!;
+      const candidate = versions[at % versions.length]!;
       if (
         chosen.every(
           (other) =>
-            other !== one &&
-            !covers(other.version.clock, one.version.dot) &&
-            !covers(one.version.clock, other.version.dot),
+            other !== candidate &&
+            !covers(other.version.clock, candidate.version.dot) &&
+            !covers(candidate.version.clock, other.version.dot),
         )
       )
-        chosen.push(one);
+        chosen.push(candidate);
     }
     chosen.sort((x, y) => compareVersions(y.version, x.version));
     return {
       winner: chosen[0] ?? null,
       losers: chosen.slice(1),
-      seen: chosen.reduce((seen, one) => join(seen, one.version.clock), extra),
+      seen: chosen.reduce((seen, stamped) => join(seen, stamped.version.clock), extra),
     };
   };
   const extra = fc.dictionary(fc.constantFrom('1', '2', '3'), fc.integer({ min: 1, max: 3 }), {
@@ -388,7 +390,7 @@ describe('on states that merely keep the invariants', () => {
         a: stateOf(versions, x, extras[0]),
         b: stateOf(versions, y, extras[1]),
         c: stateOf(versions, z, extras[2]),
-        requests: requestsOf(versions.map((one) => one.version)),
+        requests: requestsOf(versions.map((stamped) => stamped.version)),
       }));
 
   /** Two arbitrary states may each claim that the versions of the other are gone. The merge then throws an error. */

@@ -35,7 +35,7 @@ function write(
 
 const outcome = (state: KeyState<string>) => ({
   winner: state.winner && dotText(state.winner.version.dot),
-  losers: state.losers.map((one) => dotText(one.version.dot)).sort(),
+  losers: state.losers.map((loser) => dotText(loser.version.dot)).sort(),
   seen: state.seen,
 });
 
@@ -48,18 +48,18 @@ function* permutations<T>(items: readonly T[]): Generator<T[]> {
 /** Merges the writes one by one. Like a node, it knows only the requests of the writes that have arrived so far. */
 function deliver(writes: readonly Stamped<string>[]): KeyState<string> {
   let state: KeyState<string> = absentState;
-  writes.forEach((one, at) => {
+  writes.forEach((stamped, at) => {
     const requests: ReadonlyMap<string, readonly RequestWrite[]> = requestsOf(
       writes.slice(0, at + 1).map((other) => other.version),
     );
-    state = mergeStates(state, deltaState(one), requests);
+    state = mergeStates(state, deltaState(stamped), requests);
   });
   return state;
 }
 
 function expectOneOutcome(writes: readonly Stamped<string>[]) {
   const outcomes = [...permutations(writes)].map((order) => outcome(deliver(order)));
-  for (const one of outcomes) expect(one).toEqual(outcomes[0]);
+  for (const result of outcomes) expect(result).toEqual(outcomes[0]);
   return outcomes[0]!;
 }
 
@@ -123,7 +123,7 @@ describe('a request that was repeated on another node', () => {
       (order) =>
         outcome(
           order.reduce<KeyState<string>>(
-            (state, one) => mergeStates(state, deltaState(one), noRequests),
+            (state, stamped) => mergeStates(state, deltaState(stamped), noRequests),
             absentState,
           ),
         ).winner,
@@ -173,8 +173,8 @@ test('the kind of a conflict names the winner first', () => {
 
 test('rows with incarnations were both inserted if neither insert had seen the other, whatever else it saw', () => {
   const purged = { 1: 4, 2: 4, 3: 4 };
-  const alive = (one: Stamped<string>, incarnation: string): Version => ({
-    ...one.version,
+  const alive = (stamped: Stamped<string>, incarnation: string): Version => ({
+    ...stamped.version,
     crdt: { [incarnation]: {} },
   });
   const ours = write([1, 9], 2, purged);

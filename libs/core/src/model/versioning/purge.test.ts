@@ -208,7 +208,7 @@ test('no deleted or overwritten row comes back, no later write is held back, and
         })),
       );
       const unseen = writes.filter(
-        (one) => !writes.some((other) => other !== one && other.history.has(one.row)),
+        (write) => !writes.some((other) => other !== write && other.history.has(write.row)),
       );
       for (const { state, horizon, returned: rows } of places) {
         returned += rows.length;
@@ -218,7 +218,7 @@ test('no deleted or overwritten row comes back, no later write is held back, and
         expect(winner?.row ?? null).toBe(standing(places[0]!)?.row ?? null);
         if (winner !== null) expect(state.seen).toEqual(places[0]!.state.seen);
         expect(rowsOf(state.losers)).toEqual(rowsOf(places[0]!.state.losers));
-        for (const row of rows) expect(unseen.map((one) => one.row)).not.toContain(row);
+        for (const row of rows) expect(unseen.map((write) => write.row)).not.toContain(row);
       }
     }),
     { numRuns: 4000 },

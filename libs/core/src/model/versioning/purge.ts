@@ -164,7 +164,7 @@ export function admit<R>(
       seen = join(seen, state.seen);
     } else {
       // The greatest version of the state was purged, and so were the versions that lost to it.
-      for (const one of versionsOf(state)) if (!one.version.deleted) returned.push(one);
+      for (const stamped of versionsOf(state)) if (!stamped.version.deleted) returned.push(stamped);
     }
   }
   return { local: purged ? { winner: null, seen: {}, losers: [] } : local, states, returned };

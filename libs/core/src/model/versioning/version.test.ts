@@ -19,7 +19,12 @@ const version: fc.Arbitrary<Version> = fc
     request: null,
     crdt: null,
   }));
-const inOrder = (one: Version) => [Number(one.epoch), Number(one.hlc), one.dot.origin, one.dot.counter];
+const inOrder = (compared: Version) => [
+  Number(compared.epoch),
+  Number(compared.hlc),
+  compared.dot.origin,
+  compared.dot.counter,
+];
 
 test('versions are ordered by epoch, hlc, node and counter, in that order', () => {
   fc.assert(
@@ -50,10 +55,10 @@ test('the order as a text is the order of the versions, whatever the number of t
   const long = among(0n, 9n, 10n, 2n ** 63n - 1n);
   const wide = fc
     .tuple(version, long, long)
-    .chain(([one, epoch, hlc]) =>
+    .chain(([base, epoch, hlc]) =>
       fc
         .record({ origin: among(9, 10, 2 ** 32 - 1), counter: among(9, 10, Number.MAX_SAFE_INTEGER) })
-        .map((dot) => ({ ...one, epoch, hlc, dot }) as Version),
+        .map((dot) => ({ ...base, epoch, hlc, dot }) as Version),
     );
   const text = ({ epoch, hlc, dot }: Version): string =>
     versionOrder([String(epoch), String(hlc), dot.origin, String(dot.counter)]);

@@ -8,18 +8,18 @@ const hex = (key: string): string => createHash('sha256').update(key).digest('he
 
 describe('grants', () => {
   test('hold for the collections that they name, and for no others', () => {
-    const some = rights('vectors:read+vectors:write@docs+notes_*;vectors:read@other;cluster:read');
-    expect(some.has('vectors:write', 'docs')).toBe(true);
-    expect(some.has('vectors:write', 'notes_2024')).toBe(true);
-    expect(some.has('vectors:read', 'other')).toBe(true);
-    expect(some.has('vectors:write', 'other')).toBe(false);
-    expect(some.has('vectors:read', 'docs2')).toBe(false);
-    expect(some.has('vectors:read', 'notes')).toBe(false);
-    expect(some.has('vectors:read', '')).toBe(false);
-    expect(some.has('collections:admin', 'docs')).toBe(false);
-    expect(some.has('cluster:read')).toBe(true);
-    expect(some.has('topology:read')).toBe(false);
-    expect([some.knows('docs'), some.knows('else')]).toEqual([true, false]);
+    const granted = rights('vectors:read+vectors:write@docs+notes_*;vectors:read@other;cluster:read');
+    expect(granted.has('vectors:write', 'docs')).toBe(true);
+    expect(granted.has('vectors:write', 'notes_2024')).toBe(true);
+    expect(granted.has('vectors:read', 'other')).toBe(true);
+    expect(granted.has('vectors:write', 'other')).toBe(false);
+    expect(granted.has('vectors:read', 'docs2')).toBe(false);
+    expect(granted.has('vectors:read', 'notes')).toBe(false);
+    expect(granted.has('vectors:read', '')).toBe(false);
+    expect(granted.has('collections:admin', 'docs')).toBe(false);
+    expect(granted.has('cluster:read')).toBe(true);
+    expect(granted.has('topology:read')).toBe(false);
+    expect([granted.knows('docs'), granted.knows('else')]).toEqual([true, false]);
   });
 
   test('for some collections are none for all of them', () => {
@@ -29,11 +29,11 @@ describe('grants', () => {
   });
 
   test('with a star are all capabilities, with collections only those of collections', () => {
-    expect(allCapabilities.every((one) => rights('*').has(one, 'docs'))).toBe(true);
+    expect(allCapabilities.every((capability) => rights('*').has(capability, 'docs'))).toBe(true);
     expect(rights('*@docs').has('collections:admin', 'docs')).toBe(true);
     expect(rights('*@docs').has('cluster:read', 'docs')).toBe(false);
     expect(rights('*@*').has('vectors:read', 'docs')).toBe(true);
-    expect(allCapabilities.some((one) => Rights.none.has(one, 'docs'))).toBe(false);
+    expect(allCapabilities.some((capability) => Rights.none.has(capability, 'docs'))).toBe(false);
   });
 
   test.each([
@@ -61,10 +61,10 @@ describe('an API key', () => {
   });
 
   test('as a digest has a name, and the grants that follow or all', () => {
-    const some = parseApiKey(`reader=sha256:${hex('r')}:vectors:read@docs`);
-    expect(some.principal).toBe('key:reader');
-    expect(some.rights.has('vectors:read', 'docs')).toBe(true);
-    expect(some.rights.has('vectors:write', 'docs')).toBe(false);
+    const key = parseApiKey(`reader=sha256:${hex('r')}:vectors:read@docs`);
+    expect(key.principal).toBe('key:reader');
+    expect(key.rights.has('vectors:read', 'docs')).toBe(true);
+    expect(key.rights.has('vectors:write', 'docs')).toBe(false);
     expect(parseApiKey(`ops=sha256:${hex('o')}`).rights.has('cluster:admin')).toBe(true);
   });
 
@@ -131,7 +131,7 @@ describe('a tenant', () => {
   ])('takes away the capabilities that are about all tenants: %j', (claim) => {
     const found = rightsOfClaim(claim);
     expect(found.tenant).toBe('acme');
-    expect(allCapabilities.filter((one) => found.has(one, 'docs'))).toEqual([
+    expect(allCapabilities.filter((capability) => found.has(capability, 'docs'))).toEqual([
       'vectors:read',
       'vectors:write',
       'conflicts:write',
@@ -141,13 +141,13 @@ describe('a tenant', () => {
 
   test('gives no rights by itself, and keeps those of single collections', () => {
     expect(rights('tenant=acme').knows('docs')).toBe(false);
-    const some = parseApiKey(`a=sha256:${hex('a')}:*@docs;tenant=ann@example.com`).rights;
-    expect([some.tenant, some.has('vectors:read', 'docs'), some.knows('notes')]).toEqual([
+    const granted = parseApiKey(`a=sha256:${hex('a')}:*@docs;tenant=ann@example.com`).rights;
+    expect([granted.tenant, granted.has('vectors:read', 'docs'), granted.knows('notes')]).toEqual([
       'ann@example.com',
       true,
       false,
     ]);
-    expect(some.has('collections:admin', 'docs')).toBe(false);
+    expect(granted.has('collections:admin', 'docs')).toBe(false);
   });
 
   test.each([

@@ -101,7 +101,7 @@ export class Rights {
     const grants = [{ capabilities: [...this.#everywhere], collections: null }, ...this.#grants].map(
       (grant) => ({
         ...grant,
-        capabilities: grant.capabilities.filter((one) => tenantCapabilities.includes(one)),
+        capabilities: grant.capabilities.filter((capability) => tenantCapabilities.includes(capability)),
       }),
     );
     return new Rights(grants, tenant);
@@ -130,7 +130,7 @@ export class Rights {
   hasAnywhere(wanted: readonly Capability[]): boolean {
     return (
       this.hasAny(wanted) ||
-      this.#grants.some(({ capabilities }) => capabilities.some((one) => wanted.includes(one)))
+      this.#grants.some(({ capabilities }) => capabilities.some((capability) => wanted.includes(capability)))
     );
   }
 
@@ -205,4 +205,4 @@ export function rightsOfClaim(claim: unknown): Rights {
 }
 
 const isTexts = (value: unknown): value is string[] =>
-  Array.isArray(value) && value.every((one) => typeof one === 'string');
+  Array.isArray(value) && value.every((element) => typeof element === 'string');

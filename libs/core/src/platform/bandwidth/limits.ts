@@ -30,7 +30,10 @@ export const limitsOf = (settings: {
 });
 
 export const newest = (all: readonly (StoredLimits | null)[]): StoredLimits | null =>
-  all.reduce((found, one) => (one !== null && one.revision > (found?.revision ?? 0) ? one : found), null);
+  all.reduce(
+    (found, limits) => (limits !== null && limits.revision > (found?.revision ?? 0) ? limits : found),
+    null,
+  );
 
 export const limitsView = (stored: StoredLimits | null, settings: Limits): LimitsView => ({
   bytesPerSecond: (stored ?? settings).bytesPerSecond,

@@ -36,8 +36,8 @@ function rangeOf(schema: z.ZodType): string {
     anyOf?: { const?: unknown }[];
   };
   if (values !== undefined) return values.map((value) => `\`${String(value)}\``).join(', ');
-  if (anyOf !== undefined && anyOf.every((one) => one.const !== undefined))
-    return anyOf.map((one) => `\`${String(one.const)}\``).join(', ');
+  if (anyOf !== undefined && anyOf.every((choice) => choice.const !== undefined))
+    return anyOf.map((choice) => `\`${String(choice.const)}\``).join(', ');
   if (minimum !== undefined && maximum !== undefined) return `${minimum} to ${maximum}`;
   if (pattern !== undefined) return `\`${pattern}\``;
   return type === 'array' ? 'list' : 'text';

@@ -30,7 +30,7 @@ export function parseRoundTrips(text: string): Parsed {
   for (const entry of entries) {
     const [name = '', ...rest] = entry.split('=').map((part) => part.trim());
     const time = rest.join('=');
-    const pair = pairs.find(([one, other]) => name === `${one}-${other}` || name === `${other}-${one}`);
+    const pair = pairs.find(([zone, other]) => name === `${zone}-${other}` || name === `${other}-${zone}`);
     if (pair === undefined) return mistake(`"${name}" is not a pair of the nodes n1, n2 and n3`);
     if (times.has(pair)) return mistake(`${name} is listed twice`);
     if (!/^\d+$/.test(time) || Number(time) > roundTripMsMax) return mistake(`"${time}" is not a valid time`);

@@ -785,10 +785,10 @@ const foreignPrefix = 'PGQUORUM_TEST_';
  * mistakes, throws one `settings_invalid` that lists all of them.
  */
 export function loadSettings(
-  given: Readonly<Record<string, string | undefined>>,
+  rawEnv: Readonly<Record<string, string | undefined>>,
   yamlText?: string,
 ): Settings {
-  const env = withoutServiceLinks(given);
+  const env = withoutServiceLinks(rawEnv);
   const mistakes: string[] = [];
   const fromFile = yamlText === undefined ? {} : readYaml(yamlText, mistakes);
   const known = new Set<string>(Object.values(settingsTable).map((entry) => entry.env));
@@ -881,13 +881,13 @@ function withoutServiceLinks(env: Environment): Environment {
   const prefixes = Object.keys(env)
     .flatMap((name) => /^(\w+_)SERVICE_HOST$/.exec(name)?.[1] ?? [])
     .filter((prefix) => env[`${prefix}SERVICE_PORT`] !== undefined);
-  const isLink = (name: string, given: string): boolean =>
+  const isLink = (name: string, envValue: string): boolean =>
     prefixes.some(
       (prefix) =>
         name.startsWith(prefix) &&
         serviceLinkForms.some(
-          ([suffix, value]) => suffix.test(name.slice(prefix.length)) && value.test(given),
+          ([suffix, value]) => suffix.test(name.slice(prefix.length)) && value.test(envValue),
         ),
     );
-  return Object.fromEntries(Object.entries(env).filter(([name, given]) => !isLink(name, given ?? '')));
+  return Object.fromEntries(Object.entries(env).filter(([name, envValue]) => !isLink(name, envValue ?? '')));
 }

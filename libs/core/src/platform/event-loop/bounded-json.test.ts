@@ -37,8 +37,8 @@ test('a text that is parsed in pieces has the same value, or the same refusal, a
   const replaced = fc.constantFrom(long, '"__proto__"', '"embedding"', '1e400', '[1,2]', '');
   const edits = (what: fc.Arbitrary<string>) => fc.array(fc.tuple(fc.nat(), what), { maxLength: 3 });
   await fc.assert(
-    fc.asyncProperty(lexemes, edits(inserted), edits(replaced), async (given, inserts, replaces) => {
-      const parts = [...given];
+    fc.asyncProperty(lexemes, edits(inserted), edits(replaced), async (original, inserts, replaces) => {
+      const parts = [...original];
       for (const [at, part] of replaces)
         if (/\w/.test(parts[at % parts.length]!)) parts[at % parts.length] = part;
       for (const [at, part] of inserts) parts.splice(at % (parts.length + 1), 0, part);

@@ -66,9 +66,9 @@ const queryTag = 0x51;
 
 function statementsOf(chunks: readonly Chunk[]): Chunk[][] {
   const statements: Chunk[][] = [[]];
-  for (const [at, one] of chunks.entries()) {
-    statements.at(-1)!.push(one);
-    const tag = one.chunk[0];
+  for (const [at, chunk] of chunks.entries()) {
+    statements.at(-1)!.push(chunk);
+    const tag = chunk.chunk[0];
     if ((tag === syncTag || tag === queryTag) && at < chunks.length - 1) statements.push([]);
   }
   return statements;

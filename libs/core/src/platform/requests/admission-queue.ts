@@ -65,7 +65,7 @@ export class AdmissionQueue {
       release();
       // Gives free places to waiting requests at once. Otherwise a request that has just arrived could take them.
       for (;;) {
-        const next = this.#places.next(this.#waiting, (one) => one.caller, this.#limits.runningMax);
+        const next = this.#places.next(this.#waiting, (request) => request.caller, this.#limits.runningMax);
         if (next === undefined) return;
         next.go(this.#placeOf(next.caller));
       }

@@ -14,9 +14,13 @@ export const isObject = (value: unknown): value is Readonly<Record<string, unkno
 export function valuesIn(value: unknown, max: number, characters = Infinity): number {
   let count = 1;
   for (const open = [value]; open.length > 0 && count <= max;) {
-    const one = open.pop();
-    if (typeof one === 'string') count += Math.floor(one.length / characters);
-    const inner: unknown[] = Array.isArray(one) ? one : isObject(one) ? Object.values(one) : [];
+    const current = open.pop();
+    if (typeof current === 'string') count += Math.floor(current.length / characters);
+    const inner: unknown[] = Array.isArray(current)
+      ? current
+      : isObject(current)
+        ? Object.values(current)
+        : [];
     count += inner.length;
     if (count <= max) for (const next of inner) if (typeof next !== 'number') open.push(next);
   }

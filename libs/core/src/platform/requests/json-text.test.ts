@@ -25,7 +25,7 @@ it('writes what JSON.stringify writes, whatever strings and texts contain', () =
       fc.array(tie('value')),
       fc.dictionary(string, tie('value')),
     ),
-    text: string.map((one) => new JsonText(JSON.stringify({ one }))),
+    text: string.map((text) => new JsonText(JSON.stringify({ one: text }))),
   })).value;
   fc.assert(fc.property(json, (value) => expect(writeJson(value)).toBe(JSON.stringify(value))));
 });

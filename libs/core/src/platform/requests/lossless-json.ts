@@ -88,10 +88,10 @@ const doubleDigits = 17;
 function losesDigits(value: number, source: string): boolean {
   if (!Number.isFinite(value)) return true;
   if (String(value) === source) return false;
-  const given = digitsOf(source);
+  const written = digitsOf(source);
   const kept = digitsOf(String(value));
-  if (given.digits === kept.digits && given.exponent === kept.exponent) return false;
-  return value === 0 || given.digits.length > doubleDigits || /^-?\d+$/.test(source);
+  if (written.digits === kept.digits && written.exponent === kept.exponent) return false;
+  return value === 0 || written.digits.length > doubleDigits || /^-?\d+$/.test(source);
 }
 
 /** The digits of a number, from the first to the last that is not zero, and their position. */

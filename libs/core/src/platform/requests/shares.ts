@@ -48,11 +48,11 @@ export class Shares {
     if (this.#taken >= max) return undefined;
     let next = undefined as T | undefined;
     let fewest = Infinity;
-    for (const one of waiting) {
-      const caller = callerOf(one);
+    for (const request of waiting) {
+      const caller = callerOf(request);
       const held = this.#heldBy(caller);
       if (held < fewest && this.admits(caller, max)) {
-        next = one;
+        next = request;
         fewest = held;
       }
       if (fewest === 0) break;

@@ -58,10 +58,10 @@ export class Leader {
   }
 
   /** False if the proposals are dropped. The proposer may try again later. */
-  propose(given: readonly Proposal[]): boolean {
+  propose(offered: readonly Proposal[]): boolean {
     const { membership, id, log } = this.#state;
     if (!isMember(membership, id) || this.#successor !== undefined) return false;
-    const proposals = given.filter((one) => !this.#unapplied.has(this.#identityOf(one)));
+    const proposals = offered.filter((proposal) => !this.#unapplied.has(this.#identityOf(proposal)));
     if (proposals.length === 0) return true;
     let lastChange = this.#lastChange;
     const checked = proposals.map((proposal, at): Proposal => {
@@ -72,7 +72,7 @@ export class Leader {
     });
     if (!this.#append(checked)) return false;
     this.#lastChange = lastChange;
-    for (const identity of proposals.flatMap((one) => this.#identityOf(one) || []))
+    for (const identity of proposals.flatMap((proposal) => this.#identityOf(proposal) || []))
       this.#unapplied.add(identity);
     this.sendAppends();
     return true;

@@ -79,6 +79,6 @@ export function checkSettings(settings: RaftSettings): void {
     settings.inFlightBytesMax >= settings.appendBytesMax ||
       'inFlightBytesMax must be at least appendBytesMax',
     !settings.leaseReads || settings.checkQuorum || 'leaseReads needs checkQuorum',
-  ].filter((one) => typeof one === 'string');
+  ].filter((result) => typeof result === 'string');
   if (wrong.length > 0) throw new PgquorumError('invalid_request', `Raft settings: ${wrong.join('; ')}`);
 }

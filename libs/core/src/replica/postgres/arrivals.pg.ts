@@ -161,8 +161,8 @@ export class ArrivalWatcher {
       return;
     }
     // An error may concern only one collection, so each collection has its own query.
-    for (const some of Map.groupBy(this.#takeNext(), ({ collection }) => collection).values())
-      void this.#ask(poller, some);
+    for (const group of Map.groupBy(this.#takeNext(), ({ collection }) => collection).values())
+      void this.#ask(poller, group);
     this.#proceed();
   }
 

@@ -102,8 +102,8 @@ export async function patchRecords(
 }
 
 /** Resolves with the outcomes by key. */
-export async function patchOn(given: PatchOptions): Promise<ReadonlyMap<string, PatchOutcome>> {
-  const options = { ...given, patches: given.patches.toSorted((a, b) => byBytes(a.item.id, b.item.id)) };
+export async function patchOn(request: PatchOptions): Promise<ReadonlyMap<string, PatchOutcome>> {
+  const options = { ...request, patches: request.patches.toSorted((a, b) => byBytes(a.item.id, b.item.id)) };
   const { beginsBeforeMs, patches } = options;
   const isAtOnce = beginsBeforeMs !== undefined && patches.every(mayCommitAtOnce);
   return (isAtOnce ? await patchAtOnce(options, beginsBeforeMs) : null) ?? patchInSteps(options);
@@ -177,10 +177,10 @@ function patchInSteps(options: PatchOptions): Promise<ReadonlyMap<string, PatchO
 
 /** Applies one patch in a transaction that has begun. Throws if the patch is refused. */
 export async function patchOne(
-  given: Omit<PatchOptions, 'patches'>,
+  baseOptions: Omit<PatchOptions, 'patches'>,
   patch: Patch & { readonly item: { readonly needs?: never } },
 ): Promise<WrittenPatch> {
-  const outcome = await patchChecked({ ...given, patches: [patch] }, patch);
+  const outcome = await patchChecked({ ...baseOptions, patches: [patch] }, patch);
   if (outcome.kind === 'refused') throw outcome.error;
   return outcome as WrittenPatch;
 }

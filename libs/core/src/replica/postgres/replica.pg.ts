@@ -137,8 +137,8 @@ export class PostgresReplica implements Replica {
       const wanted = { table: collection.table, keys, durable, deadline, expected: null };
       states = (await this.#states.readOn(client, this.node, wanted)) ?? undefined;
     };
-    const outcome = await this.#commit(group, (given) => {
-      const options = parts.some(({ readsBack }) => readsBack) ? { ...given, readBack } : given;
+    const outcome = await this.#commit(group, (baseOptions) => {
+      const options = parts.some(({ readsBack }) => readsBack) ? { ...baseOptions, readBack } : baseOptions;
       return again === undefined ? write(options) : writeAgain(options, collection, again, write);
     });
     return states === undefined ? outcome : { ...outcome, states };

@@ -36,8 +36,8 @@ export class RequestLookups {
       mayShare: () => true,
       runGroup: (group, lockTimeoutMs) =>
         node.run(lastDeadline(group), (client) => answer(client, group, lockTimeoutMs)),
-      runAlone: (one, lockTimeoutMs) =>
-        node.run(one.deadline, (client) => answer(client, [one], lockTimeoutMs)),
+      runAlone: (lookup, lockTimeoutMs) =>
+        node.run(lookup.deadline, (client) => answer(client, [lookup], lockTimeoutMs)),
       classify: classifyGroupFailure,
       node,
     });

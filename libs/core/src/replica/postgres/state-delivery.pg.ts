@@ -92,9 +92,9 @@ export class StateDelivery {
       groupsMax: options.sessionsMax,
       aloneMax: options.sessionsMax,
       apartMs: 0,
-      mayShare: (one, other) => !one.hasFailed && !other.hasFailed,
+      mayShare: (delivery, other) => !delivery.hasFailed && !other.hasFailed,
       runGroup: (group) => this.#run(group),
-      runAlone: (one) => this.#run([one]),
+      runAlone: (delivery) => this.#run([delivery]),
       classify: (cause) => (cause instanceof Refusal ? 'own' : 'all'),
       node: { connectionWaitMs: waitingMax.ms, allBusy: tooMany },
     });
@@ -172,7 +172,7 @@ function apply(session: ApplySession, batch: readonly Waiting[]): Promise<ApplyC
     lockTimeoutMs,
     sendStatements: ({ client }) =>
       awaitAll([
-        ...[...topologies.values()].map((one) => assertTopology(client, one)),
+        ...[...topologies.values()].map((topology) => assertTopology(client, topology)),
         ...batch.map(({ read }) => read?.(client)),
       ]),
   };

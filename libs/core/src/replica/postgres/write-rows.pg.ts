@@ -119,7 +119,7 @@ export function beginWrite(
       ...(lockTimeoutMs === undefined ? {} : { lock_timeout: String(lockTimeoutMs) }),
       ...(notBeforeMs === 0 ? {} : { 'pgquorum.least_hlc': String(hlcFromMs(notBeforeMs)) }),
     }),
-    ...expected.map((one) => assertTopology(client, one)),
+    ...expected.map((topology) => assertTopology(client, topology)),
   ]);
   begun.catch(() => undefined); // no unhandled rejection: callers await it later
   return begun;

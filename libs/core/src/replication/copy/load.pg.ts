@@ -68,7 +68,7 @@ export async function loadableTable(
     ({ name, type, shape, named }) =>
       shape === null &&
       named === null &&
-      source.columns.some((one) => one.name === name && one.type === type && one.send !== null),
+      source.columns.some((column) => column.name === name && column.type === type && column.send !== null),
   );
   return fits && written.length === source.columns.length ? table : null;
 }
@@ -108,7 +108,7 @@ async function copyTables(
 ): Promise<number> {
   const versions = versionTable(table);
   const keys = keyColumnsSql(inVersions(table));
-  const columns = source.columns.map(({ name }) => table.columns.find((one) => one.name === name)!);
+  const columns = source.columns.map(({ name }) => table.columns.find((column) => column.name === name)!);
   const values = source.columns.map((column) => binarySql(source, column, 't'));
   const rows = await pipe(
     [

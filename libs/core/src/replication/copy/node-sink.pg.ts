@@ -66,7 +66,7 @@ export class NodeSink implements StateSink {
     const keeps = this.#options.keeps?.kind;
     const waits = ({ obstacle }: Left): boolean => keeps !== undefined && obstacle.kind === 'wait-for-other';
     const waiting = left.filter(waits);
-    const refused = left.filter((one) => !waits(one));
+    const refused = left.filter((row) => !waits(row));
     if (waiting.length > 0) await this.#park(waiting);
     if (keeps === 'all') await this.#deadLetter(batch, refused);
     return { ...counts, refused: refused.map(refusedState), waiting: waiting.map(refusedState) };
@@ -117,7 +117,7 @@ export class NodeSink implements StateSink {
       signal,
       retries,
       session: () => this.#session,
-      apply: (some) => this.#apply(some, counts),
+      apply: (part) => this.#apply(part, counts),
       reconnect: async (cause) => {
         await this.close();
         throw cause;

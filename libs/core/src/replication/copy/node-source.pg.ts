@@ -162,18 +162,18 @@ export class NodeSource implements StateSource {
       }
       const needless = lackedBy === undefined ? new Set() : await findNeedless(lackedBy, this.#source, keys);
       let open = { keys: [] as KeyTexts[], bytes: 0, skipped: 0 };
-      for (const [at, one] of keys.entries()) {
-        if (needless.has(one)) {
+      for (const [at, listed] of keys.entries()) {
+        if (needless.has(listed)) {
           open.skipped += 1;
           continue;
         }
-        const bytes = one.bytes + versionBytes;
+        const bytes = listed.bytes + versionBytes;
         const isFull = open.keys.length === this.#limit.rows || open.bytes + bytes > this.#batchBytesMax;
         if (isFull && open.keys.length > 0) {
           yield { ...open, next: placeOf(keys[at - 1]!) };
           open = { keys: [], bytes: 0, skipped: 0 };
         }
-        open.keys.push(one.key);
+        open.keys.push(listed.key);
         open.bytes += bytes;
       }
       yield { ...open, next: isLast ? null : placeOf(keys.at(-1)!) };

@@ -104,7 +104,7 @@ export async function awaitBarriers(
   const unappliedOn = async (target: LogReplica): Promise<Lag[]> =>
     (await target.hasUnapplied({ collections, ...unapplied })) ? [{ origin: null, target: target.name }] : [];
   const isDrained = async (pauses: number): Promise<boolean> => {
-    lags = (await awaitAll(targets.map((one) => lagsOf(one, pauses % expediteEvery === 0)))).flat();
+    lags = (await awaitAll(targets.map((target) => lagsOf(target, pauses % expediteEvery === 0)))).flat();
     if (lags.length === 0 && collections.length > 0) lags = (await awaitAll(targets.map(unappliedOn))).flat();
     return lags.length === 0;
   };

@@ -78,7 +78,8 @@ export class PostgresLog implements LogReplica {
   }
 }
 
-export const logsOf = (nodes: readonly Reached[]): PostgresLog[] => nodes.map((one) => new PostgresLog(one));
+export const logsOf = (nodes: readonly Reached[]): PostgresLog[] =>
+  nodes.map((node) => new PostgresLog(node));
 
 /** For a caller that knows only the addresses of its nodes. */
 export const reachedOn = (

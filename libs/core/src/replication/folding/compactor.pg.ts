@@ -39,7 +39,7 @@ import { hasUnfolded, isCaughtUpWith, isSeenByAll, type Snapshots } from './stab
 /** Converts key texts (pgquorum.key_text) to the parameters of these statements. */
 function keyArrays(table: CollectionTable, keys: readonly string[]): string[][] {
   const texts = keys.map((key) => (table.key.length === 1 ? [key] : (JSON.parse(key) as string[])));
-  return table.key.map((_, at) => texts.map((one) => one[at]!));
+  return table.key.map((_, at) => texts.map((parts) => parts[at]!));
 }
 
 const wantedKeys = (table: CollectionTable): string =>
@@ -215,15 +215,15 @@ export class CounterCompactor {
     for (let at = 0; at < caughtUp.length; at += transactionKeys) {
       const ready = await readReady(client, caughtUp.slice(at, at + transactionKeys), options);
       if (ready.length === 0) continue;
-      const requests = ready.flatMap((one) => one.remembered);
+      const requests = ready.flatMap((key) => key.remembered);
       // The requests must be durable on every member before the fold. After the fold, only the stored request keeps a
       // member from executing the same request again.
       if (requests.length > 0)
         await this.#members!.remember({ collection: table.collection, origin: options.me, requests });
       const done = await foldKeys(client, ready, options);
       folded += done.changed;
-      for (const one of done.locked.slice(0, lockWaitsLeft))
-        folded += await foldAwaitingLock(client, one, options);
+      for (const key of done.locked.slice(0, lockWaitsLeft))
+        folded += await foldAwaitingLock(client, key, options);
       lockWaitsLeft -= Math.min(lockWaitsLeft, done.locked.length);
     }
     return folded;
@@ -291,12 +291,12 @@ async function readReady(
   caughtUp: readonly KeySnapshots[],
   options: FoldKeysOptions,
 ): Promise<FoldKey[]> {
-  const keys = caughtUp.map((one) => one.key);
+  const keys = caughtUp.map((key) => key.key);
   const { rows } = await client.query<StateRow>(statesSql(options.table), keyArrays(options.table, keys));
   return rows.flatMap((row) => {
-    const one = caughtUp[row.place - 1]!;
-    const remembered = row.deleted ? [] : stableRequests(row, one, options);
-    return remembered.length === 0 && hasUnfolded(row.crdt, options.me) ? [] : [{ ...one, remembered }];
+    const key = caughtUp[row.place - 1]!;
+    const remembered = row.deleted ? [] : stableRequests(row, key, options);
+    return remembered.length === 0 && hasUnfolded(row.crdt, options.me) ? [] : [{ ...key, remembered }];
   });
 }
 
@@ -399,7 +399,7 @@ async function foldLocked(
   const { table, me, skip } = options;
   const arrays = keyArrays(
     table,
-    keys.map((one) => one.key),
+    keys.map((key) => key.key),
   );
   // Lock the row, then its version, as users' statements and apply do.
   const rows = await client.query<{ place: number }>(lockRowsSql(table, skip), arrays);
@@ -413,21 +413,21 @@ async function foldLocked(
         'node_misfit',
         `the number of this node has changed from ${me} to ${row.number}`,
       );
-    const one = keys[row.place - 1]!;
-    const crdt = living.has(row.place) && !row.deleted ? foldOne(row, one, options) : row.crdt;
-    if (crdt !== row.crdt) folded.push({ key: one.key, crdt, seen: row.seen });
+    const key = keys[row.place - 1]!;
+    const crdt = living.has(row.place) && !row.deleted ? foldOne(row, key, options) : row.crdt;
+    if (crdt !== row.crdt) folded.push({ key: key.key, crdt, seen: row.seen });
     // Removing the key from pgquorum.unfolded is safe, because operations hold the same lock when they add it there.
-    if (!hasUnfolded(crdt, me)) done.push(one.key);
+    if (!hasUnfolded(crdt, me)) done.push(key.key);
   }
   if (folded.length > 0) {
     await write(client, folded, options);
-    const changed = new Set(folded.map((one) => one.key));
-    const requests = keys.flatMap((one) => (changed.has(one.key) ? one.remembered : []));
+    const changed = new Set(folded.map((key) => key.key));
+    const requests = keys.flatMap((key) => (changed.has(key.key) ? key.remembered : []));
     await remember(client, { collection: table.collection, origin: me, requests });
   }
   if (done.length > 0) await client.query(unlistSql, [table.collection, done]);
   const reached = new Set(states.rows.filter((row) => living.has(row.place)).map((row) => row.place));
-  const locked = keys.filter((one, at) => one.remembered.length > 0 && !reached.has(at + 1));
+  const locked = keys.filter((key, at) => key.remembered.length > 0 && !reached.has(at + 1));
   return { changed: folded.length, locked };
 }
 
@@ -437,7 +437,7 @@ function foldOne(
   { fields, me }: FoldKeysOptions,
 ): CrdtState {
   if (remembered.length === 0 || !isCaughtUpWith(seen, snapshots)) return crdt;
-  const known = new Set(remembered.map((one) => one.request));
+  const known = new Set(remembered.map((request) => request.request));
   return fold({
     state: crdt,
     fields,
@@ -455,10 +455,10 @@ async function write(
   const written = await client.query(writeStatesSql(table), [
     ...keyArrays(
       table,
-      folded.map((one) => one.key),
+      folded.map((key) => key.key),
     ),
-    folded.map((one) => JSON.stringify(one.crdt)),
-    folded.map((one, at) => JSON.stringify({ ...one.seen, [me]: counters[at]! })),
+    folded.map((key) => JSON.stringify(key.crdt)),
+    folded.map((key, at) => JSON.stringify({ ...key.seen, [me]: counters[at]! })),
   ]);
   if (written.rowCount !== folded.length)
     throw new PgquorumError(
@@ -476,7 +476,7 @@ async function drawCounters(
   folded: readonly FoldedKey[],
   me: NodeNumber,
 ): Promise<number[]> {
-  const lastOwn = Math.max(...folded.map((one) => one.seen[me] ?? 0));
+  const lastOwn = Math.max(...folded.map((key) => key.seen[me] ?? 0));
   const draw = async (): Promise<number[]> => {
     const drawn = await client.query<{ counter: string }>(
       // The read of pgquorum.identity makes this statement fail on a node that is prepared for pg_upgrade.
@@ -528,9 +528,9 @@ async function remember(client: pg.Client, { collection, origin, requests }: Rem
   await client.query(rememberSql, [
     collection,
     origin,
-    requests.map((one) => one.key),
-    requests.map((one) => one.request),
-    requests.map((one) => one.counter),
+    requests.map((request) => request.key),
+    requests.map((request) => request.request),
+    requests.map((request) => request.counter),
   ]);
 }
 
@@ -546,7 +546,7 @@ class FoldPeers {
 
   static async open(nodes: readonly ClusterNode[], numbers: readonly NodeNumber[]): Promise<FoldPeers> {
     const named = numbers.map((number) => {
-      const node = nodes.find((one) => one.number === number);
+      const node = nodes.find((candidate) => candidate.number === number);
       if (node === undefined)
         throw new PgquorumError('not_ready', `this process does not know a node for member ${number}`);
       return node;

@@ -149,7 +149,7 @@ const steps = fc.array(
 
 function play(list: readonly Step[], used: Rule): Play {
   const played = new Play(used);
-  for (const one of list) played.step(one);
+  for (const step of list) played.step(step);
   return played;
 }
 
@@ -186,8 +186,8 @@ test('on the way no node shows a request twice', () => {
   fc.assert(
     fc.property(steps, (list) => {
       const played = new Play(rule);
-      const twice = list.some((one) => {
-        played.step(one);
+      const twice = list.some((step) => {
+        played.step(step);
         return played.nodes.some((_, at) => !/^[01]+$/.test(String(played.value(at))));
       });
       expect(twice).toBe(false);

@@ -172,7 +172,7 @@ async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Pr
     // If this node was restored, it may have keys that the holder has purged. Those count as covered by its horizon.
     const horizon = await readHorizon(holder, { table, shard: entry.shard });
     const purged = role === 'replica' && horizon !== null && horizon.hlc > 0n ? horizon.clock : {};
-    covered = covered.filter((one, at) => includes(has.get(at) ?? purged, one.seen));
+    covered = covered.filter((key, at) => includes(has.get(at) ?? purged, key.seen));
     if (covered.length === 0) return [];
   }
   return covered;

@@ -245,7 +245,8 @@ class Copier {
   ): AsyncGenerator<CopyStep> {
     const collection = await readCollection(this.#control, name);
     if (collection?.map === undefined) return yield* copy.from(name, from, { lackedBy });
-    const { shards = [] } = (await appliedShards(this.#control)).find((one) => one.collection === name) ?? {};
+    const { shards = [] } =
+      (await appliedShards(this.#control)).find((applied) => applied.collection === name) ?? {};
     const filled = (await filledShards(copy.client, collection.table)).filter((shard) => shard >= from.shard);
     for (const [first, lastShard] of rangesToCopy(filled, shards)) {
       const start = first === from.shard ? from : { shard: first, after: null };

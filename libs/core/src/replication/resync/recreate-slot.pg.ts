@@ -31,7 +31,9 @@ export interface RecreatedSlot extends NewSlot {
 
 const ownTables = ownPublishedTables.map((name) => `pgquorum.${name}`);
 const withFilters = (tables: readonly string[]): string =>
-  tables.map((one) => (one === 'pgquorum.request_record' ? `${one} where (not applied)` : one)).join(', ');
+  tables
+    .map((table) => (table === 'pgquorum.request_record' ? `${table} where (not applied)` : table))
+    .join(', ');
 const runningPollMs = 20;
 
 export async function recreateSlot(

@@ -34,7 +34,7 @@ export const syncWork =
   (): JobWork<SyncJob> =>
   async (job, { nodes }) => {
     const { node: name } = job.arguments;
-    const node = nodes.find((one) => one.name === name);
+    const node = nodes.find((candidate) => candidate.name === name);
     if (node === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
     return withConnection(node.address, connection, async (client) => {
       const { origins } = job.checkpoint ?? (await begin(client, job));
@@ -43,7 +43,10 @@ export const syncWork =
         nodes.filter(({ number }) => origins.includes(number)),
         job,
       );
-      return { node: name, from: nodes.filter((one) => origins.includes(one.number)).map((one) => one.name) };
+      return {
+        node: name,
+        from: nodes.filter((peer) => origins.includes(peer.number)).map((peer) => peer.name),
+      };
     });
   };
 
@@ -105,7 +108,7 @@ async function refuseUnreachable(origins: readonly JobNode[]): Promise<void> {
       withConnection({ ...address, name }, connection, () => Promise.resolve()),
     ),
   );
-  if (asked.every((one) => one.status === 'rejected' && isUnreachable(one.reason)))
+  if (asked.every((outcome) => outcome.status === 'rejected' && isUnreachable(outcome.reason)))
     throw jobWaits(
       `${origins.map(({ name }) => name).join(', ')} cannot be reached: the copy continues when the connection ` +
         'is back',

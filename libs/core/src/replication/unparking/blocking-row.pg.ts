@@ -74,18 +74,18 @@ export async function findBlockingRow(
 const tableOf = ({ schema, table }: TargetTable): string => quoteTable({ schema, name: table });
 
 /**
- * The parameters are the values of the `given` columns. The other columns take their values from the local row with the
+ * The parameters are the values of `givenColumns`. The other columns take their values from the local row with the
  * same key.
  */
-function blockingSql(table: TargetTable, index: UniqueIndex, given: readonly string[]): string {
+function blockingSql(table: TargetTable, index: UniqueIndex, givenColumns: readonly string[]): string {
   const target = tableOf(table);
   const valueOf = (name: string): string =>
-    `$${given.indexOf(name) + 1}::${table.columns.find((column) => column.name === name)!.sqlType}`;
+    `$${givenColumns.indexOf(name) + 1}::${table.columns.find((column) => column.name === name)!.sqlType}`;
   const isOwnKey = table.key.map(({ name }) => `t.${quoteName(name)} = ${valueOf(name)}`).join(' and ');
   const incoming = table.columns
     .filter(({ generated }) => !generated)
     .map(({ name }) =>
-      given.includes(name)
+      givenColumns.includes(name)
         ? `${valueOf(name)} as ${quoteName(name)}`
         : `(select t.${quoteName(name)} from ${target} t where ${isOwnKey}) as ${quoteName(name)}`,
     );

@@ -126,8 +126,8 @@ export class DriftRecovery {
     const { columns } = await session.catalog.table(collection);
     const names = new Set(columns.map(({ name }) => name));
     return parked
-      .filter((one) => !isDone(one))
-      .map((one) => ({ ...withColumns(one, names), isStateRefused: refused.has(keyText(one.change.key)) }));
+      .filter((row) => !isDone(row))
+      .map((row) => ({ ...withColumns(row, names), isStateRefused: refused.has(keyText(row.change.key)) }));
   }
 
   async #sameShape(origin: ClusterNode, collection: string): Promise<boolean> {

@@ -54,8 +54,8 @@ export class ParkedApplier implements AsyncDisposable {
       if (!(cause instanceof RowsNeeded) || !(await this.#fetch(parked, cause))) throw cause;
       return this.apply(session, parked, how);
     }
-    countRowByRow(this.#options.target.name, 'fetched', parked.filter((one) => this.isFetched(one)).length);
-    for (const one of parked) this.forget(one);
+    countRowByRow(this.#options.target.name, 'fetched', parked.filter((row) => this.isFetched(row)).length);
+    for (const row of parked) this.forget(row);
   }
 
   /** Returns true if it has found a state. */

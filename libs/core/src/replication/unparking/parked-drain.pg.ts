@@ -204,15 +204,15 @@ class ParkedDrain {
    * Whether a change has waited for another row for the fraction `part` of the allowed time, and that row can no longer
    * arrive. Everything that the origin wrote earlier has then been applied, or is parked here.
    */
-  private async isOverdue(flow: Flow, one: ParkedChange, part = 1): Promise<boolean> {
+  private async isOverdue(flow: Flow, parked: ParkedChange, part = 1): Promise<boolean> {
     if (!this.triedAll || !this.isIdleFor(part)) return false;
-    if (wallClockMs() - one.parkedAt.getTime() < part * this.otherWithinMs) return false;
-    return this.hasEarlierChanges(flow, one);
+    if (wallClockMs() - parked.parkedAt.getTime() < part * this.otherWithinMs) return false;
+    return this.hasEarlierChanges(flow, parked);
   }
 
   /** Whether everything that the origin wrote before the change has been applied, or is parked here. */
-  private async hasEarlierChanges(flow: Flow, one: ParkedChange): Promise<boolean> {
-    const values = [flow.origin, this.options.log, String(one.commit.commitLsn)];
+  private async hasEarlierChanges(flow: Flow, parked: ParkedChange): Promise<boolean> {
+    const values = [flow.origin, this.options.log, String(parked.commit.commitLsn)];
     return (await this.session!.run('behind', behindSql, values)).rows.length === 0;
   }
 
@@ -336,12 +336,16 @@ class ParkedDrain {
   }
 
   private async tryEach(flow: Flow, parked: readonly ParkedChange[]): Promise<boolean> {
-    for (const one of parked) if (!(await this.tryOne(flow, one))) return false;
+    for (const row of parked) if (!(await this.tryOne(flow, row))) return false;
     return true;
   }
 
-  private async tryOne(flow: Flow, one: ParkedChange, actions: ForeignKeyActions = 'wait'): Promise<boolean> {
-    const obstacle = await this.apply([one], actions);
+  private async tryOne(
+    flow: Flow,
+    parked: ParkedChange,
+    actions: ForeignKeyActions = 'wait',
+  ): Promise<boolean> {
+    const obstacle = await this.apply([parked], actions);
     if (obstacle === null) return true;
     switch (obstacle.kind) {
       case 'retry':
@@ -350,29 +354,29 @@ class ParkedDrain {
         return true;
       case 'needs-row':
         // If the origin was removed, no node can get the row any more, and the removal waits for this change.
-        if (!this.applier.isAbsent(one, flow.ended ? 0 : this.otherWithinMs)) return true;
-        return this.deadLetter(one, { ...obstacle, message: rowLost });
+        if (!this.applier.isAbsent(parked, flow.ended ? 0 : this.otherWithinMs)) return true;
+        return this.deadLetter(parked, { ...obstacle, message: rowLost });
       case 'operator':
         // The removal of a node waits for its parked changes, so store a dead letter at once instead of pausing. The
         // dead letter can be replayed after the cause is repaired.
-        if (flow.ended) return this.deadLetter(one, obstacle);
+        if (flow.ended) return this.deadLetter(parked, obstacle);
         await pauseCollection(this.session!, flow.collection, flow.origin, obstacle);
         return false;
       case 'wait-for-other': {
         if (actions === 'wait' && obstacle.acts) {
           // A change that triggers the actions of foreign keys becomes a dead letter only after these actions were
           // tried, however late this round is.
-          if (await this.isOverdue(flow, one, actingPart)) return this.tryOne(flow, one, 'version');
+          if (await this.isOverdue(flow, parked, actingPart)) return this.tryOne(flow, parked, 'version');
           this.willAct = true;
         } else {
-          const message = await this.noteIfClash(flow, one, obstacle);
-          if (await this.isOverdue(flow, one)) return this.deadLetter(one, { ...obstacle, message });
+          const message = await this.noteIfClash(flow, parked, obstacle);
+          if (await this.isOverdue(flow, parked)) return this.deadLetter(parked, { ...obstacle, message });
         }
         this.waits = true;
         return true;
       }
       case 'poison':
-        return this.deadLetter(one, obstacle);
+        return this.deadLetter(parked, obstacle);
     }
   }
 
@@ -380,28 +384,32 @@ class ParkedDrain {
    * Notes a clash (clash.ts) if the change's unique value is still taken although no edge lags. Returns the message of
    * the obstacle. For a clash, the message also names the keys of both rows.
    */
-  private async noteIfClash(flow: Flow, one: ParkedChange, { sqlstate, message }: Obstacle): Promise<string> {
+  private async noteIfClash(
+    flow: Flow,
+    parked: ParkedChange,
+    { sqlstate, message }: Obstacle,
+  ): Promise<string> {
     if (!isCondition(sqlstate, 'unique_violation') || this.idleSinceMs === Infinity) return message;
-    if (!(await this.hasEarlierChanges(flow, one))) return message;
-    const other = await findBlockingRow(this.session!, one.change);
+    if (!(await this.hasEarlierChanges(flow, parked))) return message;
+    const other = await findBlockingRow(this.session!, parked.change);
     if (other === null) return message;
-    await noteClash(this.session!, one.change, other);
+    await noteClash(this.session!, parked.change, other);
     return (
       `${message}${bothRows}${JSON.stringify(keyText(other.key))} exists here, and conflicts with the ` +
-      `replicated row with key ${JSON.stringify(keyText(one.change.key))}`
+      `replicated row with key ${JSON.stringify(keyText(parked.change.key))}`
     );
   }
 
-  private async deadLetter(one: ParkedChange, failure: Obstacle): Promise<boolean> {
+  private async deadLetter(parked: ParkedChange, failure: Obstacle): Promise<boolean> {
     const session = this.session!;
     await transaction(session.client, async () => {
-      await storeDeadLetter(session, this.options.log, one, failure);
-      await removeParked(session, [one.id]);
+      await storeDeadLetter(session, this.options.log, parked, failure);
+      await removeParked(session, [parked.id]);
     });
-    this.applier.forget(one);
+    this.applier.forget(parked);
     this.options.logger.error(
       {
-        collection: one.change.collection,
+        collection: parked.change.collection,
         sqlstate: failure.sqlstate,
         reason: failure.message.split(bothRows)[0],
       },

@@ -102,14 +102,14 @@ export class TransactionDrain {
     const waits = await this.#readWaits(round, page);
     const refused: ParkedTransaction[] = [];
     await applyInParts(page, {
-      ...this.#applying(round, (some: readonly ParkedTransaction[]) => some.flatMap(({ rows }) => rows)),
-      choose: (some) => Promise.resolve(waits.passing(some)),
+      ...this.#applying(round, (part: readonly ParkedTransaction[]) => part.flatMap(({ rows }) => rows)),
+      choose: (part) => Promise.resolve(waits.passing(part)),
       partsOf: splitTransactions,
-      left: async ([one], obstacle) => {
-        if (obstacle.kind === 'wait-for-other') refused.push(one!);
-        else if (await this.#overcome(round, one!, obstacle, waits)) return;
-        waits.hold(one!);
-        this.#failed.add(one!.order);
+      left: async ([transaction], obstacle) => {
+        if (obstacle.kind === 'wait-for-other') refused.push(transaction!);
+        else if (await this.#overcome(round, transaction!, obstacle, waits)) return;
+        waits.hold(transaction!);
+        this.#failed.add(transaction!.order);
         this.#pass.failedMs = monotonicMs();
       },
     });
@@ -127,7 +127,7 @@ export class TransactionDrain {
   #applying<T>(round: Round, rowsOf: (some: readonly T[]) => readonly ParkedChange[]): Applying<T> {
     const { target, logger } = this.#options;
     const { session, signal } = round;
-    const apply = (some: readonly T[]): Promise<void> => this.#apply(round, rowsOf(some));
+    const apply = (part: readonly T[]): Promise<void> => this.#apply(round, rowsOf(part));
     return { node: target.address, logger, signal, retries: 0, session: () => session, apply };
   }
 
@@ -146,16 +146,17 @@ export class TransactionDrain {
   /** Handles a transaction that has failed. Returns true if it no longer blocks later transactions. */
   async #overcome(
     round: Round,
-    one: ParkedTransaction,
+    transaction: ParkedTransaction,
     obstacle: Obstacle,
     waits: Waits<ParkedTransaction>,
   ): Promise<boolean> {
-    if (obstacle.kind === 'too-slow' && one.rows.length > 1) return this.#divide(round, one, 'size');
+    if (obstacle.kind === 'too-slow' && transaction.rows.length > 1)
+      return this.#divide(round, transaction, 'size');
     // The removal of a node waits for its parked changes. So they become dead letters instead of pausing a collection.
     if (obstacle.kind === 'poison' || (obstacle.kind === 'operator' && round.flows[0]!.ended))
-      return this.#divide(round, one, 'refused');
-    if (obstacle.kind === 'operator') return this.#recoverOrPause(round, one, obstacle, waits);
-    if (obstacle.kind === 'needs-row') return this.#applyFetched(round, one, obstacle.needed);
+      return this.#divide(round, transaction, 'refused');
+    if (obstacle.kind === 'operator') return this.#recoverOrPause(round, transaction, obstacle, waits);
+    if (obstacle.kind === 'needs-row') return this.#applyFetched(round, transaction, obstacle.needed);
     this.#options.onPending();
     return false;
   }
@@ -165,16 +166,20 @@ export class TransactionDrain {
    * have these rows do not answer. It is split into rows in two cases: only some states were fetched (all of them
    * together may not fit into memory), or no node has one of the rows.
    */
-  async #applyFetched(round: Round, one: ParkedTransaction, needed: readonly NeededRow[]): Promise<boolean> {
+  async #applyFetched(
+    round: Round,
+    transaction: ParkedTransaction,
+    needed: readonly NeededRow[],
+  ): Promise<boolean> {
     const { applier, wholeMs, onPending } = this.#options;
-    const lost = one.rows.filter((row) => applier.isAbsent(row, wholeMs));
+    const lost = transaction.rows.filter((row) => applier.isAbsent(row, wholeMs));
     onPending();
-    if (lost.length === 0 && !one.rows.some((row) => applier.isFetched(row))) return false;
+    if (lost.length === 0 && !transaction.rows.some((row) => applier.isFetched(row))) return false;
     const lacking = new Set<DataChange>(needed.map(({ change }) => change));
-    const others = one.rows.filter(({ change }) => !lacking.has(change));
+    const others = transaction.rows.filter(({ change }) => !lacking.has(change));
     await loosen(round.session, lost);
-    const isDivided = await this.#divide(round, parkedTransaction(one.order, others), 'fetched');
-    return isDivided && others.length + lost.length === one.rows.length;
+    const isDivided = await this.#divide(round, parkedTransaction(transaction.order, others), 'fetched');
+    return isDivided && others.length + lost.length === transaction.rows.length;
   }
 
   /**
@@ -185,11 +190,12 @@ export class TransactionDrain {
   async #cure(round: Round, refused: readonly ParkedTransaction[]): Promise<void> {
     const left: ParkedTransaction[] = [];
     if (await this.#tryWithThoseBehind(round, refused)) return;
-    for (const one of refused)
-      if (refused.length === 1 || !(await this.#tryWithThoseBehind(round, [one]))) left.push(one);
-    for (const one of left)
-      if (wallClockMs() - one.rows[0]!.parkedAt.getTime() >= this.#options.wholeMs)
-        await this.#divide(round, one, 'constraint');
+    for (const transaction of refused)
+      if (refused.length === 1 || !(await this.#tryWithThoseBehind(round, [transaction])))
+        left.push(transaction);
+    for (const transaction of left)
+      if (wallClockMs() - transaction.rows[0]!.parkedAt.getTime() >= this.#options.wholeMs)
+        await this.#divide(round, transaction, 'constraint');
   }
 
   async #tryWithThoseBehind(round: Round, roots: readonly ParkedTransaction[]): Promise<boolean> {
@@ -199,7 +205,7 @@ export class TransactionDrain {
     const all = [...roots, ...behind].toSorted((a, b) => a.order - b.order);
     const passing = (await this.#readWaits(round, all)).passing(all);
     if (!roots.every((root) => passing.includes(root))) return false;
-    const rows = passing.flatMap((one) => one.rows);
+    const rows = passing.flatMap((transaction) => transaction.rows);
     return (await applyTogether(rows, this.#applying(round, same))) === null;
   }
 
@@ -207,33 +213,34 @@ export class TransactionDrain {
    * Applies as many rows of a transaction as possible. Rows that the node refuses stay parked as loose changes, outside
    * the transaction. Returns true if the transaction has no rows left.
    */
-  async #divide(round: Round, one: ParkedTransaction, reason: RowByRowReason): Promise<boolean> {
-    const left = await applyRowByRow(one.rows, this.#applying(round, same));
+  async #divide(round: Round, transaction: ParkedTransaction, reason: RowByRowReason): Promise<boolean> {
+    const left = await applyRowByRow(transaction.rows, this.#applying(round, same));
     const offends = ({ kind }: Obstacle): boolean =>
       kind === 'poison' || kind === 'wait-for-other' || (kind === 'operator' && round.flows[0]!.ended);
     const offending = left.flatMap(({ row, obstacle }) => (offends(obstacle) ? [row] : []));
     await loosen(round.session, offending);
     // Leave fetched rows out of this metric, because the applier has counted them already.
-    const unfetched = one.rows.filter((row) => !this.#options.applier.isFetched(row)).length;
+    const unfetched = transaction.rows.filter((row) => !this.#options.applier.isFetched(row)).length;
     countRowByRow(this.#options.target.name, reason, Math.max(0, unfetched - left.length + offending.length));
     return offending.length === left.length;
   }
 
   async #recoverOrPause(
     round: Round,
-    one: ParkedTransaction,
+    transaction: ParkedTransaction,
     obstacle: Obstacle,
     waits: Waits<ParkedTransaction>,
   ): Promise<boolean> {
     const faults = await collectionsAtFault(
-      one,
+      transaction,
       obstacle,
       this.#applying<DataChange>(round, () => []),
     );
-    let rest = one;
+    let rest = transaction;
     for (const collection of faults.keys()) rest = await this.#recover(round, rest, collection);
-    const isApplied = rest !== one && (await applyTogether(rest.rows, this.#applying(round, same))) === null;
-    const repaired = [...collectionsOf(one.changes)].filter(
+    const isApplied =
+      rest !== transaction && (await applyTogether(rest.rows, this.#applying(round, same))) === null;
+    const repaired = [...collectionsOf(transaction.changes)].filter(
       (collection) => isApplied || !faults.has(collection),
     );
     await this.#resume(round, new Set(repaired));
@@ -249,14 +256,18 @@ export class TransactionDrain {
    * Replaces the changes of a collection that have outdated columns by the current rows of the origin, also in later
    * transactions. Returns the rest of the transaction, or the same object if the tables still differ.
    */
-  async #recover(round: Round, one: ParkedTransaction, collection: string): Promise<ParkedTransaction> {
+  async #recover(
+    round: Round,
+    transaction: ParkedTransaction,
+    collection: string,
+  ): Promise<ParkedTransaction> {
     const { origin, recovery } = this.#options;
-    const own = one.rows.filter(({ change }) => change.collection === collection);
+    const own = transaction.rows.filter(({ change }) => change.collection === collection);
     const ids = new Set(own.map(({ id }) => id));
     const outdated = new Set(own.map(columnsOf).filter((columns) => columns !== null));
-    const others = one.rows.filter(({ id }) => !ids.has(id));
+    const others = transaction.rows.filter(({ id }) => !ids.has(id));
     if (own.length > 0 && own.every(({ id }) => this.#replaced.has(id)))
-      return parkedTransaction(one.order, others);
+      return parkedTransaction(transaction.order, others);
     const first = await readFirstOf(round.session, { origin, limit: parkedLimit }, collection);
     const parked = [...own, ...first.filter((row) => !ids.has(row.id) && outdated.has(columnsOf(row)!))];
     const left = await recovery.recover(
@@ -264,7 +275,7 @@ export class TransactionDrain {
       { flow: { origin, collection }, parked },
       round.signal,
     );
-    if (left === null) return one;
+    if (left === null) return transaction;
     const kept = new Set(left.map(({ id }) => id));
     for (const { id } of parked) if (!kept.has(id)) this.#replaced.add(id);
     // The origin's current row was refused, and may need a write that is parked behind these changes. So take the
@@ -272,7 +283,7 @@ export class TransactionDrain {
     const refused = new Set(left.filter((row) => row.isStateRefused && columnsOf(row) !== null));
     await loosen(round.session, [...refused]);
     countRowByRow(this.#options.target.name, 'constraint', refused.size);
-    return parkedTransaction(one.order, [
+    return parkedTransaction(transaction.order, [
       ...others,
       ...left.filter((row) => ids.has(row.id) && !refused.has(row)),
     ]);

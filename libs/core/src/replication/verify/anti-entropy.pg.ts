@@ -84,10 +84,10 @@ export async function verifyDue(options: AntiEntropyOptions, signal: AbortSignal
     const failed: unknown[] = [];
     for (const { table } of small.left) {
       try {
-        for (let some = shardsPerPass; some === shardsPerPass;) {
+        for (let verified = shardsPerPass; verified === shardsPerPass;) {
           signal.throwIfAborted();
-          some = await verifySome(options, { client, table }, signal);
-          compared += some;
+          verified = await verifySome(options, { client, table }, signal);
+          compared += verified;
         }
       } catch (cause) {
         signal.throwIfAborted();
@@ -165,14 +165,14 @@ async function verifySmall(
   await recordVerified(client, found);
   for (const { collection, shard } of found)
     options.onShard?.(collection, { shard, differences: 0, repaired: 0 });
-  for (const collection of new Set(found.map((one) => one.collection)))
+  for (const collection of new Set(found.map((result) => result.collection)))
     options.onPurging?.(collection, complete ? null : unreachable);
   const shares = done.map(({ table }) => ({ collection: table.collection, shards: mine(shardsOf(table)) }));
   for (const { collection, at } of await verifiedSince(client, shares)) {
     options.openedMs?.set(collection, monotonicMs());
     options.onVerified?.(collection, at);
   }
-  const keys = [...equal.values()].reduce((sum, one) => sum + one, 0);
+  const keys = [...equal.values()].reduce((sum, count) => sum + count, 0);
   await sleep((keys / options.rowsPerSecond) * 1000, signal);
   return { compared: found.length, left: due.filter(({ table }) => !equal.has(table.collection)) };
 }

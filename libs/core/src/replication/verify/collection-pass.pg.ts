@@ -104,12 +104,12 @@ export class CollectionPass implements AsyncDisposable {
         VerifyNode.open({ ...options, node, withJoining: node.name === options.joining }),
       ),
     );
-    const nodes = opened.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
+    const nodes = opened.flatMap((outcome) => (outcome.status === 'fulfilled' ? [outcome.value] : []));
     const pass = new CollectionPass(options, nodes, report);
     try {
-      for (const [at, one] of opened.entries()) {
-        if (one.status === 'fulfilled') continue;
-        if (!isUnreachable(one.reason)) throw one.reason;
+      for (const [at, outcome] of opened.entries()) {
+        if (outcome.status === 'fulfilled') continue;
+        if (!isUnreachable(outcome.reason)) throw outcome.reason;
         note(report.unreachable, options.nodes[at]!.name);
       }
       const { repair } = options;
@@ -166,9 +166,9 @@ export class CollectionPass implements AsyncDisposable {
 
   /** Compares these shards, or all, and repairs them if asked to. */
   async compare(shards?: readonly number[]): Promise<void> {
-    const some = shards ?? Array.from({ length: this.shards }, (_, shard) => shard);
-    await this.digest(some);
-    for (const shard of some) {
+    const wanted = shards ?? Array.from({ length: this.shards }, (_, shard) => shard);
+    await this.digest(wanted);
+    for (const shard of wanted) {
       this.#options.signal.throwIfAborted();
       await this.shard(shard);
     }
@@ -221,12 +221,12 @@ export class CollectionPass implements AsyncDisposable {
         `${node.holds(shard) ? '' : node.name} ${keyText(key)}`;
       for (;;) {
         const page = await node.unversioned(limit);
-        const found = page.filter((one) => shards.has(one.shard) && !checked.has(nameOf(one)));
-        for (const one of found) checked.add(nameOf(one));
-        for (const [shard, keys] of Map.groupBy(found, (one) => one.shard))
+        const found = page.filter((row) => shards.has(row.shard) && !checked.has(nameOf(row)));
+        for (const row of found) checked.add(nameOf(row));
+        for (const [shard, keys] of Map.groupBy(found, (row) => row.shard))
           await this.#checkKeys(
             shard,
-            keys.map((one) => one.key),
+            keys.map((row) => row.key),
             node.holds(shard) ? [] : [node],
           );
         // Read another page only after a repair of new keys. Otherwise the query would return the same rows again.
@@ -243,7 +243,7 @@ export class CollectionPass implements AsyncDisposable {
       for await (const keys of this.#differingKeys({ shard, buckets }, holders))
         await this.#checkKeys(shard, keys);
     const counts = [...this.#digests.values()].map((list) =>
-      list.reduce((sum, one) => sum + (one.shard === shard ? one.keys : 0), 0),
+      list.reduce((sum, digest) => sum + (digest.shard === shard ? digest.keys : 0), 0),
     );
     const keys = Math.max(0, ...counts);
     this.#report.shards += 1;
@@ -269,7 +269,9 @@ export class CollectionPass implements AsyncDisposable {
       const noted = await Promise.allSettled(
         this.nodes.map(({ client }) => recordDifference(client, { collection, shard, inRows, keys })),
       );
-      const failed = noted.flatMap((one) => (one.status === 'rejected' ? [one.reason as unknown] : []));
+      const failed = noted.flatMap((outcome) =>
+        outcome.status === 'rejected' ? [outcome.reason as unknown] : [],
+      );
       if (failed.length === noted.length) throw failed[0];
       for (const err of failed)
         logger.warn({ err, collection, shard }, 'a node cannot store the result of a verification');
@@ -287,7 +289,7 @@ export class CollectionPass implements AsyncDisposable {
       this.nodes.every((node) => {
         const role = node.roleOf(shard);
         const digests = this.#digests.get(node.name) ?? [];
-        return role === 'replica' || (role === 'none' && !digests.some((one) => one.shard === shard));
+        return role === 'replica' || (role === 'none' && !digests.some((digest) => digest.shard === shard));
       })
     );
   }
@@ -338,8 +340,8 @@ export class CollectionPass implements AsyncDisposable {
     if (holders.length === 0) return;
     const horizon = this.#horizons.get(shard) ?? emptyClock;
     const { found: all, open } = await this.#confirm([...holders, ...guests], keys, horizon);
-    const found = all.filter((one) => !lacksOnly(one, this.#unreachable));
-    const late = all.filter((one) => !found.includes(one));
+    const found = all.filter((difference) => !lacksOnly(difference, this.#unreachable));
+    const late = all.filter((difference) => !found.includes(difference));
     // The shard was moved meanwhile. A node that no longer holds it may lack keys, or have new ones, and that is no
     // error. The next pass compares the new holders.
     if (found.length > 0 && joining === undefined && (await this.#hasMoved(shard))) {
@@ -383,7 +385,7 @@ export class CollectionPass implements AsyncDisposable {
     if (silentMs === undefined || late.length === 0) return late;
     const heard = await heardWithin(this.nodes, silentMs);
     const silent = new Set([...this.#unreachable].filter((origin) => !heard.has(origin)));
-    return late.filter((one) => lacksOnly(one, silent));
+    return late.filter((difference) => lacksOnly(difference, silent));
   }
 
   async #hasMoved(shard: number): Promise<boolean> {
@@ -402,21 +404,21 @@ export class CollectionPass implements AsyncDisposable {
       isCaughtUp = await this.#caughtUp(then.map(({ key }) => keyText(key)));
       const now = await readViews(
         holders,
-        then.map((one) => one.key),
+        then.map((difference) => difference.key),
       );
       const moving: FoundDifference[] = [];
-      for (const one of then) {
-        const views = now.get(keyText(one.key))!;
-        const verdict = verdictOf(one.views, views, horizon);
+      for (const difference of then) {
+        const views = now.get(keyText(difference.key))!;
+        const verdict = verdictOf(difference.views, views, horizon);
         if (verdict.kind === 'equal') continue;
         if (verdict.kind === 'differs' && isCaughtUp)
           found.push({
-            key: one.key,
+            key: difference.key,
             kind: verdict.difference,
             views,
-            lacking: lackingOrigins(one.views, views),
+            lacking: lackingOrigins(difference.views, views),
           });
-        else moving.push({ key: one.key, kind: differenceOf(views)!, views });
+        else moving.push({ key: difference.key, kind: differenceOf(views)!, views });
       }
       then = moving;
     }
@@ -457,7 +459,7 @@ function differing(
     }
   return [...found.values()]
     .filter(({ texts }) => texts.length < pages.length || new Set(texts).size > 1)
-    .map((one) => one.key);
+    .map((entry) => entry.key);
 }
 
 const differingOf = (keys: readonly KeyTexts[], checked: ReadonlyMap<string, KeyViews>): FoundDifference[] =>

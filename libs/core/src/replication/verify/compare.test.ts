@@ -22,7 +22,7 @@ const view = (changes: Partial<KeyView> = {}): KeyView => ({
   ...changes,
 });
 const views = (...list: KeyView[]): KeyViews =>
-  new Map(list.map((one, at): [string, KeyView] => [`n${at + 1}`, one]));
+  new Map(list.map((keyView, at): [string, KeyView] => [`n${at + 1}`, keyView]));
 const dead = { version: { dot: '1.5', hlc: '9', deleted: true } };
 
 test.each([
@@ -73,16 +73,16 @@ test('what was seen under the purge horizon is not asked of those that have purg
 });
 
 test('buckets are compared among those that hold the shard, and a node without any counts', () => {
-  const one = (shard: number, bucket: number, digest: string): BucketDigest => ({
+  const digestOf = (shard: number, bucket: number, digest: string): BucketDigest => ({
     shard,
     bucket,
     keys: 1,
     digest,
   });
   const digests = new Map([
-    ['n1', [one(0, 1, 'a'), one(0, 2, 'b'), one(1, 1, 'c')]],
-    ['n2', [one(0, 1, 'a'), one(1, 1, 'd')]],
-    ['n3', [one(0, 1, 'x')]],
+    ['n1', [digestOf(0, 1, 'a'), digestOf(0, 2, 'b'), digestOf(1, 1, 'c')]],
+    ['n2', [digestOf(0, 1, 'a'), digestOf(1, 1, 'd')]],
+    ['n3', [digestOf(0, 1, 'x')]],
   ]);
   const holds = (node: string, shard: number) => node !== 'n3' || shard === 2;
   expect([...differingBuckets(digests, holds)]).toEqual([

@@ -116,8 +116,8 @@ export class Purger {
     );
     const raised: Raised[] = [];
     for (const shard of shards) {
-      const one = await this.#round(shard as ShardNumber, reports);
-      if (one !== null) raised.push(one);
+      const raisedShard = await this.#round(shard as ShardNumber, reports);
+      if (raisedShard !== null) raised.push(raisedShard);
     }
     if (raised.length === 0) return 0;
     await this.#announce(raised);
@@ -125,7 +125,7 @@ export class Purger {
     const ended = await readCounters(nodes, signal);
     if ('waits' in ended) return ended;
     let purged = 0;
-    for (const one of raised) purged += await this.#delete(one);
+    for (const raisedShard of raised) purged += await this.#delete(raisedShard);
     return purged;
   }
 
@@ -167,7 +167,10 @@ export class Purger {
     const horizons: [number, { clock: Clock; hlc: string }][] = [];
     for (const { shard, clock } of raised) {
       const stored = await awaitAll(nodes.map(({ client, table }) => readHorizon(client, { table, shard })));
-      const hlc = stored.reduce((most, one) => (one !== null && one.hlc > most ? one.hlc : most), 0n);
+      const hlc = stored.reduce(
+        (most, horizon) => (horizon !== null && horizon.hlc > most ? horizon.hlc : most),
+        0n,
+      );
       if (hlc > 0n) horizons.push([shard, { clock, hlc: String(hlc) }]);
     }
     if (horizons.length === 0) return;
@@ -241,15 +244,15 @@ async function readCounters(
     ),
   );
   signal.throwIfAborted();
-  const failed = asked.find((one) => one.status === 'rejected');
+  const failed = asked.find((outcome) => outcome.status === 'rejected');
   if (failed !== undefined && !timeout.aborted) throw failed.reason;
   if (failed !== undefined) {
     const open = nodes.filter((_, at) => asked[at]!.status === 'rejected').map(({ name }) => name);
     return { waits: 'open-transaction', detail: `a writing transaction is still open on ${open.join(', ')}` };
   }
-  const counters = asked.map((one, at) => [
+  const counters = asked.map((outcome, at) => [
     nodes[at]!.node.number,
-    (one as PromiseFulfilledResult<number>).value,
+    (outcome as PromiseFulfilledResult<number>).value,
   ]);
   return { counters: Object.fromEntries(counters) as Clock };
 }

@@ -83,12 +83,14 @@ export async function repairKeys(
     return differences.map(() => ({ outcome: 'found' }));
   const refused = new Map<string, Repaired>();
   await stamp(options, differences);
-  const mergeable = differences.filter((one) => !bypassedTriggers(one.kind));
+  const mergeable = differences.filter((difference) => !bypassedTriggers(difference.kind));
   await mergeAll(options, mergeable, refused);
-  const keys = differences.map((one) => one.key);
+  const keys = differences.map((difference) => difference.key);
   let views = await readViews(options.holders, keys);
   if (await prefer(options, keys, views, refused)) views = await readViews(options.holders, keys);
-  return differences.map((one) => outcomeOf(one, views.get(keyText(one.key))!, refused, options));
+  return differences.map((difference) =>
+    outcomeOf(difference, views.get(keyText(difference.key))!, refused, options),
+  );
 }
 
 async function stamp(
@@ -116,14 +118,14 @@ async function mergeAll(
     ...others.map((other) => ({ source: hub, target: other })),
   ];
   for (const pair of pairs)
-    for (const [lost, some] of Map.groupBy(
+    for (const [lost, group] of Map.groupBy(
       found,
       ({ views }) => even && views.get(pair.target.name)!.version === null,
     ))
       await copy(
         options,
         { ...pair, lost },
-        some.map((one) => one.key),
+        group.map((difference) => difference.key),
         refused,
       );
 }
@@ -138,11 +140,11 @@ export async function mergeKeys(
 ): Promise<void> {
   const views = await pair.target.views(keys);
   const refused = new Map<string, Repaired>();
-  for (const [lost, some] of Map.groupBy(
+  for (const [lost, group] of Map.groupBy(
     keys,
     (key) => options.even && views.get(keyText(key))!.version === null,
   ))
-    await copy(options, { ...pair, lost }, some, refused);
+    await copy(options, { ...pair, lost }, group, refused);
   if (refused.size > 0)
     options.logger.warn(
       { from: pair.source.name, to: pair.target.name, rows: refused.size },
@@ -205,7 +207,7 @@ async function prefer(
   });
   if (wanted.length === 0) return false;
   const written = new Set(await preferRows(preferred.client, preferred.table, wanted));
-  const copied = wanted.map((one) => one.key).filter((key) => written.has(keyText(key)));
+  const copied = wanted.map((row) => row.key).filter((key) => written.has(keyText(key)));
   for (const other of holders)
     if (other !== preferred)
       await copy(options, { source: preferred, target: other, lost: false }, copied, refused);

@@ -62,14 +62,14 @@ export const emptyReport = (): Report => ({
   truncated: false,
 });
 
-export function addDifference(report: Report, one: Difference): void {
+export function addDifference(report: Report, difference: Difference): void {
   report.differences += 1;
-  report.byKind[one.kind] = (report.byKind[one.kind] ?? 0) + 1;
-  report.byOutcome[one.outcome] += 1;
+  report.byKind[difference.kind] = (report.byKind[difference.kind] ?? 0) + 1;
+  report.byOutcome[difference.outcome] += 1;
   if (report.truncated) return;
   const chars = report.listed.reduce((sum, listed) => sum + JSON.stringify(listed).length, 0);
-  if (report.listed.length < listedMax && chars + JSON.stringify(one).length <= listedCharsMax)
-    report.listed.push(one);
+  if (report.listed.length < listedMax && chars + JSON.stringify(difference).length <= listedCharsMax)
+    report.listed.push(difference);
   else report.truncated = true;
 }
 

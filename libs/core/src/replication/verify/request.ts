@@ -36,9 +36,9 @@ export function parseVerifyRequest(
   return { collection: collection ?? null, deep: deep ?? parsed.kind === 'prefer', repair: parsed };
 }
 
-function parseRepair(given: string, nodes: readonly string[]): Repair {
-  if (given === 'none' || given === 'merge') return { kind: given };
-  const node = given.slice('prefer:'.length);
+function parseRepair(text: string, nodes: readonly string[]): Repair {
+  if (text === 'none' || text === 'merge') return { kind: text };
+  const node = text.slice('prefer:'.length);
   if (!nodes.includes(node)) throw invalid(`repair: there is no node ${node}`);
   return { kind: 'prefer', node };
 }

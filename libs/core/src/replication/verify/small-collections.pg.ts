@@ -45,7 +45,7 @@ export async function compareSmall(
   signal: AbortSignal,
 ): Promise<SmallFound> {
   const opened = await Promise.allSettled(all.map(({ address }) => connect(address, connection)));
-  const clients = opened.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
+  const clients = opened.flatMap((outcome) => (outcome.status === 'fulfilled' ? [outcome.value] : []));
   const nodes = all.filter((_, at) => opened[at]!.status === 'fulfilled');
   const share = { place: nodes.findIndex(({ name }) => name === me.name), of: nodes.length };
   const equal = new Map<string, number>();
@@ -53,7 +53,8 @@ export async function compareSmall(
   const abort = (): void => void close();
   signal.addEventListener('abort', abort, { once: true });
   try {
-    for (const one of opened) if (one.status === 'rejected' && !isUnreachable(one.reason)) throw one.reason;
+    for (const outcome of opened)
+      if (outcome.status === 'rejected' && !isUnreachable(outcome.reason)) throw outcome.reason;
     if (nodes.length < 2 || share.place < 0) return { nodes, equal };
     const common = await onAllNodes(clients, tables);
     for (let at = 0; at < common.length; at += collectionsPerStatement) {

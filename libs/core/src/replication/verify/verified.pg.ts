@@ -99,7 +99,7 @@ export async function differingShards(client: Client, collection: string): Promi
 /** Pass 0 keys to record that the shard no longer differs. */
 export async function recordDifference(
   client: Client,
-  one: {
+  difference: {
     readonly collection: string;
     readonly shard: number;
     readonly inRows: boolean;
@@ -113,7 +113,7 @@ export async function recordDifference(
      insert into pgquorum.difference (collection, shard, in_rows, keys)
      select c.name, $2, $3, $4 from pgquorum.collection c where c.name = $1 and $4 > 0
      on conflict (collection, shard, in_rows) do update set keys = excluded.keys`,
-    [one.collection, one.shard, one.inRows, one.keys],
+    [difference.collection, difference.shard, difference.inRows, difference.keys],
   );
 }
 

@@ -105,9 +105,9 @@ async function targetsOf(home: ClusterNode, only: string | null): Promise<Target
   const collections = await withConnection(home.address, connection, listCollections);
   const found = collections.map(({ name, table }) => ({ name, shards: table.shards }));
   if (only === null) return found.toSorted((a, b) => (a.name < b.name ? -1 : 1));
-  const one = found.find((target) => target.name === only);
-  if (one === undefined) throw new PgquorumError('collection_not_found', `collection ${only}`);
-  return [one];
+  const named = found.find((target) => target.name === only);
+  if (named === undefined) throw new PgquorumError('collection_not_found', `collection ${only}`);
+  return [named];
 }
 
 /** Returns whether all nodes took part. */

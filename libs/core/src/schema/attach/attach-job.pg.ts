@@ -228,7 +228,7 @@ class Attaching {
     const build = (open: OpenNode): Promise<void> => {
       const onProgress = (doneHere: number): Promise<void> => {
         doneOn.set(open.name, doneHere);
-        const done = [...doneOn.values()].reduce((sum, one) => sum + one);
+        const done = [...doneOn.values()].reduce((sum, count) => sum + count);
         return job.report({ done, total: deferred.flat().length, unit: 'indexes' });
       };
       return changeIndexes(open, this.#collection, '', async () => {

@@ -104,25 +104,29 @@ const isTable = ({ kind }: ExistingTable): boolean => kind === 'r' || kind === '
 
 /** Checks the partitions by the same rules as the SQL function pgquorum.why_unfit_partition. */
 const partitionNotes = ({ partitions, owner }: ExistingTable): Note[] =>
-  partitions.flatMap((one) => {
+  partitions.flatMap((partition) => {
     const when = (isSo: boolean, reason: string, action: string): Note[] =>
       isSo
         ? [
             {
-              reason: `partition ${quoteTable(one)} ${reason}`,
-              wayOut: `alter table ${quoteTable(one)} ${action}`,
+              reason: `partition ${quoteTable(partition)} ${reason}`,
+              wayOut: `alter table ${quoteTable(partition)} ${action}`,
             },
           ]
         : [];
     return [
-      ...when(one.persistence !== 'p', 'is unlogged', 'set logged'),
+      ...when(partition.persistence !== 'p', 'is unlogged', 'set logged'),
       ...when(
-        ['n', 'i'].includes(one.replicaIdentity),
+        ['n', 'i'].includes(partition.replicaIdentity),
         'has a replica identity other than its key',
         'replica identity default',
       ),
-      ...when(one.hasOtherOwner, 'has an owner whose rights pgquorum lacks', `owner to ${quoteName(owner)}`),
-      ...when(one.hidesRows, 'hides rows from pgquorum', 'no force row level security'),
+      ...when(
+        partition.hasOtherOwner,
+        'has an owner whose rights pgquorum lacks',
+        `owner to ${quoteName(owner)}`,
+      ),
+      ...when(partition.hidesRows, 'hides rows from pgquorum', 'no force row level security'),
     ];
   });
 
@@ -209,7 +213,7 @@ function keyNotes(table: ExistingTable): Note[] {
       wayOut: `alter table ${target} replica identity default`,
     });
   for (const name of table.key.columns) {
-    const column = table.columns.find((one) => one.name === name)!;
+    const column = table.columns.find((candidate) => candidate.name === name)!;
     if (!isKeyType(column.baseType))
       notes.push({
         reason: `key column ${quoteName(name)} has type ${column.type}, whose values have no unique text form`,

@@ -103,9 +103,9 @@ export function parseAttach(
   };
 }
 
-function mergeOf(given: string | undefined): Merge | null {
-  if (given === undefined) return null;
-  return given === 'all' ? { kind: 'all' } : { kind: 'only', node: given.slice('only:'.length) };
+function mergeOf(text: string | undefined): Merge | null {
+  if (text === undefined) return null;
+  return text === 'all' ? { kind: 'all' } : { kind: 'only', node: text.slice('only:'.length) };
 }
 
 export const detachWaitMsDefault = 20_000;

@@ -179,7 +179,7 @@ async function comparedNodes({ found, table }: Plan): Promise<ComparedNode[]> {
   // is attached for the first time is not compared: it just gets the rows of the other nodes.
   const counts = ({ inspected, changed }: Found): boolean =>
     inspected.table !== null && (inspected.table.hasRows || (changed !== null && kept.length > 0));
-  const fresh = found.filter((one) => !kept.includes(one) && counts(one));
+  const fresh = found.filter((onNode) => !kept.includes(onNode) && counts(onNode));
   const compared = fresh.map(({ node }) => ({ node, versioned: false }));
   const model = kept.find(counts) ?? kept[0];
   if (model === undefined || fresh.length === 0) return compared;
@@ -201,7 +201,7 @@ async function planAll(
   { nodes }: InstallOptions,
 ): Promise<Plan[]> {
   await change.dropEarlier(tables.map(({ name }) => name));
-  const open = nodes.map(({ name }) => change.open.find((one) => one.name === name)!);
+  const open = nodes.map(({ name }) => change.open.find((session) => session.name === name)!);
   return awaitAll(
     tables.map(async (table) => {
       const found = await awaitAll(open.map(({ client, node }) => inspect(client, node, table)));
@@ -289,7 +289,7 @@ interface Plan {
 
 function check({ name, request }: TableToAttach, found: readonly Found[], decided: DecidedCollection): Plan {
   refuseUnknown(request.merge, found);
-  const inspected = found.map((one) => one.inspected);
+  const inspected = found.map((onNode) => onNode.inspected);
   const { refusals, warnings } = checkAttachable(name, request, inspected);
   const misnamed = found.flatMap(({ node, changed }) =>
     changed !== null && ['renamed', 'key', 'key_type'].includes(changed.change)
@@ -308,7 +308,7 @@ function check({ name, request }: TableToAttach, found: readonly Found[], decide
   // Nodes that keep their collection come first, because the tables of all others must match theirs.
   const tables = found
     .toSorted((a, b) => Number(a.changed !== null) - Number(b.changed !== null))
-    .flatMap((one) => one.inspected.table ?? []);
+    .flatMap((onNode) => onNode.inspected.table ?? []);
   const like = modelOf(tables);
   const live = mode === 'reset' ? null : decided.live;
   // A request to attach a schema has no options for single tables. So if an attach of this table was decided earlier,
@@ -339,7 +339,7 @@ function check({ name, request }: TableToAttach, found: readonly Found[], decide
     ({ existing, changed }) => existing === null || changed !== null || mode === 'reset',
   );
   const destroysOn = todo
-    .filter((one) => one.existing !== null || losesRows(one, request.merge))
+    .filter((onNode) => onNode.existing !== null || losesRows(onNode, request.merge))
     .map(({ node }) => node.name);
   const table = attachedTable(name, like, definition);
   return { request, found, todo, decided, mode, definition, table, like, missing, destroysOn, warnings };
@@ -350,14 +350,14 @@ const losesRows = ({ node }: Found, merge: Merge | null): boolean =>
 
 function refuseUnknown(merge: Merge | null, found: readonly Found[]): void {
   if (merge?.kind !== 'only') return;
-  const node = found.find((one) => one.node.name === merge.node);
+  const node = found.find((onNode) => onNode.node.name === merge.node);
   if (node === undefined) throw new PgquorumError('invalid_request', `merge: there is no node ${merge.node}`);
   if (node.inspected.table === null)
     throw new PgquorumError('invalid_request', `merge: node ${merge.node} does not have the table`);
 }
 
 function modeOf(merge: Merge | null, found: readonly Found[]): AttachMode {
-  const changed = found.filter((one) => one.changed !== null);
+  const changed = found.filter((onNode) => onNode.changed !== null);
   if (changed.length === 0) return 'begin';
   const isNew = merge?.kind === 'only' && changed.some(({ node }) => node.name === merge.node);
   if (!isNew && changed.length < found.length) return 'refill';
@@ -393,9 +393,9 @@ async function install(
   for (const plan of plans) {
     const { todo, definition, missing: created, warnings } = plan;
     const notes = await awaitAll(
-      todo.map(async (one) => {
-        if (one.inspected.table === null) return createTable(one, plan);
-        if (losesRows(one, plan.request.merge)) await empty(one.client, plan.like);
+      todo.map(async (onNode) => {
+        if (onNode.inspected.table === null) return createTable(onNode, plan);
+        if (losesRows(onNode, plan.request.merge)) await empty(onNode.client, plan.like);
         return [];
       }),
     );
@@ -428,9 +428,9 @@ function statementsOn(
   // If the attach was decided earlier, no new decision follows. So record here that the node is up to date.
   const recording =
     mode === 'begin' && decided.live !== null && todo.length > 0 ? [markReconciledSql(decided)] : [];
-  const one = todo.find((found) => found.node.name === node);
-  if (one === undefined) return recording;
-  const { existing, role } = one;
+  const onNode = todo.find((found) => found.node.name === node);
+  if (onNode === undefined) return recording;
+  const { existing, role } = onNode;
   return [
     ...(mode === 'reset' && existing !== null
       ? [...detachStatements(existing.table), ...resetStatements(decided.name)]

@@ -136,7 +136,7 @@ function indexOf(table: ExistingTable, column: ExistingColumn): FoundIndex | nul
       const pattern = String.raw` USING hnsw \(${expressions[quantization]} ${schema}\w+?_(\w+_ops)\)(?: WITH|$)`;
       const [, operators] = new RegExp(pattern).exec(definition) ?? [];
       const metric = (Object.keys(metricOperators) as Metric[]).find(
-        (one) => metricOperators[one].opclass === operators,
+        (candidate) => metricOperators[candidate].opclass === operators,
       );
       if (metric === undefined || (quantization === 'binary' && metric !== 'hamming')) continue;
       const option = (key: string, otherwise: number): number =>

@@ -101,8 +101,8 @@ async function detachIf(
     await change.dropEarlier();
     const lock = (node?: string): Promise<void> =>
       change.onEach(
-        (one) => lockAttached(one, name),
-        change.open.filter((one) => one.name === (node ?? one.name)),
+        (session) => lockAttached(session, name),
+        change.open.filter((session) => session.name === (node ?? session.name)),
       );
     const commit = async (): Promise<void> => {
       await awaitAll([
@@ -136,9 +136,9 @@ async function dropTriggers(client: pg.Client, decided: DecidedCollection): Prom
   }
 }
 
-async function lockAttached(one: Session<NodeAddress>, name: string): Promise<void> {
-  const target = await attachedHere(one.client, name);
-  if (target !== null) await lockOutWriters(one.client, target, one.name, 'share row exclusive');
+async function lockAttached(session: Session<NodeAddress>, name: string): Promise<void> {
+  const target = await attachedHere(session.client, name);
+  if (target !== null) await lockOutWriters(session.client, target, session.name, 'share row exclusive');
 }
 
 /** The table that has the triggers, by its present name. Null if it was dropped, or the node has no such collection. */

@@ -88,7 +88,7 @@ export async function openDirectLoad(
   const targets: Target[] = [];
   for (const { name, address } of others) {
     const opened = await ApplySession.open({ node: address, application, originName: null });
-    const session = stack.adopt(opened, (one) => one.close());
+    const session = stack.adopt(opened, (adopted) => adopted.close());
     const table = await loadableTable(session, source);
     if (table === null || !(await isNear(session.client))) return null;
     targets.push({ name, session, table });

@@ -44,7 +44,7 @@ export async function refill(options: RefillOptions): Promise<void> {
   ] as const;
   for (const [at, [phase, all, step]] of steps.entries()) {
     if (progress.at.phase !== phase) continue;
-    for (const node of all.filter((one) => one >= progress.at.node)) {
+    for (const node of all.filter((candidate) => candidate >= progress.at.node)) {
       if (node > progress.at.node) await progress.note({ node, after: null, left: 0, shard: 0 });
       await step(node);
     }

@@ -122,6 +122,6 @@ async function writeTemplates(client: pg.Client): Promise<void> {
     `insert into pgquorum.install_template select * from jsonb_populate_recordset(null::pgquorum.install_template, $1)
       on conflict (key_types) do update set version = excluded.version, definition = excluded.definition,
       statements = excluded.statements, stamp = excluded.stamp`,
-    [JSON.stringify(templates.map((one) => ({ ...one, version: templateVersion() })))],
+    [JSON.stringify(templates.map((template) => ({ ...template, version: templateVersion() })))],
   );
 }

@@ -94,7 +94,9 @@ export async function whileQuiesced<T>(
   const id = randomId();
   const permitted = async (permit: Permit): Promise<T> => {
     await noteLocalRows(id, { origin, peers, schemas });
-    const absent = cluster.names.filter((name) => ![origin, ...peers].some((one) => one.name === name));
+    const absent = cluster.names.filter(
+      (name) => ![origin, ...peers].some((session) => session.name === name),
+    );
     const { rowCount } = await origin.client.query(
       `update pgquorum.quiesce set state = 'quiesced', absent = nullif($2, ''), merge = $3,
         positions = pgquorum.sequence_positions(), highest = (${highestSql('$4')}) where id = $1`,
@@ -119,7 +121,7 @@ export async function whileQuiesced<T>(
         ),
       fence: (inside: (permit: Permit) => Promise<T>) =>
         withPermit(origin, id, async (permit) => {
-          await awaitAll([origin, ...peers].map((one) => excludeBackups(one, options.waitMs)));
+          await awaitAll([origin, ...peers].map((session) => excludeBackups(session, options.waitMs)));
           await awaitAll(peers.map((peer) => close(peer, id, options.waitMs)));
           return inside(permit);
         }),
@@ -143,7 +145,7 @@ async function endQuiesce(
     peers,
     waitMs,
     without,
-    ...given
+    ...options
   }: QuiesceOptions & { id: string; origin: NodeSession; peers: NodeSession[] },
 ): Promise<{ stillClosed: string[]; keyless: KeylessTable[] }> {
   const ifUp = async <T>(
@@ -158,7 +160,7 @@ async function endQuiesce(
       return null;
     }
   };
-  const ended = await ifUp(given.origin, async (origin) => {
+  const ended = await ifUp(options.origin, async (origin) => {
     await origin.client.query('select pgquorum.end_permit($1)', [id]);
     await renewTriggers(origin.client); // the migration may have called pgquorum.set_merge
     return { origin, keyless: await readKeyless(origin, schemaChangesOf(topology)!.schemas) };
@@ -242,13 +244,15 @@ async function takingPart(
   const live = await sessions.onLive();
   const origin = live.find(({ name }) => name === node);
   if (origin === undefined) throw refused(`the schema node ${node} is down: start it, or move the role`);
-  const down = names.filter((name) => !without.includes(name) && !live.some((one) => one.name === name));
+  const down = names.filter(
+    (name) => !without.includes(name) && !live.some((session) => session.name === name),
+  );
   if (down.length > 0)
     throw refused(
       `node ${down.join(', ')} is down, and may have writes that no other node has: start it, or go on with ` +
         `--without ${down.join(',')}; those of its writes that do not fit the new schema then become dead letters`,
     );
-  return { origin, peers: live.filter((one) => one !== origin) };
+  return { origin, peers: live.filter((session) => session !== origin) };
 }
 
 /**

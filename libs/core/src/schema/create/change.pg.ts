@@ -189,8 +189,8 @@ export async function changing<T>(
       const result = await work(change);
       const closing = store.release();
       const [committed] = await awaitAll([change.commit(), closing]);
-      for (const one of committed) sessions.giveBack(one);
-      onCommitted?.({ revision: change.decided.revision, nodes: committed.map((one) => one.name) });
+      for (const session of committed) sessions.giveBack(session);
+      onCommitted?.({ revision: change.decided.revision, nodes: committed.map((session) => session.name) });
       isCommitted = change.open.length > 0;
       return result;
     } catch (cause) {
@@ -267,7 +267,7 @@ export class OpenChange {
     // Work that needs all nodes will lock users out of a table. Let the topology store connect now, so that users do
     // not have to wait while it connects.
     await awaitAll([lock(), needsAll === undefined ? undefined : store.read()]);
-    const locked = change.open.map((one) => ({ one, ...change.#locked.get(one)! }));
+    const locked = change.open.map((session) => ({ one: session, ...change.#locked.get(session)! }));
     const unready = locked.find(({ isReady }) => !isReady);
     if (unready !== undefined && needsAll !== undefined)
       throw new PgquorumError(
@@ -286,17 +286,17 @@ export class OpenChange {
   }
 
   async #lockAll(): Promise<void> {
-    await this.onEach((one) => this.#lock(one, tryLockCollections));
-    if (this.open.every((one) => this.#locked.has(one))) return;
+    await this.onEach((session) => this.#lock(session, tryLockCollections));
+    if (this.open.every((session) => this.#locked.has(session))) return;
     await Promise.all(this.open.map(({ client }) => rollBack(client)));
     const wait = (client: pg.Client): Promise<boolean> => lockCollections(client).then(() => true);
     // One node after the other, so that two changes wait for each other instead of causing a deadlock.
-    for (const next of this.open) await this.onEach((one) => this.#lock(one, wait), [next]);
+    for (const next of this.open) await this.onEach((session) => this.#lock(session, wait), [next]);
   }
 
   /** Begins the transaction, takes the lock with `take`, and reads the state of the node. */
-  async #lock(one: Open, take: (client: pg.Client) => Promise<boolean>): Promise<void> {
-    const { client, name } = one;
+  async #lock(session: Open, take: (client: pg.Client) => Promise<boolean>): Promise<void> {
+    const { client, name } = session;
     const { nodes, name: collection } = this.#options;
     const requireWritable = async (): Promise<void> => {
       // Try even if the disk is full: there may be enough space for this change, and dropping a collection frees space.
@@ -313,7 +313,7 @@ export class OpenChange {
       readMemberStatus(client),
       readState(client, collection),
     ]);
-    if (isHeld) this.#locked.set(one, { isReady, status, state });
+    if (isHeld) this.#locked.set(session, { isReady, status, state });
   }
 
   /** Throws if a node is being removed, or if the topology has a new node that this process has not heard of yet. */
@@ -322,7 +322,7 @@ export class OpenChange {
       if (role === 'witness') continue;
       if (change !== null)
         throw new PgquorumError('not_ready', `node ${name} is being removed: try again afterwards`);
-      if (!this.open.some((one) => one.name === name))
+      if (!this.open.some((session) => session.name === name))
         throw new PgquorumError('not_ready', `node ${name} has just joined the cluster: try again`);
     }
   }
@@ -365,7 +365,7 @@ export class OpenChange {
     const results = await Promise.allSettled(nodes.map(work));
     for (const [at, result] of results.entries()) {
       if (result.status === 'fulfilled') continue;
-      const others = this.open.filter((one) => one !== nodes[at]);
+      const others = this.open.filter((session) => session !== nodes[at]);
       if (!mayLag(result.reason) || others.length === 0 || this.#options.needsAll !== undefined)
         throw result.reason;
       this.open = others;
@@ -377,50 +377,50 @@ export class OpenChange {
    * Returns the state of the collection on a node. The first call returns the state that `#lock` has read. Later calls
    * read the state again, because the caller has changed it.
    */
-  async #takeState(one: Open): Promise<CollectionState> {
-    const state = this.#states.get(one);
-    this.#states.delete(one);
-    return state ?? readState(one.client, this.#options.name);
+  async #takeState(session: Open): Promise<CollectionState> {
+    const state = this.#states.get(session);
+    this.#states.delete(session);
+    return state ?? readState(session.client, this.#options.name);
   }
 
   /** Brings nodes up to date that have missed earlier decisions. A node on which that fails takes no further part. */
   async catchUp(): Promise<void> {
     const { decided } = this;
-    const revisionOf = (one: Open): number => this.#locked.get(one)!.state.done.revision;
-    const like = this.open.find((one) => revisionOf(one) === decided.revision)?.client;
-    const reconcile = async (one: Open): Promise<void> =>
-      reconcileCollection(one.client, decided, {
-        node: one.name,
+    const revisionOf = (session: Open): number => this.#locked.get(session)!.state.done.revision;
+    const like = this.open.find((session) => revisionOf(session) === decided.revision)?.client;
+    const reconcile = async (session: Open): Promise<void> =>
+      reconcileCollection(session.client, decided, {
+        node: session.name,
         when: 'late',
         like,
-        state: await this.#takeState(one),
+        state: await this.#takeState(session),
       });
-    for (const behind of this.open.filter((one) => revisionOf(one) < decided.revision))
+    for (const behind of this.open.filter((session) => revisionOf(session) < decided.revision))
       await this.onEach(reconcile, [behind], () => true);
   }
 
   /** Drops or detaches earlier collections of these names on the nodes that still have them. */
   dropEarlier(names = [this.#options.name]): Promise<void> {
     const isOwn = (name: string): boolean => name === this.#options.name;
-    return this.onEach(async (one) => {
+    return this.onEach(async (session) => {
       const states = await awaitAll(
-        names.map((name) => (isOwn(name) ? this.#takeState(one) : readState(one.client, name))),
+        names.map((name) => (isOwn(name) ? this.#takeState(session) : readState(session.client, name))),
       );
       for (const [at, name] of names.entries()) {
-        const statements = await prepareDrop(one.client, this.decidedOf(name), 'late', states[at]!);
-        if (statements.length === 0 && isOwn(name)) this.#states.set(one, states[at]!);
-        await runAll(one.client, statements);
+        const statements = await prepareDrop(session.client, this.decidedOf(name), 'late', states[at]!);
+        if (statements.length === 0 && isOwn(name)) this.#states.set(session, states[at]!);
+        await runAll(session.client, statements);
       }
     });
   }
 
   /** Makes the change in the open transactions, and then proposes it to the cluster. */
   make(change: CollectionChange): Promise<void> {
-    return this.#decideAfter(change, async (one, next) =>
-      reconcileCollection(one.client, next, {
-        node: one.name,
+    return this.#decideAfter(change, async (session, next) =>
+      reconcileCollection(session.client, next, {
+        node: session.name,
         when: 'now',
-        state: await this.#takeState(one),
+        state: await this.#takeState(session),
       }),
     );
   }
@@ -430,18 +430,19 @@ export class OpenChange {
    * before the decision the nodes only try it and roll back. They drop the table with their commit.
    */
   drop(): Promise<void> {
-    return this.#decideAfter({ kind: 'drop-collection', epoch: this.nextEpoch }, async (one, next) => {
-      const dropping = await prepareDrop(one.client, next, 'now', await this.#takeState(one));
+    return this.#decideAfter({ kind: 'drop-collection', epoch: this.nextEpoch }, async (session, next) => {
+      const dropping = await prepareDrop(session.client, next, 'now', await this.#takeState(session));
       const statements = [...dropping, markReconciledSql(next)];
-      await runAll(one.client, ['savepoint trial', ...statements, 'rollback to savepoint trial']);
-      this.#last.set(one, statements);
+      await runAll(session.client, ['savepoint trial', ...statements, 'rollback to savepoint trial']);
+      this.#last.set(session, statements);
     });
   }
 
   /** Like `make`, for detaching the table. The triggers stay for now, because dropping them locks out readers. */
   detach(losers: TableName | null): Promise<void> {
-    return this.#decideAfter({ kind: 'drop-collection', epoch: this.nextEpoch, losers }, async (one, next) =>
-      beginDetach(one.client, next, await this.#takeState(one)),
+    return this.#decideAfter(
+      { kind: 'drop-collection', epoch: this.nextEpoch, losers },
+      async (session, next) => beginDetach(session.client, next, await this.#takeState(session)),
     );
   }
 
@@ -453,7 +454,7 @@ export class OpenChange {
     changes: readonly (CollectionChange & { readonly name: string })[],
     statementsOn: (node: string) => readonly string[],
   ): Promise<void> {
-    const commands = changes.map((one) => ({ ...one, revision: this.decidedOf(one.name).revision }));
+    const commands = changes.map((change) => ({ ...change, revision: this.decidedOf(change.name).revision }));
     const recording = commands.map((command) =>
       markReconciledSql(changedCollection(this.#topology, command)),
     );
@@ -477,7 +478,7 @@ export class OpenChange {
     const { name, revision } = this.decided;
     const command: CollectionCommand = { ...change, name, revision };
     const next = changedCollection(this.#topology, command);
-    return this.#proposeAfter(command, (one) => work(one, next));
+    return this.#proposeAfter(command, (session) => work(session, next));
   }
 
   async #proposeAfter(command: Command, work: (one: Open) => Promise<void>): Promise<void> {
@@ -499,9 +500,9 @@ export class OpenChange {
   async commit(): Promise<Open[]> {
     const failures: unknown[] = [];
     const committed: Open[] = [];
-    await withFailpointAfterFirst('collections-committed', this.open, (one) =>
-      this.#commitOn(one).then(
-        (isDone) => void (isDone && committed.push(one)),
+    await withFailpointAfterFirst('collections-committed', this.open, (session) =>
+      this.#commitOn(session).then(
+        (isDone) => void (isDone && committed.push(session)),
         (cause: unknown) => void failures.push(cause),
       ),
     );
@@ -511,9 +512,9 @@ export class OpenChange {
     return committed;
   }
 
-  async #commitOn(one: Open): Promise<boolean> {
-    const { client, node } = one;
-    const last = this.#last.get(one) ?? [];
+  async #commitOn(session: Open): Promise<boolean> {
+    const { client, node } = session;
+    const last = this.#last.get(session) ?? [];
     const withinMs = commitWithinMs + (last.length === 0 ? 0 : tableWithinMs);
     const commit = { text: [...last, 'commit'].join(';'), query_timeout: answerTimeoutMs(node, withinMs) };
     try {

@@ -49,17 +49,17 @@ export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
       unit: 'indexes' as const,
     });
     await job.report(progress(0));
-    for (const one of open)
+    for (const openNode of open)
       for (const part of parts) {
-        const { client, node } = one;
-        const place = `${one.name} ${part}`;
+        const { client, node } = openNode;
+        const place = `${openNode.name} ${part}`;
         if (done.includes(place)) continue;
         const report = (share: number): Promise<void> => job.report(progress(share));
         // Wait until the asynchronous vector index is built. Only then may the pgvector index that it replaces be
         // dropped.
-        if (part === 'embedding') await awaitIndexer(one, name, { signal: job.signal, report });
+        if (part === 'embedding') await awaitIndexer(openNode, name, { signal: job.signal, report });
         await changeIndexes(
-          one,
+          openNode,
           name,
           done.length === 0 ? '' : `; completed on ${done.join(', ')}`,
           async () => {

@@ -61,7 +61,7 @@ export function withCurrentNodes<T>(
  * Throws `jobWaits` if `open` lacks some of the nodes. The job then runs again later, until it has reached all nodes.
  */
 export function waitForOthers(nodes: readonly JobNode[], open: readonly OpenNode[]): void {
-  const away = nodes.filter(({ name }) => !open.some((one) => one.name === name)).map(({ name }) => name);
+  const away = nodes.filter(({ name }) => !open.some((node) => node.name === name)).map(({ name }) => name);
   if (away.length > 0)
     throw jobWaits(`${away.join(', ')} cannot take part now: the job continues there later`);
 }

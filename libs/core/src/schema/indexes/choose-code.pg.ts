@@ -65,14 +65,17 @@ export interface Measured extends Defined {
 export async function chooseCode(client: pg.Client, measured: Measured): Promise<Code> {
   const { definition, vectors, rows } = measured;
   const known = quantizationsOf[vectors.vectorType];
-  const fits = (one: Quantization): boolean =>
-    vectors.dimension <= indexDimensionMax[indexedAs(vectors, one).vectorType];
+  const fits = (candidate: Quantization): boolean =>
+    vectors.dimension <= indexDimensionMax[indexedAs(vectors, candidate).vectorType];
   // Use the requested quantization only if it still fits: the column of an attached table may have changed since.
-  const asked = known.filter((one) => one === definition.quantization && fits(one));
+  const asked = known.filter((candidate) => candidate === definition.quantization && fits(candidate));
   const possible =
     asked.length > 0
       ? asked
-      : known.filter((one) => fits(one) && (one !== 'binary' || vectors.dimension >= binaryDimensionMin));
+      : known.filter(
+          (candidate) =>
+            fits(candidate) && (candidate !== 'binary' || vectors.dimension >= binaryDimensionMin),
+        );
   const [mostPrecise] = possible;
   if (possible.includes('binary')) {
     const needed = Math.ceil(margin * (await rankOf(client, measured, 'binary')));
@@ -113,9 +116,10 @@ async function rankOf(
     );
     if (asked.rows.length === 0) return rankMax;
     const near = asked.rows.map((_, at) => `$${at + 1}::${typeSql[vectors.vectorType]}`);
-    const exact = near.map((one) => `vector ${codeOperator(vectors, 'none')} ${one}`);
+    const exact = near.map((queryVector) => `vector ${codeOperator(vectors, 'none')} ${queryVector}`);
     const coded = near.map(
-      (one) => `code ${codeOperator(vectors, quantization)} ${codeSql(vectors, quantization, one)}`,
+      (queryVector) =>
+        `code ${codeOperator(vectors, quantization)} ${codeSql(vectors, quantization, queryVector)}`,
     );
     const { rows: found } = await client.query<{ rank: number | null }>(
       `with distances as materialized (

@@ -201,8 +201,8 @@ const fillRows = 2000;
 export async function fillBatch(client: pg.Client, table: CollectionTable, edition: State): Promise<State> {
   const { number, vectors, quantization, filledTo, rows } = edition;
   const keys = table.key.map(({ name }) => `n.${quoteName(name)}`);
-  const given = table.key.map(({ type }, at) => `($1::jsonb ->> ${at})::${type}`).join(', ');
-  const isNext = filledTo === null ? `$1::jsonb = 'null'` : `(${keys.join(', ')}) > (${given})`;
+  const keyParameters = table.key.map(({ type }, at) => `($1::jsonb ->> ${at})::${type}`).join(', ');
+  const isNext = filledTo === null ? `$1::jsonb = 'null'` : `(${keys.join(', ')}) > (${keyParameters})`;
   return locally(client, async () => {
     const filled = await client.query<Pick<State, 'filledTo'> & { isFull: boolean }>(
       `with batch as materialized (

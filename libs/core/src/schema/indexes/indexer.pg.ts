@@ -145,7 +145,10 @@ class Indexer implements AsyncDisposable {
     this.#client = client;
     const all = await listIndexed(client);
     const build = this.#build;
-    if (build !== null && !all.some(({ editions }) => editions.some((one) => one.number === build.number))) {
+    if (
+      build !== null &&
+      !all.some(({ editions }) => editions.some((edition) => edition.number === build.number))
+    ) {
       build.cancel.abort();
       if (build.outcome !== undefined) this.#build = null;
     }
@@ -161,12 +164,12 @@ class Indexer implements AsyncDisposable {
   async #turn(indexed: Indexed): Promise<boolean> {
     const { name, editions, isWanted, isReplaced, hasVectors, vectors, wanted, problem } = indexed;
     const obsolete = editions.filter(
-      (one) =>
+      (edition) =>
         isReplaced ||
         !hasVectors ||
-        one.state === 'abandoned' ||
-        (!isWanted && one.state !== 'ready') ||
-        !isFor(one, one.state === 'ready' ? vectors : wanted),
+        edition.state === 'abandoned' ||
+        (!isWanted && edition.state !== 'ready') ||
+        !isFor(edition, edition.state === 'ready' ? vectors : wanted),
     );
     if (obsolete.length > 0)
       return (await this.#guarded(indexed, [], () => retireEditions(this.#client, name, obsolete))) ?? false;
@@ -213,7 +216,8 @@ class Indexer implements AsyncDisposable {
       this.#metLock ||= isLockConflict(cause);
       if (isLockConflict(cause)) return null;
       // The collection may have been dropped or changed during this step.
-      if ((await listIndexed(this.#client)).find((one) => one.name === name)?.source !== source) return null;
+      if ((await listIndexed(this.#client)).find((collection) => collection.name === name)?.source !== source)
+        return null;
       const { message } = cause as Error;
       if (this.#mayBegin(indexed)) {
         const count = this.#failures.get(name)?.count ?? 0;
@@ -266,13 +270,13 @@ class Indexer implements AsyncDisposable {
     return writers.length > 0 ? null : before;
   }
 
-  async #fill({ name }: Indexed, given: State): Promise<boolean> {
+  async #fill({ name }: Indexed, initial: State): Promise<boolean> {
     const table = (await readCollection(this.#client, name))?.table;
     if (table === undefined) return false;
     const hasOlderWriters = async (): Promise<boolean> =>
-      (await this.#afterWriters(`fill ${given.number}`, quoteTable(tableNameOf(table)))) === null;
-    if (given.filledTo === null && (await hasOlderWriters())) return false;
-    let edition = given;
+      (await this.#afterWriters(`fill ${initial.number}`, quoteTable(tableNameOf(table)))) === null;
+    if (initial.filledTo === null && (await hasOlderWriters())) return false;
+    let edition = initial;
     await until(
       async () => (edition = await fillBatch(this.#client, table, edition)).state !== 'filling',
       turn,
@@ -302,7 +306,7 @@ class Indexer implements AsyncDisposable {
       return false;
     }
     if (!isFor(edition, indexed.vectors)) return true;
-    const older = editions.filter((one) => one !== edition);
+    const older = editions.filter((candidate) => candidate !== edition);
     if (!(await retireEditions(this.#client, name, older, edition))) return false;
     this.#build = null;
     this.#failures.delete(name);
@@ -332,11 +336,11 @@ class Indexer implements AsyncDisposable {
    */
   async #maintain(
     indexed: Indexed,
-    given: State,
+    stored: State,
     next: State | undefined,
   ): Promise<{ readonly goesOn: boolean; readonly rebuilds: boolean }> {
     const client = this.#client;
-    const edition = given.needsCount ? await recount(client, indexed, given) : given;
+    const edition = stored.needsCount ? await recount(client, indexed, stored) : stored;
     const { number, appended, watermark, rows, measuredRows } = edition;
     const waiting = appended > watermark ? (await readTail(client, edition)).waiting : 0;
     const { links, rebuilds, isLoading, waitingMax } = planTail({

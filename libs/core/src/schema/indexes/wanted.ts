@@ -87,13 +87,13 @@ export function changedIndex(
     // The index name is derived from the field, so a field that stays in the definition keeps its index.
     const wanted = rangeIndexes(collection);
     const isObsolete = (name: string): boolean =>
-      isRangeIndexName(collection.table, name) && !wanted.some((one) => one.name === name);
+      isRangeIndexName(collection.table, name) && !wanted.some((index) => index.name === name);
     return [...wanted, { kind: 'obsolete', isObsolete }];
   }
   const name = indexName(collection.table, part);
   const nextName = nextIndexName(collection.table);
   const statement = statementOf(collection, { part, name: nextName });
-  if (statement === null) return [nextName, name].map((one) => ({ kind: 'absent', name: one }));
+  if (statement === null) return [nextName, name].map((absentName) => ({ kind: 'absent', name: absentName }));
   return [
     { kind: 'replaced', name, statement, nextName, label: `Job ${job} replaces ${name} with this index.` },
   ];

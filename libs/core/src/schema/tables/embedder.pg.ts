@@ -41,10 +41,10 @@ const columnsSql = `select a.name, a."notNull", format_type(pgquorum.base_type(a
 
 export async function checkEmbedder(
   client: pg.ClientBase,
-  given: CollectionTable,
+  original: CollectionTable,
   definition: CollectionDefinition,
 ): Promise<void> {
-  const table = { ...given, embedded: undefined, ...definedInTable(definition) };
+  const table = { ...original, embedded: undefined, ...definedInTable(definition) };
   if (table.embedded === undefined) return;
   const { rows } = await client.query<{ name: string; notNull: boolean; type: string }>(columnsSql, [
     quoteTable(tableNameOf(table)),
@@ -58,7 +58,9 @@ export async function checkEmbedder(
   if (source === undefined) throw invalid(`embedder.column: the table has no column ${text.column}`);
   if (text.column !== undefined && !/^(text|character.*|(\w+\.)?citext)$/.test(source.type))
     throw invalid(`embedder.column: ${text.column} has the type ${source.type}, and not a type for texts`);
-  const required = rows.find(({ name, notNull }) => notNull && columns.some((one) => one.name === name));
+  const required = rows.find(
+    ({ name, notNull }) => notNull && columns.some((column) => column.name === name),
+  );
   if (required !== undefined)
     throw invalid(
       `embedder: column ${required.name} must allow nulls, because rows get their embedding later`,

@@ -147,11 +147,15 @@ function partitionDifferences(a: ExistingTable, b: ExistingTable): string[] {
   if (a.partitionKey !== b.partitionKey)
     return [`it is partitioned by ${b.partitionKey ?? 'nothing'}, not by ${a.partitionKey ?? 'nothing'}`];
   const [first, second] = [a, b].map(
-    ({ partitions }) => new Set(partitions.map((one) => `${quoteTable(one)} ${one.bound}`)),
+    ({ partitions }) => new Set(partitions.map((partition) => `${quoteTable(partition)} ${partition.bound}`)),
   ) as [Set<string>, Set<string>];
   return [
-    ...[...first].filter((one) => !second.has(one)).map((one) => `it has no partition ${one}`),
-    ...[...second].filter((one) => !first.has(one)).map((one) => `it has an additional partition ${one}`),
+    ...[...first]
+      .filter((partition) => !second.has(partition))
+      .map((partition) => `it has no partition ${partition}`),
+    ...[...second]
+      .filter((partition) => !first.has(partition))
+      .map((partition) => `it has an additional partition ${partition}`),
   ];
 }
 

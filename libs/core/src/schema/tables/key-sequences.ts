@@ -41,7 +41,7 @@ export interface KeySequenceOptions {
 const margin = 10_000n;
 
 const sequenceOf = (table: ExistingTable, column: string): ColumnSequence | null =>
-  table.columns.find((one) => one.name === column)?.sequence ?? null;
+  table.columns.find((candidate) => candidate.name === column)?.sequence ?? null;
 
 export function keySequences(
   nodes: readonly NodeTable[],
@@ -81,7 +81,7 @@ export function keySequences(
     const isApart = apartBySteps(sequences, nodes.length);
     const { step, remainders } = stepsOf(sequences, { all, isApart, nodesEver });
     const base = (highest(sequences) / step + 1n + margin / step) * step;
-    const isReady = sequences.every((one, place) => hasPlace(one, step, remainders[place]!));
+    const isReady = sequences.every((sequence, place) => hasPlace(sequence, step, remainders[place]!));
     for (const [place, { node, sequence }] of drawn.entries()) {
       if (hasPlace(sequence, step, remainders[place]!)) continue;
       const name = quoteTable(sequence);
@@ -91,7 +91,9 @@ export function keySequences(
       // The key of the map avoids a second statement if two columns use the same sequence.
       statements.set(`${node} ${name}`, { node, statement: `alter sequence ${name} ${steps}${cycle}` });
     }
-    const starts = remainders.slice(drawn.length).map((one) => ({ start: base + one, increment: step }));
+    const starts = remainders
+      .slice(drawn.length)
+      .map((offset) => ({ start: base + offset, increment: step }));
     if (isReady) created.set(column, new Map(missing.map((node, place) => [node, starts[place]!])));
   }
   return { statements: statements.size === 0 ? null : [...statements.values()], created };
@@ -99,11 +101,11 @@ export function keySequences(
 
 /** Returns one sequence for each node. The nodes without the table come last, and get a copy of the first sequence. */
 const withCopies = (sequences: readonly ColumnSequence[], missing: number): BoundedSequence[] =>
-  [...sequences, ...Array<ColumnSequence>(missing).fill(sequences[0]!)].map((one) => ({
-    increment: BigInt(one.increment),
-    start: BigInt(one.start),
-    min: BigInt(one.min),
-    max: BigInt(one.max),
+  [...sequences, ...Array<ColumnSequence>(missing).fill(sequences[0]!)].map((sequence) => ({
+    increment: BigInt(sequence.increment),
+    start: BigInt(sequence.start),
+    min: BigInt(sequence.min),
+    max: BigInt(sequence.max),
   }));
 
 /**
@@ -127,24 +129,24 @@ const lowest = (sequence: ColumnSequence): bigint =>
 const highest = (sequences: readonly ColumnSequence[]): bigint =>
   sequences.map(at).reduce((a, b) => (a > b ? a : b));
 
-const hasPlace = (one: ColumnSequence, step: bigint, place: bigint): boolean =>
-  isUpwards(one) &&
-  BigInt(one.increment) === step &&
-  [at(one), BigInt(one.start)].every((value) => remainder(value, step) === place);
+const hasPlace = (sequence: ColumnSequence, step: bigint, place: bigint): boolean =>
+  isUpwards(sequence) &&
+  BigInt(sequence.increment) === step &&
+  [at(sequence), BigInt(sequence.start)].every((value) => remainder(value, step) === place);
 
 function apartBySteps(sequences: readonly ColumnSequence[], nodes: number): boolean {
   const step = BigInt(sequences[0]!.increment);
   if (step < BigInt(nodes)) return false;
-  const taken = sequences.map((one) => remainder(at(one), step));
+  const taken = sequences.map((sequence) => remainder(at(sequence), step));
   return (
     new Set(taken).size === taken.length &&
-    sequences.every((one, place) => hasPlace(one, step, taken[place]!))
+    sequences.every((sequence, place) => hasPlace(sequence, step, taken[place]!))
   );
 }
 
 function apartByRange(sequences: readonly ColumnSequence[]): boolean {
   const ranges = sequences
-    .map((one) => ({ from: lowest(one), to: BigInt(one.max) }))
+    .map((sequence) => ({ from: lowest(sequence), to: BigInt(sequence.max) }))
     .sort((a, b) => (a.from < b.from ? -1 : 1));
   return (
     sequences.every(isUpwards) &&

@@ -59,14 +59,14 @@ export async function additionsOf(
       statement: `alter table ${target} add constraint ${quoteName(name)} ${definition}`,
     });
     additions.push(
-      ...found.constraints.map((one) => constraint('constraint', one)),
+      ...found.constraints.map((tableConstraint) => constraint('constraint', tableConstraint)),
       ...found.indexes
         .filter(({ name }) => !isBuiltSeparately(table, name))
         .map(({ name, definition }): Addition => {
           return { kind: 'index', table: tableNameOf(table), name, statement: definition };
         }),
     );
-    references.push(...found.foreignKeys.map((one) => constraint('reference', one)));
+    references.push(...found.foreignKeys.map((foreignKey) => constraint('reference', foreignKey)));
   }
   return [...additions, ...references];
 }

@@ -45,10 +45,10 @@ export const openEnd = (type: string): bigint => endOf(rangeOf(typeMax[type]!) -
  */
 export function takesRanges(nodes: readonly BoundedSequence[], isStepped: boolean): boolean {
   const { increment, start } = nodes[0]!;
-  const isCopy = (one: BoundedSequence): boolean =>
-    one.increment === increment &&
-    remainder(one.start - start, increment) === 0n &&
-    Object.values(typeMax).includes(one.max);
+  const isCopy = (sequence: BoundedSequence): boolean =>
+    sequence.increment === increment &&
+    remainder(sequence.start - start, increment) === 0n &&
+    Object.values(typeMax).includes(sequence.max);
   const fits = increment > 1n && increment <= incrementMax && !(isStepped && increment === places);
   return nodes.some(isRanged) || (fits && nodes.every(isCopy));
 }
@@ -59,8 +59,12 @@ export function takesRanges(nodes: readonly BoundedSequence[], isStepped: boolea
  * After a restore no range has an end, and no node keeps its range.
  */
 export function keepRanges(nodes: readonly BoundedSequence[], isJoining: boolean): boolean[] {
-  const isKnown = isJoining || nodes.some((one) => isRanged(one) && one.max === endOf(rangeOf(one.start)));
-  const own = nodes.map((one) => (isKnown && isRanged(one) ? rangeOf(one.start) % places : null));
+  const isKnown =
+    isJoining ||
+    nodes.some((sequence) => isRanged(sequence) && sequence.max === endOf(rangeOf(sequence.start)));
+  const own = nodes.map((sequence) =>
+    isKnown && isRanged(sequence) ? rangeOf(sequence.start) % places : null,
+  );
   return own.map((place, at) => place !== null && own.indexOf(place) === at);
 }
 

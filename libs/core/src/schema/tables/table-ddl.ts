@@ -16,7 +16,10 @@ export function notCreatable(table: ExistingTable): string[] {
     ...table.partitions
       .filter(({ hasOwnObjects }) => hasOwnObjects)
       .slice(0, 1)
-      .map((one) => `partition ${quoteTable(one)} has indexes, constraints, triggers or policies of its own`),
+      .map(
+        (partition) =>
+          `partition ${quoteTable(partition)} has indexes, constraints, triggers or policies of its own`,
+      ),
     ...(table.rules > 0 ? ['it has rules'] : []),
     ...(table.policies > 0 || table.hidesRows ? ['it has row-level security'] : []),
     ...table.columns.flatMap(({ name, sequence }) =>
@@ -90,8 +93,9 @@ const partitionBy = ({ partitionKey }: Pick<ExistingTable, 'partitionKey'>): str
 const indexesAndPartitions = (table: ExistingTable): string[] => [
   ...table.indexes.filter((index) => !isDeferred(table, index)).map(({ definition }) => definition),
   ...table.partitions.map(
-    (one) =>
-      `create table ${quoteTable(one)} partition of ${quoteTable(one.parent)} ${one.bound}${partitionBy(one)}`,
+    (partition) =>
+      `create table ${quoteTable(partition)} partition of ${quoteTable(partition.parent)} ` +
+      `${partition.bound}${partitionBy(partition)}`,
   ),
 ];
 
@@ -147,10 +151,10 @@ function sequenceOptions(
   sequences: ReadonlyMap<string, SequenceStart>,
 ): string {
   if (sequence === null) return '';
-  const given = sequences.get(name);
+  const override = sequences.get(name);
   return (
-    `increment by ${given?.increment ?? sequence.increment} minvalue ${given?.min ?? sequence.min} ` +
-    `maxvalue ${given?.max ?? sequence.max} start with ${given?.start ?? sequence.start} ` +
+    `increment by ${override?.increment ?? sequence.increment} minvalue ${override?.min ?? sequence.min} ` +
+    `maxvalue ${override?.max ?? sequence.max} start with ${override?.start ?? sequence.start} ` +
     `cache ${sequence.cache}${sequence.cycle ? ' cycle' : ''}`
   );
 }

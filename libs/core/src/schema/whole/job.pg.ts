@@ -64,7 +64,8 @@ async function attach(job: Job, options: PlanOptions): Promise<Copying> {
   });
   const left = tables
     .filter(
-      (one) => one.action === 'attach' || one.nodes.some(({ table }) => table?.collection !== one.collection),
+      (work) =>
+        work.action === 'attach' || work.nodes.some(({ table }) => table?.collection !== work.collection),
     )
     .map(({ collection, request }) => ({ name: collection!, request }));
   let done = tables.length - left.length;
@@ -77,7 +78,7 @@ async function attach(job: Job, options: PlanOptions): Promise<Copying> {
   await markSchemas(tables, topology, install);
   const filled = await withWork(open, tables);
   const { tiers, circle } = planned.switchesOff ? { tiers: [], circle: filled } : inTiers(filled);
-  const local = planned.tables.filter((one) => !isReplicated(one)).map(({ table }) => table);
+  const local = planned.tables.filter((work) => !isReplicated(work)).map(({ table }) => table);
   return {
     tiers: [...tiers, circle].map((tier) => tier.map(({ collection }) => collection!)),
     places: {},
@@ -108,7 +109,9 @@ async function prepare(
 ): Promise<boolean> {
   const fresh = tables.filter(({ action }) => action === 'attach');
   const work = nodes.map(async (node) => {
-    const here = fresh.flatMap((one) => one.nodes.find((found) => found.node === node.name)!.table ?? []);
+    const here = fresh.flatMap(
+      (tableWork) => tableWork.nodes.find((found) => found.node === node.name)!.table ?? [],
+    );
     const loses = request.merge?.startsWith('only:') === true && request.merge !== `only:${node.name}`;
     // Tables that refer to each other can be truncated only together.
     const emptied = loses && here.some((table) => table.hasRows) ? here : [];
@@ -150,11 +153,11 @@ async function markSchemas(
   const isMarked = ({ action, collection }: TableWork): boolean =>
     action === 'attach' ||
     collectionNamed(topology, collection!).live?.definition.attached?.withSchema === true;
-  for (const some of Map.groupBy(tables, ({ schema }) => schema).values()) {
-    if (some.some(isMarked)) continue;
+  for (const schemaTables of Map.groupBy(tables, ({ schema }) => schema).values()) {
+    if (schemaTables.some(isMarked)) continue;
     await changeCollection({
       ...options,
-      name: some[0]!.collection!,
+      name: schemaTables[0]!.collection!,
       change: (before) => ({ ...before, attached: { ...before.attached!, withSchema: true } }),
     });
   }
@@ -168,7 +171,7 @@ async function withWork(open: readonly Place[], tables: readonly TableWork[]): P
   const hasWork = async ({ client }: Place, { schema, name }: TableWork): Promise<boolean> =>
     (await hasRows(client, { schema, table: name })) ||
     (await deferredIndexes(client, { schema, name })).length > 0;
-  const found = await awaitAll(tables.map((one) => awaitAll(open.map((place) => hasWork(place, one)))));
+  const found = await awaitAll(tables.map((table) => awaitAll(open.map((place) => hasWork(place, table)))));
   return tables.filter((_, at) => found[at]!.includes(true));
 }
 
@@ -190,7 +193,10 @@ async function copyRows(
     job.signal.throwIfAborted();
     if (monotonicMs() < storeAtMs) return;
     storeAtMs = monotonicMs() + checkpointEveryMs;
-    const done = all.reduce((sum, one) => sum + (placeOf(one) === 'done' ? 1 : (shares.get(one) ?? 0)), 0);
+    const done = all.reduce(
+      (sum, table) => sum + (placeOf(table) === 'done' ? 1 : (shares.get(table) ?? 0)),
+      0,
+    );
     await job.report({ done, total: all.length, unit: 'tables' }, { ...copying, places, result });
   };
   const copy = async (collection: string): Promise<void> => {

@@ -67,7 +67,7 @@ export interface LocalTable extends Pick<ListedTable, 'table' | 'reason'> {
 export function localTablesOf(
   nodes: readonly { readonly name: string; readonly local: readonly Omit<LocalTable, 'nodes'>[] }[],
 ): LocalTable[] {
-  const all = nodes.flatMap(({ name, local }) => local.map((one) => ({ ...one, node: name })));
+  const all = nodes.flatMap(({ name, local }) => local.map((table) => ({ ...table, node: name })));
   return [...Map.groupBy(all, ({ table }) => table)]
     .map(([table, found]) => ({ table, reason: found[0]!.reason, nodes: found.map(({ node }) => node) }))
     .toSorted((a, b) => (a.table < b.table ? -1 : 1));

@@ -73,7 +73,7 @@ export async function readDatabases(places: readonly Place[], options: DumpOptio
   const found = await awaitAll(
     places.map(async ({ client }) => (await client.query<Found>(databaseSql, [options.schemas])).rows[0]!),
   );
-  const major = Math.max(...found.map((one) => one.major));
+  const major = Math.max(...found.map((database) => database.major));
   const program = await findProgram('pg_dump', { pgBin: options.pgBin, major });
   return awaitAll(
     places.map(async ({ node }, at) => {
@@ -166,8 +166,8 @@ async function run(client: pg.Client, creation: Creation, records: readonly Owne
   const isFirst = ({ kind }: Missing): boolean => kind === 'SCHEMA' || kind === 'EXTENSION';
   await runAll(client, [...missing.filter(isFirst).map(statementOf), ...grants.map(grantSql)]);
   const owned = missing
-    .filter((one) => !isFirst(one) && !later.has(one))
-    .map((one) => ({ owner: one.maker!, sql: statementOf(one) }));
+    .filter((object) => !isFirst(object) && !later.has(object))
+    .map((object) => ({ owner: object.maker!, sql: statementOf(object) }));
   await runAsOwners(client, [...owned, ...records]);
   const deferred = [...(creation.isJoining === true ? [] : later)].map(
     ([index, table]) => `insert into pgquorum.deferred_index (relation, name, definition)
@@ -192,13 +192,13 @@ const vectorIndex = new RegExp(
 function vectorIndexes({ lack: { missing }, replicated }: Creation): Map<Missing, string> {
   const tables = new Set(replicated.map(quoteTable));
   return new Map(
-    missing.flatMap((one) => {
-      const table = one.kind === 'INDEX' ? vectorIndex.exec(one.create!)?.[1] : undefined;
+    missing.flatMap((object) => {
+      const table = object.kind === 'INDEX' ? vectorIndex.exec(object.create!)?.[1] : undefined;
       const canWait =
         table !== undefined &&
         tables.has(quoteTable(parseTableName(table))) &&
-        !missing.some(({ needs }) => needs.includes(one.id));
-      return canWait ? [[one, table] as const] : [];
+        !missing.some(({ needs }) => needs.includes(object.id));
+      return canWait ? [[object, table] as const] : [];
     }),
   );
 }
@@ -209,9 +209,9 @@ function vectorIndexes({ lack: { missing }, replicated }: Creation): Map<Missing
  */
 async function migrationRecords({ lack, source, replicated }: Creation): Promise<OwnedStatement[]> {
   const statements: OwnedStatement[] = [];
-  for (const one of lack.missing) {
-    if (one.kind !== 'TABLE' || !recordsMigrations(one.tag)) continue;
-    const table = quoteTable(tableOf(one));
+  for (const object of lack.missing) {
+    if (object.kind !== 'TABLE' || !recordsMigrations(object.tag)) continue;
+    const table = quoteTable(tableOf(object));
     if (replicated.some((other) => quoteTable(other) === table)) continue;
     const { rows } = await source.query<{ texts: string }>(
       `select array(select pg_catalog.record_out(t.*)::text from ${table} t)::text as texts`,
@@ -224,7 +224,7 @@ async function migrationRecords({ lack, source, replicated }: Creation): Promise
         execute format('select setval(%L, max(%I)) from %s', one.sequence, one.name, ${quoteText(table)});
       end loop;
     end`;
-    statements.push({ owner: one.maker!, sql: `do\n${quoteText(body)}` });
+    statements.push({ owner: object.maker!, sql: `do\n${quoteText(body)}` });
   }
   return statements;
 }

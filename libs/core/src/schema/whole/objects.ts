@@ -79,8 +79,8 @@ const isAbout = (kind: string, entry: TocEntry): boolean =>
 
 /** Returns the entries of the schemas with their dependencies, and the ids of the entries that others depend on. */
 function chosen({ entries }: Database, schemas: readonly string[]) {
-  const usable = entries.filter((one) => one.create && !isOurs(one) && !isAbout('EXTENSION', one));
-  const byId = new Map(usable.map((one) => [one.id, one]));
+  const usable = entries.filter((entry) => entry.create && !isOurs(entry) && !isAbout('EXTENSION', entry));
+  const byId = new Map(usable.map((entry) => [entry.id, entry]));
   const ids = new Set<number>();
   for (const { id, kind, schema, tag } of usable)
     if (schemas.includes(kind === 'SCHEMA' ? tag : (schema ?? ''))) ids.add(id);
@@ -94,36 +94,42 @@ function chosen({ entries }: Database, schemas: readonly string[]) {
   for (const { id, kind, needs } of usable)
     if (kind === 'CAST' && needs.some((need) => ids.has(need))) ids.add(id);
   for (const id of ids)
-    for (const need of byId.get(id)!.needs.filter((one) => byId.has(one))) {
+    for (const need of byId.get(id)!.needs.filter((neededId) => byId.has(neededId))) {
       ids.add(need);
       needed.add(need);
     }
   const describes = ({ kind, needs }: TocEntry): boolean =>
     ['ACL', 'COMMENT'].includes(kind) && needs.length > 0 && needs.every((need) => ids.has(need));
-  return { wanted: usable.filter((one) => ids.has(one.id) || describes(one)), needed };
+  return { wanted: usable.filter((entry) => ids.has(entry.id) || describes(entry)), needed };
 }
 
 /** Returns the entries that the target lacks, and those that it has with another definition. */
 function compare(wanted: readonly TocEntry[], target: Database) {
-  const there = new Map(target.entries.map((one) => [keyOf(one), one]));
+  const there = new Map(target.entries.map((entry) => [keyOf(entry), entry]));
   const has = (schema: string): boolean => target.schemas.some(({ name }) => name === schema);
   const newSchemas = wanted.filter(({ kind, tag }) => kind === 'SCHEMA' && !has(tag));
   // A schema that exists keeps its owner and its privileges.
-  const compared = wanted.filter((one) =>
-    one.kind === 'SCHEMA' || isAbout('SCHEMA', one)
-      ? newSchemas.some(({ id }) => id === one.id || one.needs.includes(id))
+  const compared = wanted.filter((entry) =>
+    entry.kind === 'SCHEMA' || isAbout('SCHEMA', entry)
+      ? newSchemas.some(({ id }) => id === entry.id || entry.needs.includes(id))
       : true,
   );
   // Sequences are not compared, because each node has its own start value and range.
-  const differs = (one: TocEntry): boolean =>
-    one.kind !== 'SEQUENCE' && !isSameStatement(there.get(keyOf(one))?.create ?? one.create!, one.create!);
-  return { absent: compared.filter((one) => !there.has(keyOf(one))), different: compared.filter(differs) };
+  const differs = (entry: TocEntry): boolean =>
+    entry.kind !== 'SEQUENCE' &&
+    !isSameStatement(there.get(keyOf(entry))?.create ?? entry.create!, entry.create!);
+  return {
+    absent: compared.filter((entry) => !there.has(keyOf(entry))),
+    different: compared.filter(differs),
+  };
 }
 
 function makerOf(entry: TocEntry, source: Database, target: Database): string | null {
   if (entry.kind === 'EXTENSION') return target.role;
   // A cast has no owner. The owner of its function or type creates it.
-  const owner = entry.owner || source.entries.find((one) => entry.needs.includes(one.id) && one.owner)?.owner;
+  const owner =
+    entry.owner ||
+    source.entries.find((candidate) => entry.needs.includes(candidate.id) && candidate.owner)?.owner;
   if (!owner || owner === source.role) return target.role;
   // pgquorum's role stands in for pg_database_owner only as the owner of a schema. A function or a view that
   // pgquorum's role owned would run with the rights of pgquorum.
@@ -142,19 +148,19 @@ export function lackOf(
   const { wanted, needed } = chosen(source, schemas);
   const { absent, different } = compare(wanted, target);
   const isBeyond = ({ kind, tag }: TocEntry): boolean => kind === 'EXTENSION' && !mayInstall.includes(tag);
-  const left = absent.filter((one) => isBeyond(one) && !needed.has(one.id));
+  const left = absent.filter((entry) => isBeyond(entry) && !needed.has(entry.id));
   const missing = absent
-    .filter((one) => !left.includes(one) && !left.some(({ id }) => one.needs.includes(id)))
-    .map((one) => ({ ...one, maker: isBeyond(one) ? null : makerOf(one, source, target) }));
+    .filter((entry) => !left.includes(entry) && !left.some(({ id }) => entry.needs.includes(id)))
+    .map((entry) => ({ ...entry, maker: isBeyond(entry) ? null : makerOf(entry, source, target) }));
   const forSuperuser = superusersPart(missing, target);
   const roles = rolesPart(missing, source, target, schemas);
   const { grants, script } = schemasPart(missing, source, target);
   const outside = missing
     .filter(({ kind, schema }) => kind === 'TABLE' && !schemas.includes(schema!))
-    .map((one) => ({
+    .map((entry) => ({
       node,
-      reason: `the attached objects need ${quoteTable(tableOf(one))}, which this node lacks`,
-      wayOut: `attach schema ${one.schema} in the same request, and exclude the tables that are to stay local`,
+      reason: `the attached objects need ${quoteTable(tableOf(entry))}, which this node lacks`,
+      wayOut: `attach schema ${entry.schema} in the same request, and exclude the tables that are to stay local`,
     }));
   return {
     node,
@@ -165,7 +171,7 @@ export function lackOf(
     notes: [
       ...left.map(({ tag }) => `${node} does not get the extension ${tag}: create it there if you need it`),
       ...different.map(
-        (one) => `${nameOf(one)} differs on ${node} from that on ${source.node}, and stays so`,
+        (entry) => `${nameOf(entry)} differs on ${node} from that on ${source.node}, and stays so`,
       ),
     ],
   };
@@ -174,32 +180,32 @@ export function lackOf(
 const createSchemaSql = ({ tag, maker }: Missing): string =>
   `create schema ${quoteName(tag)}${maker === null ? '' : ` authorization ${quoteName(maker)}`}`;
 
-export const statementOf = (one: Missing): string =>
-  one.kind === 'SCHEMA' ? createSchemaSql(one) : one.create!.trim().replace(/;$/, '');
+export const statementOf = (object: Missing): string =>
+  object.kind === 'SCHEMA' ? createSchemaSql(object) : object.create!.trim().replace(/;$/, '');
 
 /**
  * Returns the script for the objects that only a superuser can create. The script runs before the job, so these objects
  * must not depend on anything that the job creates, except schemas.
  */
 function superusersPart(missing: readonly Missing[], { node, extensions }: Database) {
-  const byId = new Map(missing.map((one) => [one.id, one]));
+  const byId = new Map(missing.map((object) => [object.id, object]));
   const scripted = new Set<Missing>();
   const refusals: Refusal[] = [];
-  for (const one of missing.filter(({ maker }) => maker === null)) {
-    const needs = one.needs.flatMap((id) => byId.get(id) ?? []);
-    if (one.kind === 'EXTENSION' && !extensions.includes(one.tag))
+  for (const object of missing.filter(({ maker }) => maker === null)) {
+    const needs = object.needs.flatMap((id) => byId.get(id) ?? []);
+    if (object.kind === 'EXTENSION' && !extensions.includes(object.tag))
       refusals.push({
         node,
-        reason: `the server lacks the extension ${one.tag}`,
+        reason: `the server lacks the extension ${object.tag}`,
         wayOut: 'install its package',
       });
     else if (needs.every((need) => need.kind === 'SCHEMA' || scripted.has(need)))
-      for (const next of [...needs, one]) scripted.add(next);
+      for (const next of [...needs, object]) scripted.add(next);
     else if (!needs.some((need) => need.maker === null && !scripted.has(need)))
       refusals.push({
         node: null,
-        reason: `${nameOf(one)} belongs to the superuser ${one.owner}, and needs objects that others own`,
-        wayOut: `give it to the role of the application: alter ${one.kind.toLowerCase()} … owner to …`,
+        reason: `${nameOf(object)} belongs to the superuser ${object.owner}, and needs objects that others own`,
+        wayOut: `give it to the role of the application: alter ${object.kind.toLowerCase()} … owner to …`,
       });
   }
   const settings = ['set search_path = pg_catalog', 'set check_function_bodies = off'];
@@ -225,7 +231,7 @@ function rolesPart(
     const isOwner = makers.has(role.name) || (isBlind && role.ownsTables && !role.isSuper);
     if (role.name === target.role || !(isOwner || isNamed(role) || (isBlind && role.isUsed))) continue;
     const name = quoteName(role.name);
-    const there = target.roles.find((one) => one.name === role.name);
+    const there = target.roles.find((candidate) => candidate.name === role.name);
     if (there === undefined) script.push(`create role ${name}${role.canLogIn ? ' login' : ''}`);
     if (isOwner && there?.isSuper === true)
       refusals.push({
@@ -256,7 +262,7 @@ function schemasPart(missing: readonly Missing[], source: Database, target: Data
   const grants: Lack['grants'][number][] = [];
   const script: string[] = [];
   const made = missing.filter(({ schema, maker }) => schema !== null && maker !== null);
-  const pairs = new Map(made.map((one) => [JSON.stringify([one.schema, one.maker]), one]));
+  const pairs = new Map(made.map((object) => [JSON.stringify([object.schema, object.maker]), object]));
   for (const { schema, maker, owner } of pairs.values()) {
     const on = ({ schemas }: Database) => schemas.find(({ name }) => name === schema);
     const created = missing.find(({ kind, tag }) => kind === 'SCHEMA' && tag === schema);

@@ -108,12 +108,12 @@ export async function planSchemas(open: readonly Place[], options: PlanOptions):
   ];
   const plan: SchemaPlan = {
     from: source.node,
-    tables: tables.map(({ table, action, collection, rows, notes, fixes, ...one }) => {
-      const created = lacks.filter((lack) => creates(lack, one)).map(({ node }) => node);
+    tables: tables.map(({ table, action, collection, rows, notes, fixes, ...work }) => {
+      const created = lacks.filter((lack) => creates(lack, work)).map(({ node }) => node);
       return { table, action, collection, rows, created, notes, fixes };
     }),
     nodes: databases.map((database, at) => nodePlan(database, rights[at]!.script, lacks[at - 1])),
-    refusals: [...new Map(all.map((one) => [JSON.stringify(one), one])).values()],
+    refusals: [...new Map(all.map((refusal) => [JSON.stringify(refusal), refusal])).values()],
     notes: [...meaningsOf(tables, switchesOff), note, ...[numbers, ...lacks].flatMap(({ notes }) => notes)],
   };
   return { plan, tables, creations, source, sequences, schemaNode, switchesOff };
@@ -147,21 +147,21 @@ const ranges = 'An increment above one stays, and each node gets a range.';
 async function sequencesPlan(options: SequencesOptions, { fix }: SchemaRequest) {
   const { changed, refusals, notes } = await planSequences(options);
   if (changed === 0) return { refusals, notes };
-  const some = changed === 1 ? '1 sequence' : `${changed} sequences`;
+  const countText = changed === 1 ? '1 sequence' : `${changed} sequences`;
   if (fix === true)
     return {
       refusals,
-      notes: [`Each node gets its own numbers of ${some}, such as 21, 41, 61. ${ranges}`, ...notes],
+      notes: [`Each node gets its own numbers of ${countText}, such as 21, 41, 61. ${ranges}`, ...notes],
     };
-  const reason = `several nodes would draw the same numbers from ${some}`;
+  const reason = `several nodes would draw the same numbers from ${countText}`;
   return { refusals: [...refusals, { node: null, reason, wayOut: 'send fix: true' }], notes };
 }
 
 const creates = ({ missing }: Lack, { schema, name }: Pick<ListedTable, 'schema' | 'name'>): boolean =>
   missing.some(
-    (one) =>
-      ['TABLE', 'MATERIALIZED VIEW'].includes(one.kind) &&
-      quoteTable(tableOf(one)) === quoteTable({ schema, name }),
+    (object) =>
+      ['TABLE', 'MATERIALIZED VIEW'].includes(object.kind) &&
+      quoteTable(tableOf(object)) === quoteTable({ schema, name }),
   );
 
 /** These kinds of pg_dump entries are not counted, because they are parts of another object. */
@@ -178,7 +178,7 @@ function nodePlan(database: Database, rights: readonly string[], lack: Lack | un
   const byKind = Map.groupBy(counted, ({ kind }) => kindNames[kind] ?? kind.toLowerCase());
   return {
     node: database.node,
-    creates: [...byKind].map(([kind, some]) => ({ kind, count: some.length })),
+    creates: [...byKind].map(([kind, objects]) => ({ kind, count: objects.length })),
     script: scriptOf(database, [...(lack?.script ?? []), ...rights]),
   };
 }
@@ -192,17 +192,19 @@ const nodeSql = `select (select coalesce(json_agg(t order by t.schema, t.name), 
 async function survey(open: readonly Place[], request: SchemaRequest) {
   type Found = { tables: ListedTable[]; changed: ChangedTable[] };
   const found = await awaitAll(
-    open.map(async (one) => ({
-      ...one,
-      ...(await one.client.query<Found>(nodeSql, [request.schemas])).rows[0]!,
+    open.map(async (place) => ({
+      ...place,
+      ...(await place.client.query<Found>(nodeSql, [request.schemas])).rows[0]!,
     })),
   );
-  const listed = [...new Map(found.flatMap(({ tables }) => tables.map((one) => [one.table, one]))).values()];
+  const listed = [
+    ...new Map(found.flatMap(({ tables }) => tables.map((table) => [table.table, table]))).values(),
+  ];
   const inspected = await awaitAll(
-    found.map(async (one) => ({
-      ...one,
-      seen: await dryRun(one.client, () =>
-        awaitAll(listed.map((name) => inspectTable(one.client, one.node.name, name))),
+    found.map(async (place) => ({
+      ...place,
+      seen: await dryRun(place.client, () =>
+        awaitAll(listed.map((name) => inspectTable(place.client, place.node.name, name))),
       ),
     })),
   );
@@ -216,14 +218,14 @@ async function survey(open: readonly Place[], request: SchemaRequest) {
       withRows(b) - withRows(a),
   );
   checkRequest(request, places[0]!, listed);
-  const surveyed = listed.map((one, at): Surveyed => {
-    const own = places[0]!.tables.find(({ table }) => table === one.table);
-    return { ...(own ?? one), nodes: places.map(({ seen }) => seen[at]!) };
+  const surveyed = listed.map((listedTable, at): Surveyed => {
+    const own = places[0]!.tables.find(({ table }) => table === listedTable.table);
+    return { ...(own ?? listedTable), nodes: places.map(({ seen }) => seen[at]!) };
   });
   const changed = found.flatMap(({ node: { name: node }, changed: tables }) =>
-    tables.map((one) => ({
+    tables.map((table) => ({
       node,
-      reason: describeChange(node, one),
+      reason: describeChange(node, table),
       wayOut: 'repair that collection first',
     })),
   );
@@ -244,13 +246,13 @@ function checkRequest(
     ...schemas.flatMap((schema) =>
       /^(pg_|information_schema$|pgquorum(_ddl)?$)/.test(schema)
         ? `schemas: ${quoteName(schema)} is a system schema`
-        : source.tables.some((one) => one.schema === schema)
+        : source.tables.some((table) => table.schema === schema)
           ? []
           : `schemas: node ${name} has no table in schema ${quoteName(schema)}`,
     ),
     ...exclude
       .map((text) => quoteTable(parseTableName(text, 'exclude')))
-      .filter((table) => !listed.some((one) => quoteTable(one) === table))
+      .filter((table) => !listed.some((candidate) => quoteTable(candidate) === table))
       .map((table) => `exclude: the schemas have no table ${table}`),
   ];
   if (problems.length > 0) throw new PgquorumError('invalid_request', problems.join('; '));
@@ -261,17 +263,17 @@ function rightsOn(database: Database, at: number, tables: readonly TableWork[], 
   const role = quoteName(database.role);
   const script: string[] = [];
   const refusals: Refusal[] = [];
-  for (const one of tables) {
-    const { table } = one.nodes[at]!;
-    if (table === null || table.isOwned || !isReplicated(one)) continue;
+  for (const work of tables) {
+    const { table } = work.nodes[at]!;
+    if (table === null || table.isOwned || !isReplicated(work)) continue;
     const owner = database.roles.find(({ name }) => name === table.owner);
     if (owner === undefined || isGrantable(owner)) script.push(`grant ${quoteName(table.owner)} to ${role}`);
     else if (!owner.isSuper) refusals.push(notGrantable(database.node, owner));
     else
       refusals.push({
         node: database.node,
-        reason: `${one.table} belongs to the superuser ${table.owner}, whose rights pgquorum must not have`,
-        wayOut: `give it to the role of the application: alter table ${one.table} owner to …`,
+        reason: `${work.table} belongs to the superuser ${table.owner}, whose rights pgquorum must not have`,
+        wayOut: `give it to the role of the application: alter table ${work.table} owner to …`,
       });
   }
   const fresh = tables.filter(({ action }) => action === 'attach' || action === 'refused');
@@ -282,7 +284,7 @@ function rightsOn(database: Database, at: number, tables: readonly TableWork[], 
         triggersAll > triggers.filter((name) => request.allowTriggers?.includes(name)).length,
     );
   // Rows that refer to each other cannot be copied table by table while their foreign keys are checked.
-  const isCircular = inTiers(fresh.filter((one) => modelOf(one).hasRows)).circle.length > 0;
+  const isCircular = inTiers(fresh.filter((work) => modelOf(work).hasRows)).circle.length > 0;
   const asksToSwitch = !tables[0]!.nodes[at]!.replicaRole && (runsAgain || isCircular);
   if (asksToSwitch) script.push(`grant set on parameter session_replication_role to ${role}`);
   return { script, refusals, asksToSwitch };
@@ -297,20 +299,20 @@ async function rowRefusals(
 ): Promise<Refusal[]> {
   const refusals: Refusal[] = [];
   const compared = request.merge === undefined ? tables.filter(({ action }) => action === 'attach') : [];
-  await inLanes(compared, tablesAtOnce, async (one) => {
+  await inLanes(compared, tablesAtOnce, async (work) => {
     const holders = nodes.filter(({ name }) =>
-      one.nodes.some(({ node, table }) => node === name && table?.hasRows),
+      work.nodes.some(({ node, table }) => node === name && table?.hasRows),
     );
     if (holders.length < 2) return;
-    const like = modelOf(one);
-    const table = attachedTable(one.collection!, like, attachedDefinition(like, one.request));
+    const like = modelOf(work);
+    const table = attachedTable(work.collection!, like, attachedDefinition(like, work.request));
     const versionless = holders.map((node) => ({ node, versioned: false }));
     const report = await compareRows(versionless, { ...table, updatedAt: null }, like.columns);
     if (isSame(report)) return;
     const counts = report.nodes.map(({ node, rows }) => `${rows} on ${node}`).join(', ');
     refusals.push({
       node: null,
-      reason: `the rows of ${one.table} differ between the nodes (${counts}; ${report.differing} keys differ)`,
+      reason: `the rows of ${work.table} differ between the nodes (${counts}; ${report.differing} keys differ)`,
       wayOut: 'send merge: "only:<node>" to keep the rows of one node, or "all" to keep those of all',
     });
   });

@@ -106,8 +106,8 @@ export async function planSequences(
     };
   });
   return {
-    changed: all.filter(({ copies, changes }) => copies.some((one, at) => one && changes[at])).length,
-    refusals: refusals.map((one) => ({ node: null, ...one })),
+    changed: all.filter(({ copies, changes }) => copies.some((copy, at) => copy && changes[at])).length,
+    refusals: refusals.map((refusal) => ({ node: null, ...refusal })),
     notes: all
       .filter(({ isUpwards }) => !isUpwards)
       .map(
@@ -185,8 +185,10 @@ export async function separateSequences(options: SequencesOptions): Promise<void
     const highest = await highestOf(places, stepped);
     // Each sequence has its own transaction, so that a writer waits for only one lock.
     const statements = [
-      ...stepped.map((one, which) => stepSql(one, at, highest[which]!)),
-      ...ranged.flatMap((one, which) => (one.changes[at] ? rangeSql(one, ranges[which]![at]!) : [])),
+      ...stepped.map((sequence, which) => stepSql(sequence, at, highest[which]!)),
+      ...ranged.flatMap((sequence, which) =>
+        sequence.changes[at] ? rangeSql(sequence, ranges[which]![at]!) : [],
+      ),
     ];
     await awaitAll(statements.map((statement) => client.query(statement))).catch((cause: unknown) => {
       if (!hasCondition(cause, 'lock_not_available')) throw cause;

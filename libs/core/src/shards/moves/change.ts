@@ -67,7 +67,7 @@ async function tryChange<R extends ShardReplica>(
   const { replicas, next } = to;
   await using reached = await cluster.reach([...holdersOf(from), ...holdersOf(to)]);
   const { live } = reached;
-  const missing = needed.filter((name) => !live.some((one) => one.name === name));
+  const missing = needed.filter((name) => !live.some((replica) => replica.name === name));
   if (missing.length > 0)
     throw new PgquorumError(
       'replicas_unavailable',
@@ -82,7 +82,7 @@ async function tryChange<R extends ShardReplica>(
   // Plain writes go on, and arrive by replication. So the switch waits only for the change logs of those replicas that
   // have lately run transactions of gateways.
   const origins = async (): Promise<R[]> => {
-    const found = isSwitch ? await awaitAll(before.map((one) => one.hasTransactions())) : [];
+    const found = isSwitch ? await awaitAll(before.map((replica) => replica.hasTransactions())) : [];
     return before.filter((_, at) => found[at] === true);
   };
   return await cutover({
@@ -90,7 +90,7 @@ async function tryChange<R extends ShardReplica>(
     targets: among(replicas),
     collections: [collection],
     away: cluster.nodes.flatMap(({ name, number }) =>
-      before.some((one) => one.name === name) ? [] : number,
+      before.some((replica) => replica.name === name) ? [] : number,
     ),
     catchUpMs: cluster.withTravel(live, catchUpMs.open),
     drainMs: cluster.withTravel(live, catchUpMs.closed),
@@ -112,7 +112,7 @@ async function isFree(
   live: readonly ShardReplica[],
   { from, newReplica }: ChangeEntryOptions,
 ): Promise<boolean> {
-  const found = await awaitAll(live.map((one) => one.stateUnlocked(from)));
+  const found = await awaitAll(live.map((replica) => replica.stateUnlocked(from)));
   for (const [at, here] of found.entries()) {
     if (here === 'busy') return false;
     if (live[at]!.name === newReplica && (here?.role !== 'joining' || here.epoch !== from.epoch))
@@ -133,8 +133,8 @@ export async function requireAdopted(cluster: ShardCluster, entry: ShardEntry): 
   const holders = cluster.nodes.filter(({ name }) => holdersOf(entry).includes(name));
   await using reached = await cluster.reach(holdersOf(entry));
   const having = await awaitAll(
-    reached.live.map(async (one) =>
-      ((await one.stateOf(entry))?.epoch ?? 0) >= entry.epoch ? [one.name] : [],
+    reached.live.map(async (replica) =>
+      ((await replica.stateOf(entry))?.epoch ?? 0) >= entry.epoch ? [replica.name] : [],
     ),
   );
   const lacking = holders.map(({ name }) => name).filter((name) => !having.flat().includes(name));

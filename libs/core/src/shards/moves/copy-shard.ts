@@ -102,7 +102,8 @@ async function usableSource(options: ShardCopyOptions, begun: CopyPlace | null):
   const topology = await shards.topology();
   const origins = shards.nodes.filter(({ name }) => name !== target && everyHolder(entry).includes(name));
   await using reached = await shards.reach([target, ...origins.map(({ name }) => name)]);
-  const liveOne = (name: string): ShardReplica | undefined => reached.live.find((one) => one.name === name);
+  const liveOne = (name: string): ShardReplica | undefined =>
+    reached.live.find((replica) => replica.name === name);
   for (const { name, number } of origins.filter((origin) => liveOne(origin.name) === undefined)) {
     const joining = liveOne(target);
     if (joining === undefined) throw new PgquorumError('node_unreachable', `node ${target}`);

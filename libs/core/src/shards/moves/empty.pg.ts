@@ -44,7 +44,7 @@ async function cleanOnce(client: pg.Client, sessions: Sessions<ClusterNode>): Pr
   for (const { name, table, map } of await listCollections(client)) {
     if (map === undefined) continue;
     for (const shard of await shardsToClean(client, table)) {
-      const entry = map.find((one) => one.shard === shard);
+      const entry = map.find((candidate) => candidate.shard === shard);
       const holder = (holding: string) => sessions.onIfUp(holding);
       if (
         entry === undefined ||

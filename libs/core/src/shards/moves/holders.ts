@@ -46,7 +46,7 @@ export async function reconcileHolder(
   await using reached = await cluster.reach(cleaned.flatMap(holdersOf));
   const lags = await drain([own], reached.live, { withinMs: drainMs, signal });
   const hasLog = (holder: string): boolean =>
-    reached.live.some((one) => one.name === holder) && !lags.some(({ target }) => target === holder);
+    reached.live.some((replica) => replica.name === holder) && !lags.some(({ target }) => target === holder);
   const shards = cleaned.filter((entry) => holdersOf(entry).every(hasLog)).map(placeOf);
   if (shards.length > 0) await cluster.decide({ kind: 'release-shards', name, shards });
 }

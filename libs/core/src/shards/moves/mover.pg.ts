@@ -238,7 +238,7 @@ export class Mover implements AsyncDisposable {
     await awaitAll(Array.from({ length: atOnceMax }, worker));
     // Prefer a temporary error. Then the job runs again and does all that is left.
     if (failures.length > 0)
-      throw failures.find((one) => isUnreachable(one) || hasRetryCode(one)) ?? failures[0];
+      throw failures.find((failure) => isUnreachable(failure) || hasRetryCode(failure)) ?? failures[0];
   }
 
   /**

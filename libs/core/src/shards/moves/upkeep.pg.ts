@@ -248,7 +248,7 @@ class Cleaning {
       const wanted = Math.min(collection.definition.replicationFactor ?? 0, this.#options.nodes.length);
       for (const shard of await shardsToClean(client, collection.table)) {
         isClean = false;
-        const entry = collection.map!.find((one) => one.shard === shard);
+        const entry = collection.map!.find((candidate) => candidate.shard === shard);
         if (entry === undefined || this.#isPostponed(entry)) continue;
         // Keeps the rows while the shard has too few replicas, because they may still be needed.
         if (entry.replicas.length < wanted) continue;

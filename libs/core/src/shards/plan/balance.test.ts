@@ -46,8 +46,8 @@ const held = (shards: readonly PlanShard[], name: string): PlanShard[] =>
 const clusters = (nodes: fc.Arbitrary<Partial<PlanNode>>) =>
   fc
     .tuple(fc.array(nodes, { minLength: 3, maxLength: 9 }), fc.integer({ min: 1, max: 3 }), fc.nat(4))
-    .chain(([given, factor, empty]) => {
-      const all = given.map((one, at) => node(`n${at}`, one));
+    .chain(([nodeOptions, factor, empty]) => {
+      const all = nodeOptions.map((options, at) => node(`n${at}`, options));
       const names = all.slice(0, Math.max(factor, all.length - empty)).map(({ name }) => name);
       const shard = fc.record({
         replicas: fc.shuffledSubarray(names, { minLength: factor, maxLength: factor }),
@@ -55,12 +55,12 @@ const clusters = (nodes: fc.Arbitrary<Partial<PlanNode>>) =>
         writesPerSecond: fc.nat(100),
         readsPerSecond: fc.nat(1000),
       });
-      return fc.array(shard, { minLength: 1, maxLength: 60, size: 'max' }).map((some) => ({
+      return fc.array(shard, { minLength: 1, maxLength: 60, size: 'max' }).map((shardOptions) => ({
         nodes: all,
         factor,
         shards: shardsOn(
-          some.map(() => ''),
-          some,
+          shardOptions.map(() => ''),
+          shardOptions,
         ),
       }));
     });
@@ -89,8 +89,8 @@ describe('what a plan moves', () => {
     fc.assert(
       fc.property(clusters(fc.constant({})), ({ nodes, shards, factor }) => {
         const average = (factor * sum(shards, ({ bytes }) => bytes)) / nodes.length;
-        const over = (some: readonly PlanShard[]): number[] =>
-          nodes.map(({ name }) => sum(held(some, name), ({ bytes }) => bytes) - average);
+        const over = (placed: readonly PlanShard[]): number[] =>
+          nodes.map(({ name }) => sum(held(placed, name), ({ bytes }) => bytes) - average);
         const least = sum(over(shards), (bytes) => Math.max(0, bytes));
         const plan = planRebalance({ by: 'bytes', nodes, shards });
         expect(sum(plan.steps, ({ bytes }) => bytes)).toBeLessThanOrEqual(1.2 * least + 1);
@@ -114,7 +114,7 @@ describe('what a plan moves', () => {
     (by) => {
       fc.assert(
         fc.property(clusters(mixed), ({ nodes, shards }) => {
-          const named = (name: string): PlanNode => nodes.find((one) => one.name === name)!;
+          const named = (name: string): PlanNode => nodes.find((candidate) => candidate.name === name)!;
           const zones = (names: readonly string[]): number =>
             new Set(names.map((name) => named(name).zone)).size;
           const plan = planRebalance({ by, nodes, shards });

@@ -210,9 +210,11 @@ class Balancer {
     const gap = ({ from, to }: Pair): number => this.#over.get(from)! - this.#over.get(to)!;
     // Shards with almost no load are not worth a step.
     const least =
-      by === 'load' ? (tolerance.load * sum(shards, (one) => ofPrimary(one, by))) / shards.length : 0;
+      by === 'load' ? (tolerance.load * sum(shards, (shard) => ofPrimary(shard, by))) / shards.length : 0;
     for (;;) {
-      const [pair] = [...pairs].filter((one) => this.#isUneven(one)).toSorted((a, b) => gap(b) - gap(a));
+      const [pair] = [...pairs]
+        .filter((candidate) => this.#isUneven(candidate))
+        .toSorted((a, b) => gap(b) - gap(a));
       if (pair === undefined) return;
       const { from, to } = pair;
       const shard = this.#bestShard(pair, held, { least, most: budget - this.#moved });
@@ -300,7 +302,7 @@ class Balancer {
 
   /** How many of the replicas are in the zone of this node. */
   #inZone(replicas: readonly string[], name: string): number {
-    return replicas.filter((one) => this.#zoneOf(one) === this.#zoneOf(name)).length;
+    return replicas.filter((replica) => this.#zoneOf(replica) === this.#zoneOf(name)).length;
   }
 
   #describeLoad(name: string): string {

@@ -100,7 +100,9 @@ describe.each(placementKinds)('%s', (kind) => {
 
   test('a removal rolls back a move between other nodes, because its job may be stored on the node that goes', () => {
     const before = clusterOf(4, 4, 2);
-    const { collection, shard, epoch, replicas } = mapOf(before).find((one) => !one.replicas.includes('n4'))!;
+    const { collection, shard, epoch, replicas } = mapOf(before).find(
+      (entry) => !entry.replicas.includes('n4'),
+    )!;
     const successors = ['n1', 'n2', 'n3'];
     const next = [replicas[0]!, successors.find((name) => !replicas.includes(name))!];
     const topology = afterCommands(before, [
@@ -238,7 +240,7 @@ describe('on the nodes n1 to n3, of which n3 was declared down at time 0', () =>
     const leave = (node: string): Goal => ({
       kind: 'leave',
       nodes: [node],
-      successors: ['n1', 'n2', 'n3'].filter((one) => one !== node),
+      successors: ['n1', 'n2', 'n3'].filter((name) => name !== node),
     });
     expect(planned(leave('n1'), ['n3', 'n2'])).toBe('n1 > n3');
     expect(planned({ kind: 'join', nodes: ['n3'] }, ['n3', 'n2'])).toBe('n1 > n3');

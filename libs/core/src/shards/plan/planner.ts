@@ -204,11 +204,11 @@ function planPlacing(goal: PlacingGoal, { topology, placement }: ClusterFacts): 
   );
   // A route is a pair of replica sets. Moves between two sets need edges between all their nodes, so a round handles
   // only one route.
-  const [route] = planned.flatMap((one) => (one.move === null ? [] : one.route)).toSorted();
+  const [route] = planned.flatMap((step) => (step.move === null ? [] : step.route)).toSorted();
   return {
     updates: inTheWay.map(({ entry }) => rollbackOf(entry)),
-    moves: planned.flatMap((one) => (one.route === route ? (one.move ?? []) : [])),
-    later: planned.filter((one) => one.move !== null && one.route !== route).length,
+    moves: planned.flatMap((step) => (step.route === route ? (step.move ?? []) : [])),
+    later: planned.filter((step) => step.move !== null && step.route !== route).length,
   };
 }
 

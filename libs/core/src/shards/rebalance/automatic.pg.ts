@@ -107,7 +107,11 @@ async function react(options: AutomaticOptions, signal: AbortSignal): Promise<vo
   const occasion = occasionOf(stored(topology, 'rebalance-situation'), situation);
   // Does not plan while this process does not know a new node. The process restarts its loops when it learns of the
   // node, and plans then.
-  if (occasion === null || !situation.nodes.every((name) => nodes.some((one) => one.name === name))) return;
+  if (
+    occasion === null ||
+    !situation.nodes.every((name) => nodes.some((candidate) => candidate.name === name))
+  )
+    return;
   if (situation.mode !== 'off' && occasion.causes.length > 0) {
     if (survey.obstacle !== null) return;
     await plan(options, survey, { ...occasion, starts: situation.mode === 'on' });

@@ -64,7 +64,7 @@ export class RebalanceSurvey {
     const nodes = this.#nodes(request);
     const up = this.#reports
       .map(({ node }) => node)
-      .filter(({ name }) => nodes.some((one) => one.name === name && one.state === 'up'));
+      .filter(({ name }) => nodes.some((node) => node.name === name && node.state === 'up'));
     await using sessions = new Sessions(up, measuring);
     const shards: PlanShard[] = [];
     const notes = this.obstacle === null ? [] : [`no rebalance can start now: ${this.obstacle.detail}`];
@@ -116,7 +116,7 @@ export class RebalanceSurvey {
     { readsPerSecond }: PlanRequest,
   ): PlanShard[] {
     const states = new Map(nodes.map(({ name, state }) => [name, state]));
-    const sizes = new Map(measured.map((one) => [one.shard, one]));
+    const sizes = new Map(measured.map((size) => [size.shard, size]));
     // If the last rebalance job has not ended properly, the next job rolls back its moves (moves/jobs.pg.ts). So these
     // shards do not count as moving.
     const isAbandoned =

@@ -144,9 +144,9 @@ describe('what a node wants', () => {
   });
 
   test('one hand-over brings a shard to the first node that is up, and there it stays', () => {
-    const some = fc.shuffledSubarray(names, { minLength: 1 });
+    const subset = fc.shuffledSubarray(names, { minLength: 1 });
     fc.assert(
-      fc.property(some, some, (anyOrder, up) => {
+      fc.property(subset, subset, (anyOrder, up) => {
         const next = (writer: string): string => {
           const situation = { order: anyOrder, lease: leaseOf(writer), freeMs: 0 };
           const waiting = names.filter(

@@ -67,7 +67,9 @@ export function possibleGroups({ collections }: Topology): LeaseGroup[] {
 /** The groups whose leases the nodes should hold. */
 export function leaseGroups(topology: Topology): LeaseGroup[] {
   const needed = (topology.settings.get(neededGroupsSetting)?.value ?? []) as readonly string[];
-  return possibleGroups(topology).filter((one) => one.kind === 'writes' || needed.includes(groupText(one)));
+  return possibleGroups(topology).filter(
+    (group) => group.kind === 'writes' || needed.includes(groupText(group)),
+  );
 }
 
 /** The writers that an operator has chosen for a collection. Stored as a setting in the topology. */

@@ -122,7 +122,7 @@ async function gather(
     emptyReport(),
   );
   await pass.gather(target.name, shards);
-  return (shard) => pass.nodes.filter((one) => one.holds(shard)).map(({ name }) => name);
+  return (shard) => pass.nodes.filter((node) => node.holds(shard)).map(({ name }) => name);
 }
 
 async function putOpen(

@@ -240,8 +240,8 @@ class NodeWriter implements AsyncDisposable {
     const { node, placement } = this.#options;
     const orderOf = holderOrder(this.#topology, group, placement);
     const isUp = (name = ''): boolean => {
-      const one = nodeNamed(this.#topology, name);
-      return one !== undefined && livenessOf(this.#topology, one) === 'up';
+      const holder = nodeNamed(this.#topology, name);
+      return holder !== undefined && livenessOf(this.#topology, holder) === 'up';
     };
     const isForTransactions = group.kind === 'transactions';
     const nowMs = monotonicMs();

@@ -64,7 +64,7 @@ export function calculateMajority({ name, args }: Command): string {
   const said = valuesOf(name === 'vote' ? 'votes' : 'idx');
   if (said.length !== voters.length) {
     const known = voters.toSorted((a, b) => a - b).map((node) => `${node}:{}`);
-    const numbers = said.map((one) => ({ [unsaid]: '0', n: '1', y: '2' })[one] ?? one);
+    const numbers = said.map((answer) => ({ [unsaid]: '0', n: '1', y: '2' })[answer] ?? answer);
     return `error: mismatched input (explicit or _) for voters map[${known.join(' ')}]: [${numbers.join(' ')}]`;
   }
   const spoken = voters.flatMap((node, at) => (said[at] === unsaid ? [] : [[node, said[at]!] as const]));

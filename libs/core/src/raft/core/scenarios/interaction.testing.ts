@@ -100,7 +100,7 @@ export class Interaction {
       case 'log-level':
         return this.#setLevel(first!);
       case 'process-ready':
-        return print(this.#each(args, 'handling Ready', (one) => this.#processReady(one)));
+        return print(this.#each(args, 'handling Ready', (member) => this.#processReady(member)));
       case 'process-append-thread':
       case 'process-apply-thread':
         return print(this.#processThread(args, name.split('-')[1]!));

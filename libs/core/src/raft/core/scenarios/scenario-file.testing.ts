@@ -50,11 +50,11 @@ export function parseScenario(text: string): Command[] {
     const [, name, rest] = /^(\S+)(.*)$/.exec(directive)!;
     // `subtest` only groups commands.
     if (name === 'subtest') continue;
-    const input = takeUntil((one) => one === separator).join('\n');
+    const input = takeUntil((lineText) => lineText === separator).join('\n');
     const isDouble = lines[at] === separator;
     if (isDouble) at += 1;
-    const output = takeUntil((one, where) =>
-      isDouble ? one === separator && lines[where + 1] === separator : one.trim() === '',
+    const output = takeUntil((lineText, where) =>
+      isDouble ? lineText === separator && lines[where + 1] === separator : lineText.trim() === '',
     );
     if (isDouble) at += 1;
     commands.push({

@@ -31,7 +31,7 @@ export function parseSteps(text: string): MembershipStep[] {
 }
 
 const shownSteps = ({ steps: taken }: MembershipChange): string =>
-  taken.map(({ kind, node }) => `${steps.find(([, one]) => one === kind)![0]}${node}`).join(' ');
+  taken.map(({ kind, node }) => `${steps.find(([, stepKind]) => stepKind === kind)![0]}${node}`).join(' ');
 
 const decoder = new TextDecoder();
 
@@ -98,7 +98,11 @@ function shownBody(message: Message): [type: string, log: string, rest: string] 
     case 'transfer':
       return ['MsgTransferLeader', '0/0', ''];
     case 'propose':
-      return ['MsgProp', '0/0', inBrackets(message.proposals.map((one) => `0/0 ${shownProposal(one)}`))];
+      return [
+        'MsgProp',
+        '0/0',
+        inBrackets(message.proposals.map((proposal) => `0/0 ${shownProposal(proposal)}`)),
+      ];
     case 'read':
       return ['MsgReadIndex', '0/0', inBrackets([`0/0 EntryNormal ${JSON.stringify(message.request)}`])];
     case 'read-answer': {
@@ -140,7 +144,9 @@ export function shownReady(ready: Ready): string {
     entries.length === 0 ? '' : `Entries:\n${shownEntries(entries)}`,
     snapshot === undefined ? '' : `Snapshot ${shownSnapshot(snapshot)}\n`,
     committed.length === 0 ? '' : `CommittedEntries:\n${shownEntries(committed)}`,
-    messages.length === 0 ? '' : `Messages:\n${messages.map((one) => `${shownMessage(one)}\n`).join('')}`,
+    messages.length === 0
+      ? ''
+      : `Messages:\n${messages.map((message) => `${shownMessage(message)}\n`).join('')}`,
   ].join('');
   return parts === '' ? '<empty Ready>' : `Ready MustSync=${mustSync}:\n${parts}`;
 }

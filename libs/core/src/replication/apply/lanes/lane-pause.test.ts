@@ -3,7 +3,7 @@ import { LanePause } from './lane-pause.ts';
 
 const restsOf = (...tookMs: number[]): number[] => {
   const rest = new LanePause();
-  return tookMs.map((one) => Math.round(rest.pauseMs(one)));
+  return tookMs.map((ms) => Math.round(rest.pauseMs(ms)));
 };
 
 test('nothing waits after short work, nor after work that always takes long', () => {

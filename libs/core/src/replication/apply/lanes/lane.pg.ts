@@ -220,21 +220,21 @@ export class Lane {
   async #applyPassing(head: Head, transactions: readonly SourceTransaction[]): Promise<void> {
     const { run } = head;
     await applyInParts(transactions, {
-      ...this.#applying(head, (some: readonly SourceTransaction[]) =>
-        this.#attempt(head, changesOf(some), some.length === run.taken.transactions.length),
+      ...this.#applying(head, (part: readonly SourceTransaction[]) =>
+        this.#attempt(head, changesOf(part), part.length === run.taken.transactions.length),
       ),
-      choose: async (some) => {
-        const passing = await this.#passing(head, some);
-        if (passing.length < some.length) run.trouble();
+      choose: async (part) => {
+        const passing = await this.#passing(head, part);
+        if (passing.length < part.length) run.trouble();
         return passing;
       },
-      partsOf: (some, obstacle) =>
+      partsOf: (part, obstacle) =>
         // Rows that wait for one another must be applied together. Searching for the ones that belong together would
         // hold up the edge, so single rows of one collection are not divided further.
-        obstacle.kind === 'wait-for-other' && some.every(({ isWhole }) => !isWhole)
-          ? [...Map.groupBy(some, ({ changes }) => changes[0]!.collection).values()]
-          : splitTransactions(some, obstacle),
-      left: (some, obstacle) => this.#failed(head, some, obstacle),
+        obstacle.kind === 'wait-for-other' && part.every(({ isWhole }) => !isWhole)
+          ? [...Map.groupBy(part, ({ changes }) => changes[0]!.collection).values()]
+          : splitTransactions(part, obstacle),
+      left: (part, obstacle) => this.#failed(head, part, obstacle),
     });
   }
 
@@ -250,8 +250,8 @@ export class Lane {
         await this.#connection.reconnect(cause, signal);
         await this.#connection.use(() => Promise.resolve(), signal);
       },
-      apply: (some) =>
-        apply(some).catch((cause: unknown) => {
+      apply: (part) =>
+        apply(part).catch((cause: unknown) => {
           run.trouble();
           throw cause;
         }),
@@ -268,10 +268,11 @@ export class Lane {
     if (locked.length === 0) return head.waits.passing(transactions);
     head.waits.tie(new Map(locked.map((collection) => [collection, [collection]])));
     const passing: SourceTransaction[] = [];
-    for (const one of transactions) {
-      if (head.waits.passing([one]).length === 0) continue;
-      if (one.changes.some(({ collection }) => locked.includes(collection))) await this.#hold(head, one);
-      else passing.push(one);
+    for (const transaction of transactions) {
+      if (head.waits.passing([transaction]).length === 0) continue;
+      if (transaction.changes.some(({ collection }) => locked.includes(collection)))
+        await this.#hold(head, transaction);
+      else passing.push(transaction);
     }
     return passing;
   }
@@ -333,25 +334,26 @@ export class Lane {
   }
 
   /** Handles one transaction that cannot be applied, or single rows that wait for other rows. */
-  async #failed(head: Head, some: readonly SourceTransaction[], obstacle: Obstacle): Promise<void> {
-    const one = some[0]!;
-    if (obstacle.kind === 'wait-for-other' && !one.isWhole)
-      return void head.loose.push(...some.flatMap(itemsOf));
-    if (obstacle.kind === 'poison' || obstacle.kind === 'too-slow') return this.#divide(head, one, obstacle);
+  async #failed(head: Head, transactions: readonly SourceTransaction[], obstacle: Obstacle): Promise<void> {
+    const transaction = transactions[0]!;
+    if (obstacle.kind === 'wait-for-other' && !transaction.isWhole)
+      return void head.loose.push(...transactions.flatMap(itemsOf));
+    if (obstacle.kind === 'poison' || obstacle.kind === 'too-slow')
+      return this.#divide(head, transaction, obstacle);
     const awaitsBase = obstacle.kind === 'needs-row' && obstacle.needed.some(({ baseUnseen }) => baseUnseen);
-    if (awaitsBase && (await this.#waitForBase(head))) return this.#applyPassing(head, some);
+    if (awaitsBase && (await this.#waitForBase(head))) return this.#applyPassing(head, transactions);
     if (obstacle.kind === 'operator') {
       const how = this.#applying<DataChange>(head, () => Promise.resolve());
-      for (const [collection, own] of await collectionsAtFault(one, obstacle, how)) {
+      for (const [collection, own] of await collectionsAtFault(transaction, obstacle, how)) {
         head.pauses.set(collection, own);
         head.waits.tie(new Map([[collection, [collection]]]));
       }
     }
     this.#options.logger.debug(
-      { sqlstate: obstacle.sqlstate, reason: obstacle.message, changes: one.changes.length },
+      { sqlstate: obstacle.sqlstate, reason: obstacle.message, changes: transaction.changes.length },
       'parked a transaction that cannot be applied now',
     );
-    await this.#hold(head, one);
+    await this.#hold(head, transaction);
   }
 
   /**
@@ -367,9 +369,9 @@ export class Lane {
   }
 
   /** Applies a transaction row by row, because it can never be applied whole. Refused rows become dead letters. */
-  async #divide(head: Head, one: SourceTransaction, cause: Obstacle): Promise<void> {
+  async #divide(head: Head, transaction: SourceTransaction, cause: Obstacle): Promise<void> {
     const { session, log, logger, onSetAside } = this.#options;
-    const items = itemsOf(one);
+    const items = itemsOf(transaction);
     const apply = (rows: readonly ApplyItem[]): Promise<void> =>
       this.#attempt(
         head,
@@ -396,7 +398,7 @@ export class Lane {
       const storing = (open: ApplySession): Promise<void> => storeDeadLetter(open, log, row, obstacle);
       await this.#connection.store(collectionsOf([row.change]), storing, head.signal);
     }
-    if (waiting.length > 0) await this.#hold(head, { ...one, changes: waiting });
+    if (waiting.length > 0) await this.#hold(head, { ...transaction, changes: waiting });
   }
 
   /**
@@ -416,11 +418,11 @@ export class Lane {
       await until(isOver, movingWait);
     }, head.signal);
     if (moving > 0) return;
-    const waiting = held.flatMap(([one, blocker]) => (blocker === null ? [] : [one]));
+    const waiting = held.flatMap(([transaction, blocker]) => (blocker === null ? [] : [transaction]));
     waiting.sort((a, b) => a.order - b.order);
     await this.#findWaits(head, head.run.taken.transactions);
     head.waits.tie(new Map(head.pauses.keys().map((collection) => [collection, [collection]])));
-    for (const [one, blocker] of held) if (blocker === null) await this.#hold(head, one);
+    for (const [transaction, blocker] of held) if (blocker === null) await this.#hold(head, transaction);
     await this.#applyPassing(head, waiting);
   }
 

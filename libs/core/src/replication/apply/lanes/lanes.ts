@@ -167,7 +167,7 @@ export class Lanes {
   #startAhead(signal: AbortSignal): 0 | null {
     const { queue, lanes } = this.#options;
     if (queue.changes < fullRunChanges || this.#sharesKeys) return null;
-    const lane = lanes.find((one) => !this.#busy.has(one));
+    const lane = lanes.find((candidate) => !this.#busy.has(candidate));
     if (lane === undefined || this.#line.some((run) => run.isTroubled)) return null;
     const limit = this.#limit();
     const before = queue.changesBefore(

@@ -22,10 +22,13 @@ function queueOf(...batches: LogBatch[]) {
   const onRowByRow = (reason: string, changes: number): void =>
     void (counted[reason] = (counted[reason] ?? 0) + changes);
   const queue = new TransactionQueue({ origin, wholeBytesMax: 1000, onRowByRow });
-  for (const one of batches) queue.add(one);
+  for (const logBatch of batches) queue.add(logBatch);
   const take = (changes: number): [string[], bigint | undefined] => {
     const { transactions, reached } = queue.take({ changes, bytes: Infinity });
-    return [transactions.map((one) => one.changes.map(({ key }) => key[0]).join('')), reached?.position];
+    return [
+      transactions.map((transaction) => transaction.changes.map(({ key }) => key[0]).join('')),
+      reached?.position,
+    ];
   };
   return { queue, counted, take };
 }

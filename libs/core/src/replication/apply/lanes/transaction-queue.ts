@@ -131,14 +131,14 @@ export class TransactionQueue {
     // `original`. So count only the states that were read from the table. These are the writes without a `base`.
     const counted =
       rowByRow === 'fetched'
-        ? changes.filter((one) => one.kind === 'write' && one.base === undefined)
+        ? changes.filter((change) => change.kind === 'write' && change.base === undefined)
         : changes;
     if (rowByRow !== undefined) this.#options.onRowByRow(rowByRow, counted.length);
-    const push = (some: readonly DataChange[], size: number, isWhole: boolean): number =>
+    const push = (part: readonly DataChange[], size: number, isWhole: boolean): number =>
       this.#entries.push({
         kind: 'transaction',
         order: this.#order++,
-        changes: some,
+        changes: part,
         bytes: size,
         commit,
         isWhole,
@@ -180,7 +180,7 @@ export class TransactionQueue {
   changesBefore(limit: Amount, keys: readonly ReadonlySet<string>[]): number | null {
     let before = 0;
     for (const { changes } of this.#next(limit)) {
-      if (changes.map(keyName).some((name) => keys.some((some) => some.has(name)))) return before;
+      if (changes.map(keyName).some((name) => keys.some((keySet) => keySet.has(name)))) return before;
       before += changes.length;
     }
     return null;

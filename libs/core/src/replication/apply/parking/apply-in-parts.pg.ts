@@ -104,7 +104,7 @@ export async function applyTogether<T>(
 ): Promise<Obstacle | null> {
   const found: Obstacle[] = [];
   const left = (_: readonly T[], obstacle: Obstacle): void => void found.push(obstacle);
-  await applyInParts(items, { ...how, partsOf: (some) => [some], left });
+  await applyInParts(items, { ...how, partsOf: (part) => [part], left });
   return found[0] ?? null;
 }
 

@@ -69,7 +69,7 @@ export function clashesOf(noted: readonly NotedClash[]): Clash[] {
   const sorted = noted.toSorted((a, b) => a.sinceMs - b.sinceMs);
   return [...Map.groupBy(sorted, ({ id }) => id)].map(([id, reports]) => {
     const { collection, index, key, other, sinceMs } = reports[0]!;
-    const problem = reports.find((one) => one.problem !== null)?.problem ?? null;
+    const problem = reports.find((report) => report.problem !== null)?.problem ?? null;
     return {
       id,
       collection,

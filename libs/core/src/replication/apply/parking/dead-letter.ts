@@ -77,10 +77,10 @@ export interface DeadLetterQuery extends DeadLetterFilter {
   readonly after: DeadLetterPosition | null;
 }
 
-export function deadLetterQuery(given: PageFields & Partial<DeadLetterFilter>): DeadLetterQuery {
-  const { node = null, origin = null, collection = null, key = null, sqlstate = null } = given;
-  const { since = null, until = null, limit = limitDefault } = given;
-  const last = parseCursor(given.cursor, [(name) => nodeNamePattern.test(name), isNumber]);
+export function deadLetterQuery(fields: PageFields & Partial<DeadLetterFilter>): DeadLetterQuery {
+  const { node = null, origin = null, collection = null, key = null, sqlstate = null } = fields;
+  const { since = null, until = null, limit = limitDefault } = fields;
+  const last = parseCursor(fields.cursor, [(name) => nodeNamePattern.test(name), isNumber]);
   const after = last && { at: last[0]!, node: last[1]!, number: last[2]! };
   return { node, origin, collection, key, sqlstate, since, until, limit, after };
 }

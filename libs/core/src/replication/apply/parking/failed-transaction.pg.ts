@@ -26,9 +26,9 @@ export function splitTransactions<T extends Ordered>(
   // transactions are tried in groups.
   const needed = new Set<DataChange>(obstacle.needed.map(({ change }) => change));
   const parts: T[][] = [[]];
-  for (const one of transactions)
-    if (one.changes.some((change) => needed.has(change))) parts.push([one], []);
-    else parts.at(-1)!.push(one);
+  for (const transaction of transactions)
+    if (transaction.changes.some((change) => needed.has(change))) parts.push([transaction], []);
+    else parts.at(-1)!.push(transaction);
   const found = parts.filter((part) => part.length > 0);
   return found.length > 1 ? found : halves(transactions);
 }
@@ -43,10 +43,10 @@ export async function applyRowByRow<T extends { readonly change: DataChange }>(
   rows: readonly T[],
   how: Applying<T>,
 ): Promise<LeftRow<T>[]> {
-  const pass = async (some: readonly T[]): Promise<LeftRow<T>[]> => {
+  const pass = async (pending: readonly T[]): Promise<LeftRow<T>[]> => {
     const left: LeftRow<T>[] = [];
     await applyInParts(
-      some,
+      pending,
       { ...how, partsOf: splitBatch, left: ([row], obstacle) => void left.push({ row: row!, obstacle }) },
       false,
     );
@@ -74,10 +74,10 @@ export async function collectionsAtFault(
 ): Promise<Map<string, Obstacle>> {
   const collections = Map.groupBy(changes, ({ collection }) => collection);
   const found = new Map<string, Obstacle>();
-  const apply = (some: readonly DataChange[]): Promise<unknown> =>
+  const apply = (part: readonly DataChange[]): Promise<unknown> =>
     applyTransaction(how.session()!, {
       kind: 'log',
-      changes: some,
+      changes: part,
       progress: null,
       flushedLater: false,
       lockTimeoutMs: trialLockTimeoutMs,
@@ -85,8 +85,8 @@ export async function collectionsAtFault(
     }).catch((cause: unknown) => {
       if (cause !== rehearsed) throw cause;
     });
-  for (const [collection, some] of collections.size > 1 ? collections : []) {
-    const own = await applyTogether(some, { ...how, retries: 0, apply });
+  for (const [collection, collectionChanges] of collections.size > 1 ? collections : []) {
+    const own = await applyTogether(collectionChanges, { ...how, retries: 0, apply });
     if (own?.kind === 'operator') found.set(collection, own);
   }
   return found.size > 0 ? found : new Map(collections.keys().map((collection) => [collection, obstacle]));

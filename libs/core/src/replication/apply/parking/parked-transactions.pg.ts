@@ -37,14 +37,14 @@ export async function parkHeld<T extends Ordered & { readonly commit: Commit }>(
     [held.size],
   );
   const inOrder = [...held.keys()].toSorted((a, b) => a.order - b.order);
-  const numbers = new Map(inOrder.map((one, at) => [one, rows[at]!.number]));
-  const items = inOrder.flatMap((one) => {
-    const root = held.get(one)?.root ?? 0;
+  const numbers = new Map(inOrder.map((transaction, at) => [transaction, rows[at]!.number]));
+  const items = inOrder.flatMap((transaction) => {
+    const root = held.get(transaction)?.root ?? 0;
     const place = {
-      transaction: numbers.get(one)!,
+      transaction: numbers.get(transaction)!,
       behind: typeof root === 'number' ? root : numbers.get(root)!,
     };
-    return one.changes.map((change) => ({ change, commit: one.commit, ...place }));
+    return transaction.changes.map((change) => ({ change, commit: transaction.commit, ...place }));
   });
   await park(session, origin, items);
 }

@@ -170,25 +170,25 @@ export class SchemaReplay {
         logger,
         retries: 2,
         session: () => session,
-        apply: (some) =>
+        apply: (part) =>
           this.#write(
             open,
-            some.map(({ change }) => change),
+            part.map(({ change }) => change),
           ),
-        partsOf: (some, { kind }) =>
+        partsOf: (part, { kind }) =>
           kind === 'operator'
-            ? [...Map.groupBy(some, ({ change }) => change.collection).values()]
-            : splitBatch(some),
+            ? [...Map.groupBy(part, ({ change }) => change.collection).values()]
+            : splitBatch(part),
         // A row that does not fit the table may have been read from the origin after a later schema change. Record it
         // as missed, so that its collection is copied. Park all other failed rows.
-        left: (some, { kind, message: reason }) =>
+        left: (part, { kind, message: reason }) =>
           kind === 'operator'
             ? recordMissed(session.client, {
-                collection: some[0]!.change.collection,
+                collection: part[0]!.change.collection,
                 origin: origin.number,
                 reason,
               })
-            : park(session, origin.number, some),
+            : park(session, origin.number, part),
       });
     }
   }
@@ -210,8 +210,8 @@ export class SchemaReplay {
    */
   async #distrustEarly(session: ApplySession, changes: readonly DataChange[]): Promise<boolean> {
     const { number: origin } = this.#options.origin;
-    const counters = changes.flatMap((one) =>
-      one.kind === 'write' && one.version.dot.origin === origin ? [one.version.dot.counter] : [],
+    const counters = changes.flatMap((change) =>
+      change.kind === 'write' && change.version.dot.origin === origin ? [change.version.dot.counter] : [],
     );
     if (counters.length === 0) return false;
     let isAny = false;

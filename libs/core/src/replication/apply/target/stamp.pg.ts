@@ -91,7 +91,7 @@ async function stampPresence(
     );
     await client.query(supersedeOpenSql(`c.key = any($2::text[]) and c.kind <> 'clash'`), [
       table.collection,
-      stamped.rows.map((one) => one.key),
+      stamped.rows.map((stampedRow) => stampedRow.key),
     ]);
     return stamped.rows.length;
   });

@@ -108,7 +108,7 @@ export function withAddedColumns(table: TargetTable, row: RowImage): RowImage {
       generated ||
       missing.kind !== 'fill' ||
       missing.value === undefined ||
-      row.table.columns.some((one) => one.name === name)
+      row.table.columns.some((column) => column.name === name)
         ? []
         : [{ column: { name, type, isKey: false }, value: missing.value }],
     );
@@ -126,12 +126,14 @@ export function withAddedColumns(table: TargetTable, row: RowImage): RowImage {
 }
 
 /** The columns of `table` that are not among the given ones, without generated columns. */
-export const missingColumns = (table: TargetTable, given: readonly TargetColumn[]): TargetColumn[] =>
-  table.columns.filter((column) => !column.generated && !given.some((one) => one.name === column.name));
+export const missingColumns = (table: TargetTable, present: readonly TargetColumn[]): TargetColumn[] =>
+  table.columns.filter(
+    (column) => !column.generated && !present.some((presentColumn) => presentColumn.name === column.name),
+  );
 
 /** Throws `schema_drift` if a row with these columns cannot be completed. */
-export function checkMissing(table: TargetTable, given: readonly TargetColumn[]): void {
-  for (const { name, missing } of missingColumns(table, given))
+export function checkMissing(table: TargetTable, present: readonly TargetColumn[]): void {
+  for (const { name, missing } of missingColumns(table, present))
     if (missing.kind === 'drift')
       throw new PgquorumError(
         'schema_drift',

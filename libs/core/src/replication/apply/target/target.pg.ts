@@ -157,7 +157,9 @@ export class TargetCatalog {
         named: column.named ? new Map<string, Buffer>() : null,
       });
     }
-    const key = row.key_columns.map((name) => keyColumn(row.columns!.find((one) => one.name === name)!));
+    const key = row.key_columns.map((name) =>
+      keyColumn(row.columns!.find((column) => column.name === name)!),
+    );
     return {
       collection,
       schema: row.table_schema,
@@ -253,7 +255,7 @@ export async function findNamed(
 /** Returns the target's columns for the columns of an incoming row. Throws `schema_drift` if they differ. */
 export function matchColumns(target: TargetTable, image: TableImage): TargetColumn[] {
   return image.columns.map((column) => {
-    const found = target.columns.find((one) => one.name === column.name);
+    const found = target.columns.find((candidate) => candidate.name === column.name);
     if (found === undefined)
       throw new PgquorumError(
         'schema_drift',

@@ -5,12 +5,12 @@ const reportOf = (...lines: readonly (readonly [string, number, ...string[]])[])
   ['on', ...lines.map(([name, depth, ...ids]) => JSON.stringify([name, depth, ids.map((id) => [id])]))].join(
     '\n',
   );
-const watched = (one: Partial<WatchedStatement>): WatchedStatement => ({
+const watched = (overrides: Partial<WatchedStatement>): WatchedStatement => ({
   collection: 'folders',
   kind: 'remove',
   acting: true,
   report: reportOf(),
-  ...one,
+  ...overrides,
 });
 const written = new Map<string, WrittenKeys>([
   ['folders', { removed: new Set(['f1', 'f2']), upserted: new Set(['f3']) }],
@@ -29,8 +29,8 @@ test('a removal causes what its foreign keys do to rows that the transaction doe
 });
 
 test('a row that is written and then changed once more is not what was written', () => {
-  const one = { kind: 'write' as const, report: reportOf(['folders', 1, 'f3']) };
-  expect(causedRows([watched(one)], written).size).toBe(0);
+  const statement = { kind: 'write' as const, report: reportOf(['folders', 1, 'f3']) };
+  expect(causedRows([watched(statement)], written).size).toBe(0);
   const twice = { kind: 'write' as const, report: reportOf(['folders', 1, 'f3'], ['folders', 1, 'f3']) };
   expect(causedRows([watched(twice)], written)).toEqual(new Map([['folders', [['f3']]]]));
   const other = { kind: 'write' as const, report: reportOf(['folders', 1, 'f3'], ['files', 1, 'd2']) };

@@ -70,9 +70,9 @@ export function causedRows(
           own.add(`${collection} ${text}`);
           continue;
         }
-        let some = caused.get(collection);
-        if (some === undefined) caused.set(collection, (some = new Map()));
-        some.set(text, key);
+        let collectionRows = caused.get(collection);
+        if (collectionRows === undefined) caused.set(collection, (collectionRows = new Map()));
+        collectionRows.set(text, key);
       }
     }
   }

@@ -178,8 +178,9 @@ export class CollectionWork {
       const requests = this.local.requests.get(text) ?? noRequests;
       const present = this.local.present.has(text);
       const { merging } = this.local;
-      const one = planWrites({ state, present, requests, horizon, copying, merging }, work.writes);
-      if (!isNothing(one.plan) || one.needed.length > 0) planned.push({ ...one, work, local, horizon });
+      const outcome = planWrites({ state, present, requests, horizon, copying, merging }, work.writes);
+      if (!isNothing(outcome.plan) || outcome.needed.length > 0)
+        planned.push({ ...outcome, work, local, horizon });
     }
     return this.order === null ? planned : inOrder(this.order, planned, ({ work }) => work.key);
   }
@@ -193,15 +194,21 @@ export class CollectionWork {
       plan.newLosers.some(({ loser }) => loser.version.request !== null),
     );
     if (maybeRepeated && (await this.local.readRequests([...this.keys.values()]))) planned = this.plan();
-    const undone = planned.filter(({ plan }) => plan.newLosers.some((one) => isOperation(one.loser.version)));
+    const undone = planned.filter(({ plan }) =>
+      plan.newLosers.some((newLoser) => isOperation(newLoser.loser.version)),
+    );
     if (
       undone.length > 0 &&
       (await this.local.readRequestClocks(undone.map(({ work }) => keyText(work.key))))
     )
       planned = this.plan();
-    const needed = planned.flatMap((one) => one.needed);
+    const needed = planned.flatMap((plannedKey) => plannedKey.needed);
     if (needed.length === 0) planned = await completeMerges(this.statements, planned);
-    this.writing = { planned, winners: planned.filter((one) => one.plan.winner !== null), records: [] };
+    this.writing = {
+      planned,
+      winners: planned.filter((plannedKey) => plannedKey.plan.winner !== null),
+      records: [],
+    };
     if (!needed.some(({ baseUnseen }) => baseUnseen) || !(await this.local.isBeingCopied())) return needed;
     return needed.map(({ change }) => ({ change, baseUnseen: false }));
   }
@@ -245,18 +252,18 @@ export class CollectionWork {
     const partial: { work: KeyWork; key: KeyWork['key']; at: number; row: RowDelta }[] = [];
     for (const { work, plan, rows } of planned) {
       if (work.writes.every(({ delta }) => delta === undefined)) continue;
-      for (const one of [plan.winner, ...plan.newLosers.map(({ loser }) => loser)]) {
-        if (one?.row.kind !== 'incoming' || one.version.deleted) continue;
-        const { at } = one.row;
+      for (const stamped of [plan.winner, ...plan.newLosers.map(({ loser }) => loser)]) {
+        if (stamped?.row.kind !== 'incoming' || stamped.version.deleted) continue;
+        const { at } = stamped.row;
         const row = rows[at]!;
         if (isWholeRow(row)) work.writes[at] = { ...work.writes[at]!, row };
-        else if (keeping && one === plan.winner) this.deltas.set(work, row);
+        else if (keeping && stamped === plan.winner) this.deltas.set(work, row);
         else partial.push({ work, key: work.key, at, row });
       }
     }
     if (partial.length === 0) return;
     const whole = await completeRows(this.statements, partial);
-    const left = partial.filter((one) => !whole.has(one));
+    const left = partial.filter((delta) => !whole.has(delta));
     if (left.length > 0)
       throw new RowsNeeded(left.map(({ work, at }) => ({ change: work.writes[at]!, baseUnseen: false })));
     for (const [{ work, at }, row] of whole) work.writes[at] = { ...work.writes[at]!, row };
@@ -309,7 +316,7 @@ export class CollectionWork {
     const tables = works.map((work) => ({
       statements: work.statements,
       gone: work.gone,
-      images: work.writing.winners.flatMap((one) => work.imageOf(one) ?? []),
+      images: work.writing.winners.flatMap((winner) => work.imageOf(winner) ?? []),
     }));
     if (tables.every(({ gone, images }) => gone.length + images.length === 0)) return false;
     const first = works[0]!;
@@ -454,9 +461,11 @@ export class CollectionWork {
    */
   private maybeLost(records: readonly ConflictRecord[]): string[] {
     const isReceived = ({ id, key }: ConflictRecord): boolean =>
-      this.keys.get(keyText(key))!.writes.some(({ losers }) => losers.some((one) => one.id === id));
+      this.keys.get(keyText(key))!.writes.some(({ losers }) => losers.some((loser) => loser.id === id));
     return records
-      .filter((one) => one.kind !== 'delete-delete' && one.kind !== 'returned' && !isReceived(one))
+      .filter(
+        (record) => record.kind !== 'delete-delete' && record.kind !== 'returned' && !isReceived(record),
+      )
       .map(({ id }) => id);
   }
 
@@ -479,9 +488,9 @@ export class CollectionWork {
   private writeRows(winners: readonly Planned[], sent: Promise<unknown>[]): void {
     const images: RowImage[] = [];
     const fresh: RowImage[] = [];
-    for (const one of winners) {
-      const image = this.imageOf(one);
-      const absent = this.order !== null && !this.local.present.has(keyText(one.work.key));
+    for (const winner of winners) {
+      const image = this.imageOf(winner);
+      const absent = this.order !== null && !this.local.present.has(keyText(winner.work.key));
       if (image !== null) (absent ? fresh : images).push(image);
     }
     // Updates come first, because an update may free a unique value that a new row needs.
@@ -517,16 +526,16 @@ export class CollectionWork {
       const current = written.get(work) ?? this.local.versions.get(text)?.version;
       return requestsOf(work.writes)
         .filter(({ write }) => isKeptApart(write, current?.dot))
-        .map((one) => ({
-          ...one,
-          isSuperseded: current !== undefined && !covers(current.clock, one.write.dot),
+        .map((request) => ({
+          ...request,
+          isSuperseded: current !== undefined && !covers(current.clock, request.write.dot),
         }));
     });
     if (requests.length === 0) return;
     sent.push(
       this.statements.session.run('remember', sql.rememberRequestsSql, [
         this.statements.table.collection,
-        textArray(requests.map((one) => one.key)),
+        textArray(requests.map((request) => request.key)),
         uuidArray(requests.map(({ write }) => write.request)),
         int2Array(requests.map(({ write }) => write.dot.origin)),
         int8Array(requests.map(({ write }) => write.dot.counter)),
@@ -608,7 +617,7 @@ class IncompleteRows {
       if (missing.length === 0) continue;
       keys.set(missing, [...(keys.get(missing) ?? []), work.key]);
     }
-    for (const [missing, some] of keys) await this.#checkKeys(missing, some);
+    for (const [missing, group] of keys) await this.#checkKeys(missing, group);
   }
 
   async #checkKeys(missing: readonly TargetColumn[], keys: readonly (readonly string[])[]): Promise<void> {

@@ -172,19 +172,19 @@ const refuse = (table: TargetTable, reason: string): string =>
 export function lockStatement(table: TargetTable, locks: FastPathLocks): FastPathStatement {
   const rowed = locks.chains.filter(({ base }) => base !== null);
   const strong = rowed.some(({ write }) => write === 'delete');
-  const given = new Parameters();
+  const parameters = new Parameters();
   if (rowed.length > 0)
-    for (const at of table.key.keys()) given.values.push(textArray(rowed.map(({ key }) => key[at]!)));
-  const timeout = given.one('text', text.encode(String(locks.lockTimeoutMs)));
-  const flush = given.one('text', text.encode(locks.flushedLater ? 'off' : 'on'));
-  const shards = given.one('integer[]', int4Array([...locks.held, ...locks.skipped]));
-  const skipped = given.one('integer[]', int4Array([...locks.skipped]));
+    for (const at of table.key.keys()) parameters.values.push(textArray(rowed.map(({ key }) => key[at]!)));
+  const timeout = parameters.one('text', text.encode(String(locks.lockTimeoutMs)));
+  const flush = parameters.one('text', text.encode(locks.flushedLater ? 'off' : 'on'));
+  const shards = parameters.one('integer[]', int4Array([...locks.held, ...locks.skipped]));
+  const skipped = parameters.one('integer[]', int4Array([...locks.skipped]));
   const copied =
-    locks.copied.length === 0 ? null : given.relation('u', keyFieldsOf(table), locks.copied, false);
+    locks.copied.length === 0 ? null : parameters.relation('u', keyFieldsOf(table), locks.copied, false);
   const lockRows = strong ? lockRowsToDeleteSql : lockRowsSql;
   return {
     shape: `${rowed.length === 0 ? 'shards' : strong ? 'rows to delete' : 'rows'};${copied !== null}`,
-    values: given.values,
+    values: parameters.values,
     // The server evaluates the branches of `case` in order.
     text: () => `select case
       when set_config('lock_timeout', ${timeout()}, true) || set_config('synchronous_commit', ${flush()}, true)
@@ -247,9 +247,9 @@ function requestsToRemember({ chains, copied }: FastPathWrites): Request[] {
   return [...chains, ...copied].flatMap(({ writes, version }, at) =>
     writes.every((write) => write.version.request === null)
       ? []
-      : requestsOf(writes).flatMap((one) => {
-          if (isKeptApart(one.write, version.dot)) return [{ ...one, place: 0 }];
-          return at < chains.length ? [{ ...one, place: at + 1 }] : [];
+      : requestsOf(writes).flatMap((request) => {
+          if (isKeptApart(request.write, version.dot)) return [{ ...request, place: 0 }];
+          return at < chains.length ? [{ ...request, place: at + 1 }] : [];
         }),
   );
 }
@@ -260,17 +260,18 @@ function requestsToRemember({ chains, copied }: FastPathWrites): Request[] {
  */
 export function writeStatement(table: TargetTable, writes: FastPathWrites): FastPathStatement {
   const { chains, groups, copied } = writes;
-  const given = new Parameters();
+  const parameters = new Parameters();
   const lone = chains.length === 1;
   const parts = new WriteParts(table, lone);
   let place = 0;
   const fields = [...keyFieldsOf(table), ...chainFields, field('place', int4, (_: Chain) => (place += 1))];
-  const keys = chains.length === 0 ? null : given.relation('u', fields, chains, lone);
+  const keys = chains.length === 0 ? null : parameters.relation('u', fields, chains, lone);
   const isListed = ({ columns }: RowGroup): boolean => lone || columns.some(({ goesAlone }) => goesAlone);
-  const rows = groups.map((group) => given.relation('r', rowFields(group), group.rows, isListed(group)));
+  const rows = groups.map((group) => parameters.relation('r', rowFields(group), group.rows, isListed(group)));
   const remembered = requestsToRemember(writes);
-  const requests = remembered.length === 0 ? null : given.relation('r', requestFields, remembered, false);
-  const checks = batchChecks(table, [...chains, ...copied], given);
+  const requests =
+    remembered.length === 0 ? null : parameters.relation('r', requestFields, remembered, false);
+  const checks = batchChecks(table, [...chains, ...copied], parameters);
   const deletes = chains.some(({ write }) => write === 'delete');
   const replaces = chains.some(({ base }) => base !== null);
   const adds = chains.some(({ base }) => base === null);
@@ -279,7 +280,7 @@ export function writeStatement(table: TargetTable, writes: FastPathWrites): Fast
     group.columns.map((column) => table.columns.indexOf(column)).join();
   return {
     shape: [lone, deletes, replaces, adds, requests !== null, ...groups.map(groupShape)].join(';'),
-    values: given.values,
+    values: parameters.values,
     text: () => {
       if (keys === null) parts.checkBatch(checks());
       else parts.checkKeys(keys(), checks());
@@ -309,12 +310,12 @@ const rowFields = ({ columns }: RowGroup): Field<GroupRow>[] => [
  * The conditions for the batch as a whole, as branches of `case`. The purge horizons are read in the same snapshot as
  * the versions, or in a later one. So the horizons cover every version that is missing because it was purged.
  */
-function batchChecks(table: TargetTable, chains: readonly Chain[], given: Parameters): () => string {
+function batchChecks(table: TargetTable, chains: readonly Chain[], parameters: Parameters): () => string {
   const lowest = chains.reduce((min, { writes }) => Math.min(min, writes[0]!.version.dot.counter), Infinity);
-  const keys = given.one('text[]', textArray(chains.map(({ key }) => keyText(key))));
-  const shards = given.one('integer[]', int4Array([...new Set(chains.map(({ shard }) => shard))]));
-  const origin = given.one('text', text.encode(String(chains[0]!.version.dot.origin)));
-  const counter = given.one('bigint', int8.encode(lowest));
+  const keys = parameters.one('text[]', textArray(chains.map(({ key }) => keyText(key))));
+  const shards = parameters.one('integer[]', int4Array([...new Set(chains.map(({ shard }) => shard))]));
+  const origin = parameters.one('text', text.encode(String(chains[0]!.version.dot.origin)));
+  const counter = parameters.one('bigint', int8.encode(lowest));
   return () => {
     const collection = quoteText(table.collection);
     const relation = `${quoteText(relationOf(table))}::regclass`;

@@ -164,16 +164,16 @@ const routes = new WeakMap<ApplySession, Map<string, Route>>();
  */
 async function legsOf(session: ApplySession, request: FastPathRequest): Promise<Leg[] | null> {
   const { changes } = request;
-  if (changes.length === 0 || changes.some((one) => one.kind !== 'write' || one.base === undefined))
+  if (changes.length === 0 || changes.some((change) => change.kind !== 'write' || change.base === undefined))
     return null;
   let known = routes.get(session);
   if (known === undefined) routes.set(session, (known = new Map()));
   const legs: Leg[] = [];
-  for (const [collection, some] of Map.groupBy(changes, (change) => change.collection)) {
+  for (const [collection, collectionChanges] of Map.groupBy(changes, (change) => change.collection)) {
     let route = known.get(collection);
     if (route === undefined) known.set(collection, (route = new Route(session, collection)));
     try {
-      const leg = await route.leg(some, request);
+      const leg = await route.leg(collectionChanges, request);
       if (leg === null) return null;
       legs.push(leg);
     } catch (cause) {
@@ -356,10 +356,10 @@ function columnsOf(table: TargetTable, image: TableImage): readonly TargetColumn
 function copiesOf(table: TargetTable, chains: readonly Chain[]): { text: string; data: CopyData }[] | null {
   if (chains.length === 0) return [];
   const copies: { text: string; data: CopyData }[] = [];
-  for (const [image, some] of Map.groupBy(chains, ({ row }) => row!.table)) {
+  for (const [image, group] of Map.groupBy(chains, ({ row }) => row!.table)) {
     const columns = columnsOf(table, image);
     if (columns === null) return null;
-    const rows = some.map(({ row }) => valuesFor(columns, row as RowImage));
+    const rows = group.map(({ row }) => valuesFor(columns, row as RowImage));
     copies.push({ text: copyRowsSql(table, columns), data: binaryRows(rows) });
   }
   copies.push({ text: copyVersionsSql(table), data: firstVersionRows(chains) });

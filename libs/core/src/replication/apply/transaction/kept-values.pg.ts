@@ -19,8 +19,8 @@ export function groupByColumns<T>(items: readonly T[], rowOf: (item: T) => RowDe
     rowOf(item)
       .values.map((value) => (value === undefined ? 1 : 0))
       .join('');
-  return [...Map.groupBy(items, (item) => rowOf(item).table).values()].flatMap((some) => [
-    ...Map.groupBy(some, leftOut).values(),
+  return [...Map.groupBy(items, (item) => rowOf(item).table).values()].flatMap((group) => [
+    ...Map.groupBy(group, leftOut).values(),
   ]);
 }
 
@@ -45,11 +45,11 @@ export async function completeRows<T extends { readonly key: KeyTexts; readonly 
       rows.map((row) => [keyText(row.slice(0, width) as string[]), row.slice(width) as (Buffer | null)[]]),
     );
     for (const value of [...found.values()].flat()) bytesLeft -= value?.length ?? 0;
-    for (const one of group) {
-      const local = found.get(keyText(one.key))?.values();
+    for (const delta of group) {
+      const local = found.get(keyText(delta.key))?.values();
       if (local === undefined) continue;
-      const filled = one.row.values.map((value) => (value === undefined ? local.next().value! : value));
-      whole.set(one, { table: image, values: filled });
+      const filled = delta.row.values.map((value) => (value === undefined ? local.next().value! : value));
+      whole.set(delta, { table: image, values: filled });
     }
   }
   return whole;

@@ -40,7 +40,9 @@ export function requestsOf(
   })[],
 ): { key: string; write: RememberedRequest }[] {
   return writes.flatMap(({ key, version, losers, requests }) => {
-    const versions = [version, ...losers.map((record) => record.loser)].filter((one) => one.request !== null);
+    const versions = [version, ...losers.map((record) => record.loser)].filter(
+      (candidate) => candidate.request !== null,
+    );
     return [...versions.map(rememberedOf), ...requests].map((write) => ({ key: keyText(key), write }));
   });
 }

@@ -173,7 +173,7 @@ export class LocalStates {
     if (named.length === 0) return false;
     const values = [
       table.collection,
-      textArray(named.map((one) => one.key)),
+      textArray(named.map((request) => request.key)),
       uuidArray(named.map(({ write }) => write.request)),
     ];
     const { rows } = await session.run<RequestRow>('requests', sql.knownRequestsSql, values);
@@ -275,11 +275,13 @@ const mergingOf = (
   derived,
   rules: mergeRulesOf(rules, { ties, updatedAt })!,
   columns: columns.flatMap(({ name, generated }) =>
-    generated || key.some((one) => one.name === name) ? [] : name,
+    generated || key.some((keyColumn) => keyColumn.name === name) ? [] : name,
   ),
   digits: new Map(
-    columns.flatMap((one) =>
-      one.type === 'numeric' && one.modifier >= 0 ? [[one.name, wholeDigits(one.modifier - 4)]] : [],
+    columns.flatMap((column) =>
+      column.type === 'numeric' && column.modifier >= 0
+        ? [[column.name, wholeDigits(column.modifier - 4)]]
+        : [],
     ),
   ),
   keepsSiblings: rules.strategy === 'vector-clock',

@@ -57,21 +57,21 @@ export class LoserRows {
     const records: ConflictRecord[] = [];
     for (const losing of this.losing) {
       const { work, plan } = losing;
-      for (const one of plan.newLosers) {
-        const { version } = one.loser;
+      for (const newLoser of plan.newLosers) {
+        const { version } = newLoser.loser;
         // The row was deleted without firing the triggers, and another write of the batch has seen its version. Create
         // no conflict record: it would be closed at once and would hold nothing to restore.
-        if (one.loser.row.kind === 'local' && !version.deleted && !local.has(keyText(work.key)))
+        if (newLoser.loser.row.kind === 'local' && !version.deleted && !local.has(keyText(work.key)))
           if (plan.superseded.some((dot) => sameDot(dot, version.dot))) continue;
         const received = this.received(work.writes, version.dot);
         const row =
-          received !== null ? received.row : version.deleted ? null : this.row(work, one.loser, rows);
-        records.push(received?.kind === 'clash' ? received : this.record(work, plan, one, row));
+          received !== null ? received.row : version.deleted ? null : this.row(work, newLoser.loser, rows);
+        records.push(received?.kind === 'clash' ? received : this.record(work, plan, newLoser, row));
       }
-      for (const one of plan.returned) {
-        const received = this.received(work.writes, one.version.dot);
-        const row = received !== null ? received.row : this.row(work, one, rows);
-        records.push(this.returned(losing, one, row));
+      for (const stamped of plan.returned) {
+        const received = this.received(work.writes, stamped.version.dot);
+        const row = received !== null ? received.row : this.row(work, stamped, rows);
+        records.push(this.returned(losing, stamped, row));
       }
     }
     return records;
@@ -84,12 +84,12 @@ export class LoserRows {
     return null;
   }
 
-  private row(work: Losing['work'], one: Stamped<RowSource>, { local, incoming }: Rows): string {
-    const source = one.row;
+  private row(work: Losing['work'], stamped: Stamped<RowSource>, { local, incoming }: Rows): string {
+    const source = stamped.row;
     const found =
       source.kind === 'incoming' ? incoming.get(work.writes[source.at]!.row!) : local.get(keyText(work.key));
     if (found === undefined)
-      throw new Error(`the row of losing version ${dotText(one.version.dot)} is missing`);
+      throw new Error(`the row of losing version ${dotText(stamped.version.dot)} is missing`);
     return found;
   }
 
@@ -102,10 +102,10 @@ export class LoserRows {
     );
     const found = new Map<RowImage, string>();
     await awaitAll(
-      [...Map.groupBy(images, (image) => image.table)].flatMap(([table, some]) => {
+      [...Map.groupBy(images, (image) => image.table)].flatMap(([table, group]) => {
         const columns = matchColumns(this.table, table);
         // Values that cannot be sent in arrays are sent row by row.
-        const parts = columns.some((column) => column.goesAlone) ? some.map((image) => [image]) : [some];
+        const parts = columns.some((column) => column.goesAlone) ? group.map((image) => [image]) : [group];
         return parts.map((part) => this.textsOf(columns, part, found));
       }),
     );
@@ -121,13 +121,13 @@ export class LoserRows {
     const text = alone
       ? `select (${rowJsonSql(columns, (column, at) => `$${at + 1}::${column.sqlType}`)})::text as row`
       : incomingJsonSql(columns);
-    const given = images.map((image) => valuesFor(columns, image));
+    const rowValues = images.map((image) => valuesFor(columns, image));
     const values = alone
-      ? given[0]!
+      ? rowValues[0]!
       : columns.map((column, at) =>
           arrayOf(
             column.typeOid,
-            given.map((row) => row[at]!),
+            rowValues.map((row) => row[at]!),
           ),
         );
     const { rows } = await this.session.client.query<{ row: string }>(text, [...values]);
@@ -136,7 +136,9 @@ export class LoserRows {
 
   private async localRows(): Promise<Map<string, string>> {
     const wanted = this.losing.filter(({ plan }) =>
-      plan.newLosers.some((one) => one.loser.row.kind === 'local' && !one.loser.version.deleted),
+      plan.newLosers.some(
+        (newLoser) => newLoser.loser.row.kind === 'local' && !newLoser.loser.version.deleted,
+      ),
     );
     if (wanted.length === 0) return new Map();
     const width = this.table.key.length;
@@ -148,8 +150,13 @@ export class LoserRows {
     return new Map(result.rows.map((row) => [keyText(row.slice(0, width)), row[width]!]));
   }
 
-  private record(work: Losing['work'], plan: KeyPlan, one: NewLoser, row: string | null): ConflictRecord {
-    const { version } = one.loser;
+  private record(
+    work: Losing['work'],
+    plan: KeyPlan,
+    newLoser: NewLoser,
+    row: string | null,
+  ): ConflictRecord {
+    const { version } = newLoser.loser;
     const superseded = plan.superseded.some((dot) => sameDot(dot, version.dot));
     const lost = ownColumns(version)?.lost;
     return {
@@ -157,14 +164,14 @@ export class LoserRows {
       collection: this.table.collection,
       key: work.key,
       shard: work.shard as ShardNumber,
-      kind: one.kind,
+      kind: newLoser.kind,
       loser: version,
       row,
-      winner: { dot: one.winner.dot, hlc: one.winner.hlc },
+      winner: { dot: newLoser.winner.dot, hlc: newLoser.winner.hlc },
       state: superseded ? 'superseded' : 'open',
-      stateHlc: one.winner.hlc,
-      stateOrigin: one.winner.dot.origin,
-      ...decisionOf(one.winner.dot, lost),
+      stateHlc: newLoser.winner.hlc,
+      stateOrigin: newLoser.winner.dot.origin,
+      ...decisionOf(newLoser.winner.dot, lost),
     };
   }
 

@@ -25,18 +25,22 @@ export async function completeMerges(
     rowsOf(statements, pending),
   ]);
   const completed = new Map(
-    pending.map((one, at): [Planned, Planned] => {
+    pending.map((plannedKey, at): [Planned, Planned] => {
       const { number: origin, floor, counter } = drawn.rows[at]!;
-      const { plan, write, row } = withMerge({ plan: one.plan, merge: one.merge! }, one.work.writes, {
-        row: rows[at]!,
-        dot: { origin, counter },
-        floor: BigInt(floor) as HlcValue,
-      });
-      one.work.writes.push(write);
-      return [one, { ...one, plan, rows: [...one.rows, row], isOwn: true }];
+      const { plan, write, row } = withMerge(
+        { plan: plannedKey.plan, merge: plannedKey.merge! },
+        plannedKey.work.writes,
+        {
+          row: rows[at]!,
+          dot: { origin, counter },
+          floor: BigInt(floor) as HlcValue,
+        },
+      );
+      plannedKey.work.writes.push(write);
+      return [plannedKey, { ...plannedKey, plan, rows: [...plannedKey.rows, row], isOwn: true }];
     }),
   );
-  return planned.map((one) => completed.get(one) ?? one);
+  return planned.map((plannedKey) => completed.get(plannedKey) ?? plannedKey);
 }
 
 /** Returns the merged rows. Only counter columns to which a merge adds an amount are read from the table. */

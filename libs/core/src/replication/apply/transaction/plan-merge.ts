@@ -64,11 +64,11 @@ export function planMerge(
   { state, requests, horizon, merging }: MergingKey,
   received: readonly ReceivedState[],
 ): { readonly plan: KeyPlan; readonly merge?: PendingMerge } {
-  const bare = received.map((one) => ({ ...one, losers: [] }));
+  const bare = received.map((incoming) => ({ ...incoming, losers: [] }));
   const found = planKey({ ...state, losers: [] }, bare, requests, horizon);
   const byUsers = received
     .map(({ winner }) => winner!.version)
-    .filter((one) => !isMerge(one) && !isDerived(one));
+    .filter((version) => !isMerge(version) && !isDerived(version));
   const open = merging.keepsSiblings ? [] : state.losers.map(({ version }) => version);
   // Leave out losers that a later write of the batch has seen. Either that write includes the loser's changes, or the
   // node that made the write has the loser's conflict record.
@@ -90,7 +90,7 @@ export function planMerge(
     const other = at === 0 ? losers[0]!.version : winner;
     return { kind: conflictKind(other, version), loser: { version: asLoser(version, lost), row }, winner };
   });
-  const recorded = newLosers.map(({ loser }) => loser.version).filter((one) => !isMerge(one));
+  const recorded = newLosers.map(({ loser }) => loser.version).filter((version) => !isMerge(version));
   const plan = { ...found, superseded: replaced(open, byUsers, recorded), newLosers };
   const seen = found.seen ?? state.seen;
   const { columns, digits } = merging;
@@ -115,7 +115,7 @@ function replaced(
     if (lost === undefined) return byUsers.some(follows);
     return recorded
       .filter(follows)
-      .some((one) => lost.every((column) => ownColumns(one)?.lost?.includes(column) ?? true));
+      .some((version) => lost.every((column) => ownColumns(version)?.lost?.includes(column) ?? true));
   };
   return open.filter(isReplaced).map(({ dot }) => dot);
 }
@@ -180,7 +180,7 @@ export function withMerge(
       winner: { version, row: { kind: 'incoming', at: writes.length } },
       seen: version.clock,
       crdt: version.crdt,
-      newLosers: plan.newLosers.map((one) => ({ ...one, winner: version })),
+      newLosers: plan.newLosers.map((newLoser) => ({ ...newLoser, winner: version })),
     },
     write: delta === null ? change : { ...change, delta },
     row: delta,

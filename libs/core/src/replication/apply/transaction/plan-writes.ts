@@ -62,8 +62,10 @@ export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): W
   const planned = planOf(received);
   const { plan, merge } = planned;
   const losers = plan.newLosers.map(({ loser }) => loser);
-  const unknown = [plan.winner, ...losers, ...plan.returned, ...(merge?.versions ?? [])].flatMap((one) =>
-    one?.row.kind === 'incoming' && !one.version.deleted && rows[one.row.at] === null ? [one.row.at] : [],
+  const unknown = [plan.winner, ...losers, ...plan.returned, ...(merge?.versions ?? [])].flatMap((stamped) =>
+    stamped?.row.kind === 'incoming' && !stamped.version.deleted && rows[stamped.row.at] === null
+      ? [stamped.row.at]
+      : [],
   );
   if (unknown.length === 0 && !writes.some((_, at) => isEarly(at))) return { ...planned, rows, needed: [] };
   const needed = writes.flatMap((change, at) =>

@@ -106,7 +106,7 @@ function execute(local: KeyState<Row>, incoming: readonly KeyState<Row>[], plann
           ? [local.winner!]
           : local.losers;
     // An undone operation has no row of its own. It uses the row on which it was executed.
-    const found = held.find((one) => isOperation(version) || sameDot(one.version.dot, version.dot));
+    const found = held.find((stamped) => isOperation(version) || sameDot(stamped.version.dot, version.dot));
     if (found === undefined) throw new Error(`no row of ${dotText(version.dot)} where the plan says it is`);
     return { version, row: found.row };
   };
@@ -115,11 +115,11 @@ function execute(local: KeyState<Row>, incoming: readonly KeyState<Row>[], plann
       ? local.winner
       : { ...local.winner, version: { ...local.winner.version, crdt: planned.crdt } };
   const gone = [...planned.superseded, ...planned.withdrawn];
-  const open = [...local.losers, ...planned.newLosers.map((one) => fetch(one.loser))];
+  const open = [...local.losers, ...planned.newLosers.map((newLoser) => fetch(newLoser.loser))];
   return {
     winner: planned.winner === null ? stays : fetch(planned.winner),
     seen: planned.seen ?? local.seen,
-    losers: open.filter((one) => !gone.some((dot) => sameDot(dot, one.version.dot))),
+    losers: open.filter((loser) => !gone.some((dot) => sameDot(dot, loser.version.dot))),
   };
 }
 
@@ -127,14 +127,14 @@ const shown = (state: KeyState<Row>) => ({
   winner: state.winner && [dotText(state.winner.version.dot), state.winner.row, state.winner.version.crdt],
   seen: state.seen,
   losers: Object.fromEntries(
-    state.losers.map((one) => [
-      dotText(one.version.dot),
-      isOperation(one.version) ? 'an operation' : one.row,
+    state.losers.map((loser) => [
+      dotText(loser.version.dot),
+      isOperation(loser.version) ? 'an operation' : loser.row,
     ]),
   ),
 });
 const recordsOf = (planned: KeyPlan): string[] =>
-  planned.newLosers.map((one) => dotText(one.loser.version.dot));
+  planned.newLosers.map((newLoser) => dotText(newLoser.loser.version.dot));
 
 test.each([
   ['plain', plainSteps],
@@ -172,7 +172,7 @@ test('a plan names each new record once, none that is there, and closes only wha
   fc.assert(
     fc.property(caseOf(requestSteps), ({ history, local, incoming }) => {
       const planned = plan(local, incoming, history);
-      const before = local.losers.map((one) => dotText(one.version.dot));
+      const before = local.losers.map((loser) => dotText(loser.version.dot));
       const found = recordsOf(planned);
       const closed = planned.superseded.map(dotText);
       expect(new Set(found).size).toBe(found.length);

@@ -95,8 +95,11 @@ export function planKey(
   let state = local;
   const found: NewLoser[] = [];
   const known = withRequests(requests, [local, ...incoming], received);
-  for (const one of incoming) {
-    const next = (one as ReceivedState).isOperation === true ? holdingWritesOf(state, one) : one;
+  for (const incomingState of incoming) {
+    const next =
+      (incomingState as ReceivedState).isOperation === true
+        ? holdingWritesOf(state, incomingState)
+        : incomingState;
     const fast = planFast(state, next);
     const merged = fast ?? mergeStates(state, next, known);
     if (fast === null) addLosers(merged, local.losers, found);
@@ -105,10 +108,10 @@ export function planKey(
   if (state === local || state.winner === null)
     return returned.length === 0 ? nothing : { ...nothing, returned };
   const stays = local.winner !== null && sameDot(local.winner.version.dot, state.winner.version.dot);
-  const open = (dot: Dot): boolean => state.losers.some((one) => sameDot(one.version.dot, dot));
+  const open = (dot: Dot): boolean => state.losers.some((loser) => sameDot(loser.version.dot, dot));
   const { crdt } = state.winner.version;
   const closed = [...local.losers, ...found.map(({ loser }) => loser)]
-    .map((one) => one.version)
+    .map((loser) => loser.version)
     .filter(({ dot }) => !open(dot));
   const isWithdrawn = (version: Version): boolean =>
     isOperation(version) && !open(version.dot) && !isSeenByWrite(state, version.dot);
@@ -116,7 +119,7 @@ export function planKey(
     winner: stays ? null : state.winner,
     seen: stays && sameClock(local.seen, state.seen) ? null : state.seen,
     crdt: stays && sameCrdt(local.winner!.version.crdt, crdt) ? undefined : crdt,
-    newLosers: found.filter((one) => !isWithdrawn(one.loser.version)),
+    newLosers: found.filter((newLoser) => !isWithdrawn(newLoser.loser.version)),
     superseded: closed.filter((version) => !isWithdrawn(version)).map(({ dot }) => dot),
     withdrawn: local.losers.flatMap(({ version }) => (isWithdrawn(version) ? [version.dot] : [])),
     returned,
@@ -187,8 +190,8 @@ function addLosers(
 ): void {
   if (merged.winner === null) return;
   for (const loser of merged.losers) {
-    const isIt = (one: Stamped<RowSource>): boolean => sameDot(one.version.dot, loser.version.dot);
-    if (recorded.some(isIt) || found.some((one) => isIt(one.loser))) continue;
+    const isIt = (stamped: Stamped<RowSource>): boolean => sameDot(stamped.version.dot, loser.version.dot);
+    if (recorded.some(isIt) || found.some((newLoser) => isIt(newLoser.loser))) continue;
     found.push({
       kind: conflictKind(merged.winner.version, loser.version),
       loser,

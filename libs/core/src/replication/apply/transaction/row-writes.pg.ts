@@ -89,14 +89,14 @@ export class RowWrites {
       const isSent = (_: unknown, at: number): boolean => first[at] !== undefined;
       const columns = matchColumns(table, image).filter(isSent);
       if (columns.length === table.key.length) continue;
-      const given = rows.map(({ values }) =>
+      const rowValues = rows.map(({ values }) =>
         valuesFor(columns, { values: values.filter(isSent) as (Buffer | null)[] }),
       );
       if (columns.some((column) => column.goesAlone)) {
-        for (const some of inStatements(given, columns))
+        for (const batch of inStatements(rowValues, columns))
           sent.push(
             throwIfRefused(
-              session.client.query(sql.updateColumnsSql(table, columns, some.length), some.flat()),
+              session.client.query(sql.updateColumnsSql(table, columns, batch.length), batch.flat()),
             ),
           );
         continue;
@@ -105,7 +105,7 @@ export class RowWrites {
       const name = this.statements.named(`delta ${signature.length} ${shortHash(signature)}`);
       sent.push(
         throwIfRefused(
-          session.runBulk(name, sql.updateColumnsSql(table, columns, null), arraysOf(given, columns)),
+          session.runBulk(name, sql.updateColumnsSql(table, columns, null), arraysOf(rowValues, columns)),
         ),
       );
     }
@@ -120,9 +120,9 @@ export class RowWrites {
     const signature = [...columns, null, ...missingColumns(table, columns)]
       .map((column) => column?.name ?? '')
       .join(' ');
-    const given = rows.map((row) => valuesFor(columns, row));
+    const rowValues = rows.map((row) => valuesFor(columns, row));
     if (!columns.some((column) => column.goesAlone)) {
-      const arrays = arraysOf(given, columns);
+      const arrays = arraysOf(rowValues, columns);
       sent.push(
         session.runBulk(
           this.statements.named(
@@ -142,13 +142,13 @@ export class RowWrites {
         );
       return;
     }
-    for (const some of inStatements(given, columns)) {
-      const values = some.flat();
+    for (const batch of inStatements(rowValues, columns)) {
+      const values = batch.flat();
       sent.push(
-        session.client.query(sql.upsertValuesSql(table, columns, some.length, this.replacing), values),
+        session.client.query(sql.upsertValuesSql(table, columns, batch.length, this.replacing), values),
       );
       if (this.userTriggers)
-        sent.push(this.compare(sql.compareValuesSql(table, columns, some.length), values));
+        sent.push(this.compare(sql.compareValuesSql(table, columns, batch.length), values));
     }
   }
 

@@ -220,12 +220,15 @@ function assignments(
   columns: readonly TargetColumn[],
   valueOf: (column: TargetColumn, at: number) => string,
 ): string[] {
-  const given = columns.flatMap((column, at) =>
+  const assigned = columns.flatMap((column, at) =>
     table.key.some((key) => key.name === column.name && !key.hasSpellings)
       ? []
       : [`${quoteName(column.name)} = ${valueOf(column, at)}`],
   );
-  return [...given, ...missingColumns(table, columns).map((column) => `${quoteName(column.name)} = default`)];
+  return [
+    ...assigned,
+    ...missingColumns(table, columns).map((column) => `${quoteName(column.name)} = default`),
+  ];
 }
 
 /** Condition: the row `t` has the key of the row `u`, which has these columns as c0, c1, …. */
@@ -335,7 +338,7 @@ export function updateColumnsSql(
 ): string {
   const pairs = (keys: boolean, alias: string): string[] =>
     columns.flatMap(({ name }, at) => {
-      const key = table.key.find((one) => one.name === name);
+      const key = table.key.find((keyColumn) => keyColumn.name === name);
       return (key !== undefined) === keys || key?.hasSpellings
         ? [`${alias}${quoteName(name)} = u.c${at}`]
         : [];

@@ -63,17 +63,17 @@ function upsertsOf({ statements, images }: TableRows): (Part & { readonly compar
   const table = { ...statements.table, otherUnique: false };
   return [...Map.groupBy(images, (row) => row.table)].map(([image, rows]) => {
     const columns = matchColumns(statements.table, image);
-    const given = rows.map((row) => valuesFor(columns, row));
+    const rowValues = rows.map((row) => valuesFor(columns, row));
     return columns.some(({ goesAlone }) => goesAlone)
       ? {
-          text: sql.upsertValuesSql(table, columns, given.length, false),
-          compare: sql.compareValuesSql(table, columns, given.length),
-          values: given.flat(),
+          text: sql.upsertValuesSql(table, columns, rowValues.length, false),
+          compare: sql.compareValuesSql(table, columns, rowValues.length),
+          values: rowValues.flat(),
         }
       : {
           text: sql.upsertRowsSql(table, columns, false),
           compare: sql.compareRowsSql(table, columns),
-          values: arraysOf(given, columns).map(({ elementOid, values }) => arrayOf(elementOid, values)),
+          values: arraysOf(rowValues, columns).map(({ elementOid, values }) => arrayOf(elementOid, values)),
         };
   });
 }

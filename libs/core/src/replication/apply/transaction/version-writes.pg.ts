@@ -46,19 +46,19 @@ export function writeVersions(
 /** Returns the input of copyVersionsSql for keys that get their first version, and have seen no other write. */
 export const firstVersionRows = (keys: readonly (KeyPlace & { readonly version: Version })[]): CopyData =>
   textRows(
-    keys.map((one) =>
-      copyRow(one, {
-        version: one.version,
-        clock: JSON.stringify(one.version.clock),
+    keys.map((key) =>
+      copyRow(key, {
+        version: key.version,
+        clock: JSON.stringify(key.version.clock),
         seen: null,
-        crdt: one.version.crdt && JSON.stringify(one.version.crdt),
+        crdt: key.version.crdt && JSON.stringify(key.version.crdt),
         applied: true,
       }),
     ),
   );
 
 function copyVersions(statements: CollectionStatements, fresh: readonly Planned[]): Promise<unknown> {
-  const rows = fresh.map((one) => copyRow(one.work, written(one)));
+  const rows = fresh.map((planned) => copyRow(planned.work, written(planned)));
   return statements.session.copy(sql.copyVersionsSql(statements.table), textRows(rows));
 }
 
