@@ -36,6 +36,9 @@ async function record(): Promise<string[][]> {
   using taking = new Taking(cluster, { settings: { backupAllowedTargets: [archiving.folder] } });
   await createSample(cluster);
   await firstWrites(cluster);
+  // A backup waits until the nodes have applied each other's writes.
+  cluster.edges.start(0, 1);
+  await cluster.edges.applied();
   const first = await contentOf(cluster);
   archiving.start();
   const { result } = await taking.finish(await taking.start({ target: archiving.folder, archive: true }));
