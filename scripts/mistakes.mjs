@@ -51,6 +51,15 @@ export const mistakes = [
   },
   {
     guarantee: 'Durable',
+    name: 'url-overrides-session-settings',
+    file: `${core}/postgres/connect.pg.ts`,
+    text: '[...urlOptions, ...ownOptions]',
+    replacement: '[...ownOptions, ...urlOptions]',
+    testFile: 'test/postgres/session-settings.test.ts',
+    test: 'the parameters of a URL are merged with the settings of pgquorum, which win',
+  },
+  {
+    guarantee: 'Durable',
     name: 'dead-letter-counts-for-a-call',
     file: `${core}/cluster/edges/sql-waits.pg.ts`,
     text: 'if (problem !== null) return { problem };',

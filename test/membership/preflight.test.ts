@@ -241,6 +241,17 @@ test('a pooler in transaction mode is seen, by what the protocol shows', async (
   expect(checks(await look(fresh.nodes))).not.toContain('pooler');
 });
 
+test('a proxy that drops the settings of sessions is an error', async () => {
+  await using fresh = await freshNodes({ count: 1 });
+  await using proxy = await PoolingProxy.start(`${fresh.nodes[0]!.url}?options=-csynchronous_commit%3Doff`);
+  const { findings } = await look([{ name: 'n1', url: proxy.url }]);
+  expect(findings.find(({ check }) => check === 'session_settings')).toMatchObject({
+    severity: 'error',
+    seen: expect.stringMatching(/application_name.*synchronous_commit/),
+  });
+  expect(checks(await look(fresh.nodes))).not.toContain('session_settings');
+});
+
 (pgbouncerPath === undefined ? test.skip : test)(
   `PgBouncer is seen in both modes${pgbouncerPath === undefined ? ' (left out: it is not installed)' : ''}`,
   async () => {

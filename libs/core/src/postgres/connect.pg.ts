@@ -68,10 +68,43 @@ export type Server = Pick<NodeAddress, 'url'> & {
  * Every session gets these settings. The output formats are fixed, because the text of a value (a losing row, a key)
  * must be the same on every node.
  */
-const sessionOptions =
-  '-c synchronous_commit=on -c default_transaction_isolation=read\\ committed -c ' +
-  'idle_in_transaction_session_timeout=60000 -c datestyle=ISO -c intervalstyle=postgres -c extra_float_digits=1 ' +
-  '-c timezone=UTC -c bytea_output=hex';
+const sessionSettings = {
+  synchronous_commit: 'on',
+  default_transaction_isolation: 'read committed',
+  idle_in_transaction_session_timeout: '60000',
+  datestyle: 'ISO',
+  intervalstyle: 'postgres',
+  extra_float_digits: '1',
+  timezone: 'UTC',
+  bytea_output: 'hex',
+};
+
+const optionOf = (name: string, value: string): string => `-c ${name}=${value.replaceAll(/[\s\\]/g, '\\$&')}`;
+const sessionOptions = Object.entries(sessionSettings).map(([name, value]) => optionOf(name, value));
+
+/** Settings of the server that the driver also accepts as parameters of a URL. */
+const settingParameters = ['statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout'];
+/** Parameters that only pgquorum may set. It recognizes its own sessions by their `application_name`. */
+const ignoredParameters = ['application_name', 'query_timeout', 'replication'];
+
+/**
+ * Takes the session settings out of a URL, and returns them as options. The driver would use them in place of ours. The
+ * rest keeps its exact text, because the driver accepts more forms than `URL` does.
+ */
+function splitUrl(url: string): { readonly connectionString: string; readonly urlOptions: string[] } {
+  const queryAt = url.indexOf('?') + 1;
+  if (queryAt === 0) return { connectionString: url, urlOptions: [] };
+  const kept: string[] = [];
+  const urlOptions: string[] = [];
+  for (const parameter of url.slice(queryAt).split('&')) {
+    for (const [name, value] of new URLSearchParams(parameter)) {
+      if (name === 'options') urlOptions.push(value);
+      else if (settingParameters.includes(name)) urlOptions.push(optionOf(name, value));
+      else if (!ignoredParameters.includes(name)) kept.push(parameter);
+    }
+  }
+  return { connectionString: url.slice(0, queryAt) + kept.join('&'), urlOptions };
+}
 
 /**
  * The settings for `byKey`. They also turn JIT off: with `enable_seqscan` off, a plan that still needs a sequential
@@ -118,22 +151,19 @@ const abandonedOptions = (
 
 export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOptions): pg.ClientConfig {
   const delayed = delayedSocketsOf(options.application);
+  const { connectionString, urlOptions } = splitUrl(node.url);
+  const ownOptions = options.plain
+    ? []
+    : [...sessionOptions, ...(options.byKey ? [byKeyOptions] : []), ...abandonedOptions(node, options)];
   return {
-    connectionString: node.url,
+    connectionString,
+    // Of two values for one setting, the server takes the last.
+    options: [...urlOptions, ...ownOptions].join(' '),
     application_name: options.application,
     ...timeoutsOf(node, options),
     keepAlive: true,
     keepAliveInitialDelayMillis: 10_000,
     stream: () => measureRoundTrip(node, delayed?.() ?? new Socket()),
-    ...(options.plain
-      ? {}
-      : {
-          options: [
-            sessionOptions,
-            ...(options.byKey ? [byKeyOptions] : []),
-            ...abandonedOptions(node, options),
-          ].join(' '),
-        }),
     ...(options.replication ? { replication: 'database' } : {}),
     ...(options.pipeline ? { pipeline: true } : {}),
   };
@@ -278,6 +308,18 @@ export async function withConnection<T>(
     signal?.removeEventListener('abort', close);
     await closeClient(client);
   }
+}
+
+/** Opens a session, and returns the settings of pgquorum that are not in effect there. A proxy may drop them silently. */
+export async function findLostSettings(node: Server, options: ConnectOptions): Promise<string[]> {
+  const wanted = { ...sessionSettings, application_name: options.application };
+  // The server appends the order of day and month to `datestyle`.
+  const sql = `select w.key as name from json_each_text($1) w join pg_settings s on lower(s.name) = w.key
+    where split_part(s.setting, ',', 1) <> w.value order by w.key`;
+  const { rows } = await withConnection(node, { ...options, plain: false }, (client) =>
+    client.query<{ name: string }>(sql, [wanted]),
+  );
+  return rows.map(({ name }) => name);
 }
 
 /**

@@ -171,6 +171,8 @@ export type Inspection =
       readonly reached: true;
       readonly facts: ServerFacts;
       readonly pooler: Pooler;
+      /** The session settings of pgquorum that do not take effect. */
+      readonly lostSettings: readonly string[];
       /** Why a replication connection is not possible. Null if it is possible. */
       readonly replicationRefused: string | null;
       readonly clock: ClockSample | null;

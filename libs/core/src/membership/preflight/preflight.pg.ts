@@ -11,11 +11,17 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, toWallClockMs } from '../../platform/runtime.ts';
 import { defineJob, type JobWork } from '../../jobs/job.ts';
 import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
-import { libpqVariables, loginOf, withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
+import {
+  findLostSettings,
+  libpqVariables,
+  loginOf,
+  withConnection,
+  type ConnectOptions,
+} from '../../postgres/connect.pg.ts';
 import {
   inspectedSettings,
   type CollectionFact,
@@ -95,6 +101,7 @@ async function inspect(node: NodeAddress, needs: PreflightNeeds): Promise<Inspec
         reached: true,
         facts: { ...facts, may: { ...facts.may, replicate } },
         pooler: await poolerBetween(client, node),
+        lostSettings: await lostSettingsAt(node),
         replicationRefused: replication && messageOf(replication.cause),
         clock: await measureClock(client),
       };
@@ -112,6 +119,16 @@ async function inspect(node: NodeAddress, needs: PreflightNeeds): Promise<Inspec
         ? 'the server asks for a password, and the address has none'
         : messageOf(failure),
     };
+  }
+}
+
+async function lostSettingsAt(node: NodeAddress): Promise<string[]> {
+  try {
+    return await findLostSettings(node, connection);
+  } catch (cause) {
+    // A pooler may refuse a session with settings. Nothing is lost silently then, and the other findings say why.
+    if (hasCode(cause, 'node_unreachable')) return [];
+    throw cause;
   }
 }
 

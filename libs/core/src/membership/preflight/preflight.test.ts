@@ -57,6 +57,7 @@ const node = (
   reached: true,
   facts: { ...facts, systemIdentifier: String(at), ...changed },
   pooler: 'none',
+  lostSettings: [],
   replicationRefused: null,
   clock: null,
   ...inspection,

@@ -99,7 +99,7 @@ function unreached(inspection: Extract<Inspection, { reached: false }>): Finding
   });
 }
 
-/** Checks the connection to the server: whether a pooler is in between, and whether replication is refused. */
+/** Checks the connection to the server: a pooler in between, settings that get lost, and refused replication. */
 function between(inspection: Reached): Finding[] {
   const found: Finding[] = [];
   if (inspection.pooler !== 'none')
@@ -111,6 +111,15 @@ function between(inspection: Reached): Finding[] {
             ? 'sessions would share locks and settings, so two processes could do the same work at once: use the ' +
               'address of the server'
             : 'replication needs its own connections to the server: use the address of the server',
+      }),
+    );
+  if (inspection.lostSettings.length > 0)
+    found.push(
+      finding(inspection, 'session_settings', 'error', {
+        seen: `the sessions of pgquorum do not get their values of ${inspection.lostSettings.join(', ')}`,
+        why:
+          'durable commits and equal rows depend on the settings with which a session begins, and a proxy may ' +
+          'drop them: use the address of the server',
       }),
     );
   if (inspection.replicationRefused !== null)
