@@ -131,12 +131,14 @@ test('a collection held in parts is backed up whole while its shards move and ev
   await createSharded(cluster, 'parts', { shards: 3, replicationFactor: 1 });
   await insertOnPrimaries(cluster, 'parts', 300);
   let isBusy = true;
+  const writers = new Set<number>();
   const writing = cluster.clients.map(async (user, at) => {
-    for (let count = 0; isBusy; count++)
-      await isAccepted(
-        user.query(`select pg_sleep(0.03); insert into parts values ('w${at}-${count}', '[1,2,3]')`),
-      );
+    for (let count = 0; isBusy; count++) {
+      const sql = `select pg_sleep(0.03); insert into parts values ('w${at}-${count}', '[1,2,3]')`;
+      if (await isAccepted(user.query(sql))) writers.add(at);
+    }
   });
+  await eventually('every node takes writes', () => writers.size === cluster.clients.length);
   let moves = 0;
   const moving = (async () => {
     for (; isBusy; moves++) {

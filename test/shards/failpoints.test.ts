@@ -4,6 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
+import { shardOf } from '#core/model/placement/partitioning.ts';
 import { moveJob } from '#core/shards/moves/jobs.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
@@ -23,6 +24,9 @@ test('a move whose replicator dies at each step is finished by the next one', as
   await insertOnPrimaries(cluster, 'docs', 200, 'array_fill(i, array[8])::vector');
   const users = new ShardUsers(cluster.nodes, 'docs');
   try {
+    await eventually('users write the shard on the node that it leaves', () =>
+      users.written.keys().some((key) => key.startsWith(`${names[0]}-`) && shardOf(key, parts) === 0),
+    );
     const client = await cluster.session(0);
     const { id } = await startJob(client, {
       kind: moveJob.kind,

@@ -60,6 +60,7 @@ test('a joining node takes its share by placement and weight, and a leaving node
   expect(before.map(setOf)).toEqual(await placedByRendezvous(cluster));
   const users = new ShardUsers(cluster.nodes.slice(0, 3), 'docs');
   try {
+    await eventually('users write', () => users.writes > 15);
     const { name, url, zone } = cluster.nodes[3]!;
     const added = await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', {
       name,
