@@ -309,8 +309,7 @@ async function checkTouched(
 
 /**
  * Called after all states of the shard on this node were checked. The node's role for the shard changes from `leaving`
- * to `none`. Users may still write to the shard here. Such writes are cleaned up later, as on any node that does not
- * hold the shard. Returns whether at most `kept` states are left.
+ * to `none`. States that had to stay are cleaned up later. Returns whether at most `kept` states are left.
  */
 async function finish({ client, table, entry }: CleanOptions, kept: number): Promise<boolean> {
   return unlessLocked(client, false, async () => {

@@ -280,7 +280,7 @@ export class CollectionPass implements AsyncDisposable {
 
   /**
    * Whether every node of the cluster holds either all of a shard or nothing of it. `digest` must have read the shard.
-   * Data on a node that does not hold the shard (because the shard was moved, or SQL wrote there) was not compared.
+   * Data on a node that does not hold the shard (for example after a move) was not compared.
    */
   isWhole(shard: number): boolean {
     return (
