@@ -41,7 +41,7 @@ export interface Rehearsal extends AsyncDisposable {
   readonly nodes: readonly NodeAddress[];
   /** A private folder, which is removed at the end. */
   readonly folder: string;
-  readonly pgBin: string | undefined;
+  readonly pgBin: string;
   /** The URL that logs in to the copy as the owner of the tables. */
   readonly appUrl: string;
   /** Why the copy lacks something. Null if it is complete. */

@@ -17,7 +17,7 @@ export const throwAwayNodes =
   ({ pgSource, pgBin, pgMajor }: PostgresSettings) =>
   async (
     signal: AbortSignal,
-  ): Promise<ThrowAwayNode & { readonly pgBin: string | undefined; readonly folder: string }> => {
+  ): Promise<ThrowAwayNode & { readonly pgBin: string; readonly folder: string }> => {
     const account = serverAccount();
     const installation = await findPostgres({
       pgSource,

@@ -167,7 +167,7 @@ async function startPrograms({
     PGQUORUM_HTTP_PORT: '0',
     PGQUORUM_GRPC_PORT: '0',
   };
-  const env = { ...inherited(), ...settings, ...(pgBin && { PGQUORUM_PG_BIN: pgBin }) };
+  const env = { ...inherited(), ...settings, PGQUORUM_PG_BIN: pgBin };
   const up = [process.execPath, join(projectRoot, 'dist/apps/cli/src/main.js'), 'up', '--json'];
   const child = spawn('/bin/sh', ['-c', guard, 'pgquorum', ...up], { cwd: folder, env, detached: true });
   const exited = once(child, 'exit');
