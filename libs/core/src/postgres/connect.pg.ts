@@ -310,7 +310,7 @@ export async function withConnection<T>(
   }
 }
 
-/** Opens a session, and returns the settings of pgquorum that are not in effect there. A proxy may drop them silently. */
+/** Opens a session, and returns the settings of pgquorum that are not in effect there. A proxy may drop them. */
 export async function findLostSettings(node: Server, options: ConnectOptions): Promise<string[]> {
   const wanted = { ...sessionSettings, application_name: options.application };
   // The server appends the order of day and month to `datestyle`.
