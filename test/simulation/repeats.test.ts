@@ -4,6 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { identify, type WriteContext } from '#core/data/writes/request.ts';
+import { deleting } from '#core/data/writes/row-writes.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { sleep, randomId } from '#core/platform/runtime.ts';
@@ -38,6 +39,9 @@ function stage() {
     n2,
     n3,
     cluster,
+    gateway,
+    item,
+    contextOf,
     request,
     /** Commits a write on one node, with a timestamp that is `aheadS` seconds in the future. */
     write: (store: MemoryStore, aheadS: number, id = randomId()) =>
@@ -144,5 +148,38 @@ test(
     after(n3, 'recallPatch', loseAnswer);
     await expect(swap(base)).rejects.toMatchObject({ code: 'write_outcome_unknown' });
     expect(await swap(base)).toMatchObject({ version: { text: later } });
+  }),
+);
+
+test(
+  'an item keeps the answer from its request record when the rest of its group fails',
+  play(async ({ n1, n2, n3, gateway, item, contextOf, request, write, copy }) => {
+    const context = contextOf(false);
+    const version = write(n1, 0);
+    copy(n1, n2, n3);
+    const [origin, counter] = version.split('.');
+    const content = JSON.stringify([{ id: item.id, origin: Number(origin), counter }, { id: 'absent' }]);
+    await gateway
+      .byName('n1')!
+      .replica.createRecord(
+        { request: request.id, kind: 'unchanged', name: 'earlier', bodyHash: request.bodyHash!, content },
+        context.deadline,
+      );
+    // With the same shard, the items go from node to node as one group.
+    const items = [item.id, 'absent', 'unrecorded'].map(
+      (id) => ({ ok: true, item: { ...item, id } }) as const,
+    );
+    const { results } = await gateway.writer.write(context, items, {
+      ...deleting,
+      commit: ({ progress }) => {
+        progress.commitSent = true;
+        return loseAnswer();
+      },
+    });
+    expect(results.map((result) => ('error' in result ? result.error.code : result.version.text))).toEqual([
+      version,
+      'vector_not_found',
+      'write_outcome_unknown',
+    ]);
   }),
 );

@@ -258,10 +258,8 @@ export class Coordination<T extends KeyItem> {
   }
 
   #refuseItem(id: string, error: PgquorumError): void {
-    const state = this.#stateOf(id);
-    // The router fails a whole group of items. An item whose write was found meanwhile goes on without the group.
-    if (state.kind === 'committed') return;
-    this.#states.set(id, { kind: 'failed', commit: commitOf(state), error });
+    // The router fails a whole group of items. An item whose earlier try was found meanwhile keeps that outcome.
+    if (this.#needsCommit(id)) this.#states.set(id, { kind: 'failed', error });
   }
 
   /** Step 4. Waits until enough replicas have the committed writes, or until the deadline. Step 5 follows at once. */
@@ -511,10 +509,12 @@ export class Coordination<T extends KeyItem> {
 
   /** Those of the items that still need a node to commit them. */
   #uncommitted(items: readonly T[]): T[] {
-    return items.filter(({ id }) => {
-      const { kind } = this.#stateOf(id);
-      return kind === 'unwritten' || kind === 'in-doubt';
-    });
+    return items.filter(({ id }) => this.#needsCommit(id));
+  }
+
+  #needsCommit(id: string): boolean {
+    const { kind } = this.#stateOf(id);
+    return kind === 'unwritten' || kind === 'in-doubt';
   }
 
   #commits(): Committed[] {
