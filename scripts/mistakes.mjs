@@ -175,7 +175,7 @@ export const mistakes = [
     name: 'followed-repeat-writes-again',
     file: `${core}/data/writes/superseded-writes.ts`,
     text: "if (past === 'lost')",
-    replacement: "if (past === 'lost' || isDone)",
+    replacement: "if (past === 'lost' || hasTakenEffect)",
     testFile: 'test/simulation/repeats.test.ts',
     test: 'a write that was the row on a majority is not done again, also if too few replicas have the write after it',
   },

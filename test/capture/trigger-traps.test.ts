@@ -58,10 +58,10 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     const name = await collection();
     await cluster.query(
       0,
-      `alter table ${name} add column __me int, add column __drawn int, add column __floor int,
+      `alter table ${name} add column __me int, add column __new_counter int, add column __floor int,
         add column __request int, add column __key_0 text`,
     );
-    await cluster.query(0, `insert into ${name} (id, __me, __drawn) values ('1', 77, 5), ('2', 77, 6)`);
+    await cluster.query(0, `insert into ${name} (id, __me, __new_counter) values ('1', 77, 5), ('2', 77, 6)`);
     await cluster.query(0, `insert into ${name} (id, __me, __floor, __key_0) values ('3', 77, 5, '1')`);
     await cluster.query(0, `insert into ${name} (id) values ('4')`);
     await cluster.query(0, `update ${name} set __me = 78, __key_0 = '2' where id = '4'`);

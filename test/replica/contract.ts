@@ -228,12 +228,12 @@ export function replicaContract(subject: () => Subject): void {
     ]);
 
     const asked: unknown[] = [];
-    const second = (isDone: boolean) =>
+    const second = (skipsKey: boolean) =>
       on(1).upsert({
         ...group,
         again: {
           first: new Map([['raced', dotOf(loser)]]),
-          isDone: (_, current) => asked.push(current!.dot) > 0 && isDone,
+          skipsKey: (_, current) => asked.push(current!.dot) > 0 && skipsKey,
         },
       });
     expect((await second(true)).written.size).toBe(0);

@@ -20,7 +20,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import type { Replication } from './replication.ts';
 
-const forgetEveryMs = 60_000;
+const pruneEveryMs = 60_000;
 /** The time between two rounds while the cluster is idle. */
 const idleEveryMs = 20_000;
 /** How long a node keeps WAL for change streams after the last stream has ended. */
@@ -33,24 +33,25 @@ export const runHousekeeping =
   (schedule: Schedule, { name, address }: ClusterNode): Promise<void> =>
     withConnection(address, connection, (client) => {
       const logger = r.logger.child({ node: name });
-      let forgotAt = -Infinity;
+      let prunedAt = -Infinity;
       let ranAt = -Infinity;
       schedule.healthy?.();
       return every(schedule, async () => {
         if (r.view.board.isIdle && monotonicMs() - ranAt < idleEveryMs) return;
         ranAt = monotonicMs();
-        if (monotonicMs() - forgotAt >= forgetEveryMs) {
-          await forget(r, client, logger);
-          forgotAt = monotonicMs();
+        if (monotonicMs() - prunedAt >= pruneEveryMs) {
+          await pruneExpiredRecords(r, client, logger);
+          prunedAt = monotonicMs();
         }
-        await publish(client, logger);
+        await repairPublication(client, logger);
         await dropClosedSlots(client);
-        for (const collection of await repartitioned(client)) await follow(address, collection, logger);
-        await correct(client, logger);
+        for (const collection of await repartitioned(client))
+          await adaptToPartitions(address, collection, logger);
+        await advanceSequences(client, logger);
         await reconcileDumpRights(client);
         const records = await completeRecords(client);
         if (records > 0) logger.info({ records }, 'added new columns of the table to its conflict records');
-        await count(r, client, name);
+        await updateConflictMetrics(r, client, name);
         // Limits the WAL that is kept for change streams.
         const keptBytes = r.settings.changesKeptBytes;
         const unusedMs = changesUnusedMs;
@@ -59,7 +60,11 @@ export const runHousekeeping =
       });
     });
 
-async function forget({ settings }: Replication, client: pg.Client, logger: Logger): Promise<void> {
+async function pruneExpiredRecords(
+  { settings }: Replication,
+  client: pg.Client,
+  logger: Logger,
+): Promise<void> {
   const requests = await pruneRequests(client, settings.requestRetentionMs);
   const conflicts = await pruneConflicts(client, {
     keptMax: settings.conflictsKeptMax,
@@ -76,7 +81,7 @@ async function forget({ settings }: Replication, client: pg.Client, logger: Logg
 }
 
 /** Adds missing tables to the publication. A locked table, or one with a new owner, must not stop the other work. */
-async function publish(client: pg.Client, logger: Logger): Promise<void> {
+async function repairPublication(client: pg.Client, logger: Logger): Promise<void> {
   try {
     const collections = await reconcilePublication(client);
     if (collections.length > 0)
@@ -94,7 +99,11 @@ async function publish(client: pg.Client, logger: Logger): Promise<void> {
  * Adapts a collection to the current partitions of its table. Uses a separate session, because the update may take
  * long.
  */
-async function follow(address: ClusterNode['address'], collection: string, logger: Logger): Promise<void> {
+async function adaptToPartitions(
+  address: ClusterNode['address'],
+  collection: string,
+  logger: Logger,
+): Promise<void> {
   try {
     await withConnection(address, { application: 'pgquorum partitions' }, (client) =>
       followPartitions(client, collection),
@@ -105,7 +114,7 @@ async function follow(address: ClusterNode['address'], collection: string, logge
 }
 
 /** Advances sequences that would return used numbers. A failure must not stop the rest of the maintenance. */
-async function correct(client: pg.Client, logger: Logger): Promise<void> {
+async function advanceSequences(client: pg.Client, logger: Logger): Promise<void> {
   try {
     for (const corrected of await correctSequences(client))
       logger.warn(
@@ -118,7 +127,11 @@ async function correct(client: pg.Client, logger: Logger): Promise<void> {
   }
 }
 
-async function count({ metrics }: Replication, client: pg.Client, node: string): Promise<void> {
+async function updateConflictMetrics(
+  { metrics }: Replication,
+  client: pg.Client,
+  node: string,
+): Promise<void> {
   const { openConflicts } = metrics;
   const counted = new Map(
     (await countOpenConflicts(client)).map(({ collection, count }) => [collection, count]),

@@ -43,7 +43,7 @@ export class Gateway {
     const { laws, random } = this.#world;
     const { replicas } = write;
     const fencing = this.#fencingFor(replicas);
-    await fencing.before(write);
+    await fencing.checkLease(write);
     const coordinator = replicas[random.below(replicas.length)]!;
     const commit = this.#world.transact(this.process, coordinator, write, () =>
       laws.stored(write, coordinator),
@@ -56,7 +56,7 @@ export class Gateway {
         .ask<void>(this.process, name, (answer) => answer(laws.stored(write, name)))
         .then(() => isMet('quorum', [replicas], holders.add(name)) && met.resolve(true));
     if ((await this.process.within(writtenWithinMs, met.promise)) !== true) return false;
-    const [refusal] = await fencing.after(write, [{ acks: [...holders] }]);
+    const [refusal] = await fencing.confirmLeases(write, [{ acks: [...holders] }]);
     if (refusal?.code === 'fenced') this.#world.note('write fenced after its commit');
     return refusal === null;
   }

@@ -21,7 +21,7 @@ const withReports = (network: LeaseNetwork, change: (report: Report) => Report):
   withLinks(network, (link) => ({ read: (...asked) => link.read(...asked).then(change) }));
 
 class Unconfirmed extends Fencing {
-  override after(_: unknown, writes: readonly FencedWrite[]): Promise<null[]> {
+  override confirmLeases(_: unknown, writes: readonly FencedWrite[]): Promise<null[]> {
     return Promise.resolve(writes.map(() => null));
   }
 }

@@ -157,11 +157,11 @@ export const shapeLine = (fingerprint: string): string => `\n-- columns ${finger
 /** Attach refuses key columns with names like these. */
 const declareVariables = (trigger: Trigger): string => block`
   ${trigger.table.key.map(({ type }, at) => `${keyVariable(at)} ${type};`).join('\n')} -- the key of the first row
-  __drawn bigint; -- the counter for that key
+  __new_counter bigint; -- the counter for that key
   __request uuid; -- the id of the request that writes that key
   __requests jsonb; -- the request of each key, if several share the transaction
-  __named text; -- the setting pgquorum.request
-  __own bigint; -- the value of pgquorum.number_cache
+  __request_setting text; -- the setting pgquorum.request
+  __number_cache bigint; -- the value of pgquorum.number_cache
   __me smallint; -- the number of this node
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
@@ -288,9 +288,9 @@ function readNodeAndTime(trigger: Trigger): string {
     -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
     -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
     -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
-    __own := pg_sequence_last_value('pgquorum.number_cache');
-    if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
-      __me := __own & 65535;
+    __number_cache := pg_sequence_last_value('pgquorum.number_cache');
+    if __number_cache >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+      __me := __number_cache & 65535;
     else
       select n.number into strict __me from pgquorum.identity n;
       ${onlyIf(tracksColumns(trigger), readUnconfirmed)}
@@ -313,12 +313,12 @@ const readRequest = (trigger: Trigger): string => block`
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if ${isOwnSession(trigger)} then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __named := nullif(current_setting('pgquorum.request', true), '');
-    if __named like '{%' then
-      __requests := __named;
+    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    if __request_setting like '{%' then
+      __requests := __request_setting;
       __request := ${trigger.event === 'truncate' ? 'null' : `__requests ->> ${firstKeyText(trigger.table)}`};
     else
-      __request := __named;
+      __request := __request_setting;
     end if;
   end if;`;
 
@@ -354,7 +354,7 @@ function choosePath(trigger: Trigger): string {
 
 const fastOrSlowPath = (trigger: Trigger): string => block`
   -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-  __drawn := nextval('pgquorum.dot');
+  __new_counter := nextval('pgquorum.dot');
   ${trigger.event === 'insert' ? insertOneVersion(trigger) : updateOneVersion(trigger)}
 
   if not found then
@@ -375,20 +375,20 @@ function insertOneVersion(trigger: Trigger): string {
       (${versionColumns(table)})
     select ${keyVariables(table).join(', ')},
       ${onlyIf(table.isLeased === true, `${writerEpoch(shard)}, -- epoch`)}
-      __floor, __me, __drawn, -- hlc, origin, counter
+      __floor, __me, __new_counter, -- hlc, origin, counter
       ${clock}, -- clock
       null, false, false, -- seen, deleted, applied
       ${shard}, -- shard, computed from the key
-      __request, ${hasCrdtFields(trigger) ? newIncarnation('__drawn') : 'null'} -- request, crdt
+      __request, ${hasCrdtFields(trigger) ? newIncarnation('__new_counter') : 'null'} -- request, crdt
     from ${rowOfFirstKey(table)} -- the row still exists
       and ${touchesNoOtherKey(trigger)}
     on conflict do nothing; -- the key has a version already, usually a tombstone`;
-  if (!hasCrdtFields(trigger)) return insertWithClock(ownClock('__drawn'));
+  if (!hasCrdtFields(trigger)) return insertWithClock(ownClock('__new_counter'));
   return block`
     if ${wasAnythingPurged} then
-      ${insertWithClock(clockAfterPurge(table, shard, '__drawn'))}
+      ${insertWithClock(clockAfterPurge(table, shard, '__new_counter'))}
     else
-      ${insertWithClock(ownClock('__drawn'))}
+      ${insertWithClock(ownClock('__new_counter'))}
     end if;`;
 }
 
@@ -398,7 +398,11 @@ function updateOneVersion(trigger: Trigger): string {
   const changes = block`
     (select jsonb_build_array(${columnChanges(trigger)})
       from old_rows o, new_rows n)`;
-  const columnState = columnsAfterSql(changes, { counter: '__drawn', hlc: '__floor', request: '__request' });
+  const columnState = columnsAfterSql(changes, {
+    counter: '__new_counter',
+    hlc: '__floor',
+    request: '__request',
+  });
   // With merged columns, a key may have open conflicts although `seen` is null.
   const hasNoOpenConflict = block`
     not exists (select from pgquorum.conflict c
@@ -408,14 +412,14 @@ function updateOneVersion(trigger: Trigger): string {
       ${setWriterEpoch(table)}
       hlc = greatest(__floor, v.hlc + ${writeStep}), -- the step leaves a gap for writes that only add an embedding
       origin = __me,
-      counter = __drawn,
-      clock = v.clock || ${ownClock('__drawn')},
+      counter = __new_counter,
+      clock = v.clock || ${ownClock('__new_counter')},
       deleted = ${String(isDelete)},
       applied = false,
       request = __request${onlyIf(tracksColumns(trigger), `,\ncrdt = ${columnState}`)}
     where ${hasFirstKey(inVersions(table), 'v')}
       and v.seen is null -- the clock covers all that this node knows of the key
-      and coalesce((v.clock ->> __me::text)::bigint, 0) < __drawn -- the sequence is not behind
+      and coalesce((v.clock ->> __me::text)::bigint, 0) < __new_counter -- the sequence is not behind
       ${onlyIf(hasCrdtFields(trigger) || tracksColumns(trigger), 'and not v.deleted')}
       ${onlyIf(tracksColumns(trigger), 'and not exists (select from old_rows offset 1) -- the row was updated once')}
       ${onlyIf(mergesColumns(rules), `and ${hasNoOpenConflict}`)}
@@ -461,13 +465,13 @@ function insertVersions(trigger: Trigger): string {
     select ${keyColumnsSql(table, 'k.')},
       ${onlyIf(table.isLeased === true, `${writerEpoch(shard)}, -- epoch`)}
       __floor, __me, k.__counter, -- hlc, origin, counter
-      ${firstClock(trigger)}, -- clock
+      ${clockOfNewKey(trigger)}, -- clock
       null, -- seen
       ${isRowGone(trigger)}, -- deleted
       false, -- applied
       ${shard}, -- shard, computed from the key
       case when __requests is null then __request else (__requests ->> ${keyTextSql(table, 'k.')})::uuid end,
-      ${firstCrdtState(trigger)} -- crdt
+      ${crdtStateOfNewKey(trigger)} -- crdt
     from (
       select ${keys}${onlyIf(tracksColumns(trigger), ', __changes')}, nextval('pgquorum.dot') as __counter
       from (
@@ -479,7 +483,7 @@ function insertVersions(trigger: Trigger): string {
 
 const startsFromHorizon = (trigger: Trigger): boolean => hasCrdtFields(trigger) && writesRows(trigger);
 
-function firstClock(trigger: Trigger): string {
+function clockOfNewKey(trigger: Trigger): string {
   if (!startsFromHorizon(trigger)) return ownClock('k.__counter');
   return block`
     case when (select ${wasAnythingPurged})
@@ -503,7 +507,7 @@ function isRowGone({ table, event }: Trigger): string {
         then pgquorum.refuse_hidden(${collectionName(table)}) else true end)`;
 }
 
-function firstCrdtState(trigger: Trigger): string {
+function crdtStateOfNewKey(trigger: Trigger): string {
   // This only passes the changed columns to `replaceVersion`. If the key has no version yet, the value stays in the
   // column as it is, and describes no version.
   if (tracksColumns(trigger))

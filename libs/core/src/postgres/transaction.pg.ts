@@ -11,7 +11,7 @@ import { quoteText } from './identifier.ts';
 import { runAfterBinding, runPortal, runPrepared } from './driver/statements.pg.ts';
 import { commitRefused } from './refusal.ts';
 import { awaitAll } from './await-all.ts';
-import { hold, openGroup, closeGroup } from './driver/pipeline.pg.ts';
+import { holdPipeline, openGroup, closeGroup } from './driver/pipeline.pg.ts';
 import { clearTimer, setRepeatingTimer } from '../platform/runtime.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
@@ -126,7 +126,7 @@ export const committingAtOnce = <T>(
   commit = commitPipelined,
 ): Promise<T> =>
   rolledBack(client, progress, async () => {
-    const release = hold(client);
+    const release = holdPipeline(client);
     let answers: Promise<[T, void]>;
     try {
       answers = awaitAll([send(), sendCommit(client, progress, commit)]);

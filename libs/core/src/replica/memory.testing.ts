@@ -125,7 +125,7 @@ export class MemoryReplica implements Replica {
         for (const item of items) {
           const { id } = item;
           const { winner } = store.key(collection.name, id);
-          if (again?.isDone(id, winner?.version) === true) continue;
+          if (again?.skipsKey(id, winner?.version) === true) continue;
           const earlier = (
             request.bodyHash === null ? [] : this.#writesOf(collection.name, request.id, id)
           ).findLast((record) => record.isUnchanged || !isLost(request, id, record));

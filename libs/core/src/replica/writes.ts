@@ -209,5 +209,5 @@ export interface SecondWrite {
   /** The first writes, by id. They must not stay as open conflicts of the second writes. */
   readonly first: ReadonlyMap<string, Dot>;
   /** Called for each key, with its version. If it returns true, the key is left as it is. */
-  readonly isDone: (id: string, current: CurrentVersion | undefined) => boolean;
+  readonly skipsKey: (id: string, current: CurrentVersion | undefined) => boolean;
 }

@@ -28,8 +28,7 @@ import type { ExpectedTopology } from '../../replica/expected-topology.ts';
 import { assertTopology } from '../../replica/postgres/topology-check.pg.ts';
 import type { KeyItem } from '../../replica/writes.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import type { LevelOptions, LevelContext } from '../writes/acknowledgement.ts';
-import type { CommittedWrite } from '../writes/acknowledgement.ts';
+import type { LevelOptions, LevelContext, CommittedWrite } from '../writes/acknowledgement.ts';
 import { catchUpAll } from '../writes/catch-up.ts';
 import type { WriteKind, NodeAttempt } from '../writes/write-kind.ts';
 import type { Writer } from '../writes/writer.ts';
@@ -187,7 +186,7 @@ const deciding = (id: string, work: Work<Decided>): WriteKind<KeyItem> => ({
     const result = { ...item, version: shown, coordinator: node.name, acks: [node.name] };
     return new Map([[item.id, { write, result, onLoss: { kind: 'accept' } }]]);
   },
-  explain: (_attempt, _items, cause) =>
+  explainRefusal: (_attempt, _items, cause) =>
     Promise.resolve(cause === null ? new PgquorumError('conflict_not_found', `conflict ${id}`) : null),
 });
 

@@ -34,7 +34,7 @@
  *   |     |     |
  *   |     |     | 6 an older write may win
  *   |     |     v
- *   |     |    superseded ---- 7 a second write, or a rightful winner, is replicated --------> acknowledged
+ *   |     |    endangered ---- 7 a second write, or a rightful winner, is replicated --------> acknowledged
  *   |     |               `--- 7 that fails (**) --------------------------------------------> failed
  *   |     |
  *   |     | 4 it counts only if it has won against concurrent writes
@@ -61,7 +61,7 @@ import { earlierOutcomes, type EarlierOutcome } from './lost-writes.ts';
 import { countsAsRetry, isNotFound, type ItemResult, type Written } from './request.ts';
 import {
   fulfils,
-  judge,
+  judgeContestedWrites,
   notWrittenAgain,
   type BlindRequest,
   type Contested,
@@ -89,7 +89,7 @@ type ItemState =
       readonly winners: Contested['winners'];
     }
   | {
-      readonly kind: 'superseded';
+      readonly kind: 'endangered';
       readonly commit: Committed;
       readonly result: Written;
       readonly remedy: Remedy;
@@ -139,7 +139,7 @@ export class Coordination<T extends KeyItem> {
     const check = this.#checkAfterCommit();
     if (check !== null && this.#itemsIn('contested').length > 0) {
       await this.#judgeContested(check); // 6
-      const hasWrittenAgain = await this.#rewriteSuperseded(check); // 7
+      const hasWrittenAgain = await this.#rewriteEndangered(check); // 7
       if (hasWrittenAgain) token = await this.#makeToken();
     }
     return this.#collectResults(token);
@@ -170,7 +170,7 @@ export class Coordination<T extends KeyItem> {
     if (items.length === 0 || !hasIdempotencyKey(attempt)) return;
     // The nodes would only report the try that has lost again.
     if (this.#lostTries.size > 0) return;
-    const outcomes = await this.#writeKind.recall?.(attempt, items);
+    const outcomes = await this.#writeKind.findEarlierTries?.(attempt, items);
     if (outcomes !== undefined) this.#recordOutcomes(outcomes);
   }
 
@@ -252,8 +252,8 @@ export class Coordination<T extends KeyItem> {
       else this.#refuseItem(item.id, outcomeUnknown(cause));
     }
     if (unwritten.length === 0) return;
-    const explained = await this.#writeKind.explain?.(this.#attempt, unwritten, cause, node);
-    const error = explained ?? (await writeError(this.#attempt, cause, node));
+    const explained = await this.#writeKind.explainRefusal?.(this.#attempt, unwritten, cause, node);
+    const error = explained ?? (await errorOfFailedWrite(this.#attempt, cause, node));
     for (const { id } of unwritten) this.#refuseItem(id, error);
   }
 
@@ -383,7 +383,7 @@ export class Coordination<T extends KeyItem> {
     const { router, request } = this.#attempt;
     const contested = this.#itemsIn('contested');
     const writes = contested.map(({ state }) => ({ write: state.commit.write, winners: state.winners }));
-    const { carried, remedies } = await judge(router.replicas, this.#attempt, writes, {
+    const { carried, remedies } = await judgeContestedWrites(router.replicas, this.#attempt, writes, {
       id: request.id,
       deletes,
     });
@@ -393,33 +393,33 @@ export class Coordination<T extends KeyItem> {
       const commit = carried.has(item.id) ? withRequestRecord(state.commit) : state.commit;
       const remedy = remedies.get(item.id);
       if (remedy === undefined) this.#states.set(item.id, { kind: 'acknowledged', commit, result });
-      else this.#states.set(item.id, { kind: 'superseded', commit, result, remedy });
+      else this.#states.set(item.id, { kind: 'endangered', commit, result, remedy });
     }
   }
 
   /**
-   * Step 7. Takes the superseded items through steps 3 and 4 again, in a coordination of their own. This time the
+   * Step 7. Takes the endangered items through steps 3 and 4 again, in a coordination of their own. This time the
    * coordinator first fetches the key's writes from a majority, so there is never a third time. If it then has a
    * rightful winner, it writes nothing, and that winner is replicated instead. Returns whether anything was written.
    */
-  async #rewriteSuperseded({ deletes, secondWriteKind }: CheckAfterCommit<T>): Promise<boolean> {
-    const superseded = this.#itemsIn('superseded');
-    if (superseded.length === 0) return false;
+  async #rewriteEndangered({ deletes, secondWriteKind }: CheckAfterCommit<T>): Promise<boolean> {
+    const endangered = this.#itemsIn('endangered');
+    if (endangered.length === 0) return false;
     const { request } = this.#attempt;
     const guard = new SecondWriteGuard(
       { id: request.id, deletes },
-      superseded.map(({ state }) => state),
+      endangered.map(({ state }) => state),
     );
     const second = new Coordination(
       // `bodyHash: null` skips the lookup of earlier tries, which would only return the first write again.
       { ...this.#attempt, request: { id: request.id, bodyHash: null } },
       secondWriteKind((node) => guard.onNode(node)),
-      superseded.map(({ item }) => item),
+      endangered.map(({ item }) => item),
     );
     await second.#commitItems();
     const rewritten = new Set(second.#commits().map(({ write }) => write.id));
 
-    for (const { item, state } of superseded) {
+    for (const { item, state } of endangered) {
       const secondState = second.#stateOf(item.id);
       if (secondState.kind !== 'failed') continue;
       const winner = guard.rightfulWinners.get(item.id);
@@ -435,7 +435,7 @@ export class Coordination<T extends KeyItem> {
     // The replicas must remember the idempotency key with these writes too.
     second.#attempt = { ...second.#attempt, request };
     await second.#replicateAndVerify();
-    for (const { item, state } of this.#itemsIn('superseded')) {
+    for (const { item, state } of this.#itemsIn('endangered')) {
       const secondState = second.#finalStateOf(item.id);
       if (rewritten.has(item.id)) this.#states.set(item.id, secondState);
       else this.#states.set(item.id, stateAfterReplicatingWinner(state.commit, secondState));
@@ -443,9 +443,9 @@ export class Coordination<T extends KeyItem> {
     return rewritten.size > 0;
   }
 
-  /** The end of a superseded item for which there is neither a second write nor a rightful winner. */
+  /** The end of an endangered item for which there is neither a second write nor a rightful winner. */
   #stateWithoutSecondWrite(
-    { commit, result, remedy }: State<'superseded'>,
+    { commit, result, remedy }: State<'endangered'>,
     cause: PgquorumError,
   ): FinalState {
     // The first write is committed, but may lose against an older one. That is all that ONE promises.
@@ -496,7 +496,7 @@ export class Coordination<T extends KeyItem> {
       case 'committed':
       case 'unverified':
       case 'contested':
-      case 'superseded':
+      case 'endangered':
         throw new PgquorumError('internal', `a write has ended in the state ${state.kind}`);
     }
   }
@@ -531,18 +531,18 @@ class SecondWriteGuard {
   /** The current versions that have made a second write needless, by id. */
   readonly rightfulWinners = new Map<string, CommittedWrite>();
   readonly #request: BlindRequest;
-  readonly #superseded: ReadonlyMap<string, State<'superseded'>>;
+  readonly #endangered: ReadonlyMap<string, State<'endangered'>>;
 
-  constructor(request: BlindRequest, superseded: readonly State<'superseded'>[]) {
+  constructor(request: BlindRequest, endangered: readonly State<'endangered'>[]) {
     this.#request = request;
-    this.#superseded = new Map(superseded.map((state) => [state.commit.write.id, state]));
+    this.#endangered = new Map(endangered.map((state) => [state.commit.write.id, state]));
   }
 
   onNode(node: RoutedNode): SecondWrite {
     return {
-      first: new Map([...this.#superseded].map(([id, { commit }]) => [id, commit.write.dots[0]!])),
-      isDone: (id, current) => {
-        const { commit, remedy } = this.#superseded.get(id)!;
+      first: new Map([...this.#endangered].map(([id, { commit }]) => [id, commit.write.dots[0]!])),
+      skipsKey: (id, current) => {
+        const { commit, remedy } = this.#endangered.get(id)!;
         if (current !== undefined && fulfils(current, commit.write, this.#request)) {
           const { shard } = commit.write;
           this.rightfulWinners.set(id, {
@@ -585,7 +585,7 @@ function commitOf(state: ItemState): Committed | undefined {
     case 'committed':
     case 'unverified':
     case 'contested':
-    case 'superseded':
+    case 'endangered':
     case 'acknowledged':
     case 'failed':
       return state.commit;
@@ -604,7 +604,7 @@ const outcomeUnknown = (cause: unknown): PgquorumError =>
       );
 
 /** The error for the caller when no node has done the write. `node` is the one that refused it. */
-export async function writeError(
+export async function errorOfFailedWrite(
   { router, collection: { name }, deadline }: Attempt,
   cause: unknown,
   node: RoutedNode | null,

@@ -38,17 +38,20 @@ export class Fencing {
 
   /**
    * Called before anything is written. Throws `fenced` if the lease is no longer held. Safety does not depend on this
-   * check. It only avoids committing writes that `after` would refuse.
+   * check. It only avoids committing writes that `confirmLeases` would refuse.
    */
-  async before(fence: Fence): Promise<void> {
+  async checkLease(fence: Fence): Promise<void> {
     const known = this.#confirmed.get(fence.resource);
     if (known?.epoch === fence.epoch && this.#timers.now() < known.atMs + trustedMs) return;
     const lease = (await this.#read(fence, [])).get(fence.resource);
     if (lease?.epoch !== fence.epoch) throw fenced(fence, lease, 'nothing was written');
   }
 
-  /** Returns for each write why it must not be acknowledged, or null. */
-  async after(fence: Fence | undefined, writes: readonly FencedWrite[]): Promise<(PgquorumError | null)[]> {
+  /** Called after the replication. Returns for each write why it must not be acknowledged, or null. */
+  async confirmLeases(
+    fence: Fence | undefined,
+    writes: readonly FencedWrite[],
+  ): Promise<(PgquorumError | null)[]> {
     let leases: LeasesRead;
     try {
       leases = await this.#read(

@@ -54,7 +54,7 @@ export const patching: WriteKind<PatchItem> = {
       ],
     ]);
   },
-  async recall(attempt, [item]) {
+  async findEarlierTries(attempt, [item]) {
     const { router, request, collection, deadline } = attempt;
     const records = await askAboutRequest({
       replicas: router.replicas,
@@ -68,7 +68,7 @@ export const patching: WriteKind<PatchItem> = {
     });
     return new Map(records.length === 0 ? [] : [[item!.id, earlier(attempt, item!, records)]]);
   },
-  async explain(attempt, [item], cause, node) {
+  async explainRefusal(attempt, [item], cause, node) {
     const found = attempt.collection.writers === undefined ? undefined : foundInstead(cause);
     return found === undefined || attempt.level === 'one' ? null : doubtRefusal(attempt, item!, node!, found);
   },

@@ -97,7 +97,7 @@ export class QuorumReplicator {
 
   /** Throws `fenced` if a majority of the nodes says that the lease that the request names is over. */
   async checkFence({ fence, level }: Pick<LevelContext, 'fence' | 'level'>): Promise<void> {
-    if (fence !== undefined && level !== 'one') await this.#fencing.before(fence);
+    if (fence !== undefined && level !== 'one') await this.#fencing.checkLease(fence);
   }
 
   /**
@@ -115,11 +115,11 @@ export class QuorumReplicator {
       const writable = this.#nodesOf(sets).filter((node) => node.takesWrites);
       return isMet(level, sets, new Set(writable.map((node) => node.name)));
     };
-    const isClear = (): boolean =>
+    const isAvailabilityKnown = (): boolean =>
       areEnoughUp() || !this.#nodesOf(currentSets()).some((node) => node.isInDoubt);
-    if (!isClear()) {
+    if (!isAvailabilityKnown()) {
       const patience = { everyMs: doubtPollMs, withinMs: remainingMs(deadline), signal: deadline.signal };
-      await until(isClear, patience).catch(() => undefined); // the caller is gone
+      await until(isAvailabilityKnown, patience).catch(() => undefined); // the caller is gone
     }
     if (areEnoughUp()) return null;
     const required = requiredOf(level, currentSets());
@@ -421,7 +421,7 @@ export class QuorumReplicator {
       acks: acknowledgements.get(id)!.acks,
       writer: isLeased ? { resource: shardLease(collection, shard), generation } : undefined,
     }));
-    const errors = await this.#fencing.after(fence, fencedWrites);
+    const errors = await this.#fencing.confirmLeases(fence, fencedWrites);
     const refusals = new Map<string, PgquorumError>();
     for (const [index, error] of errors.entries()) {
       if (error !== null) refusals.set(writes[index]!.id, error);

@@ -47,7 +47,7 @@ export const rowKind = <T extends KeyItem>(
     );
     return new Map(items.map((item) => [item.id, outcomeOf(attempt, item, outcome)]));
   },
-  async recall(attempt, items) {
+  async findEarlierTries(attempt, items) {
     const {
       router: { replicas, nodes },
       request,

@@ -98,7 +98,7 @@ export interface Judgement {
 const fatesWithinMs = 2000;
 
 /** Decides what to do with each contested write. Writes that get no remedy can be acknowledged. */
-export async function judge(
+export async function judgeContestedWrites(
   replicas: Replicas,
   context: LevelContext,
   contested: readonly Contested[],
@@ -128,11 +128,11 @@ export async function judge(
       write,
       new Map([...answers].map(([name, fates]) => [name, fates[at]!])),
     );
-    const isDone = past === 'won' || past === 'carried';
+    const hasTakenEffect = past === 'won' || past === 'carried';
     if (past === 'carried') judgement.carried.add(write.id);
-    if (isDone && verdict === 'superseded') continue;
+    if (hasTakenEffect && verdict === 'superseded') continue;
     if (past === 'lost') judgement.remedies.set(write.id, { kind: 'write-again' });
-    else if (isDone) judgement.remedies.set(write.id, { kind: 'acknowledge' });
+    else if (hasTakenEffect) judgement.remedies.set(write.id, { kind: 'acknowledge' });
     else judgement.remedies.set(write.id, { kind: 'fail', error: past });
   }
   return judgement;

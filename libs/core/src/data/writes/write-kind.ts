@@ -89,9 +89,9 @@ export interface WriteKind<T extends KeyItem> {
   /** Commits the items on one node. Items without an outcome go to the next node. */
   commit(attempt: NodeAttempt, items: readonly T[]): Promise<Outcomes>;
   /** Asks all nodes what earlier tries with the same idempotency key have written. */
-  recall?(attempt: Attempt, items: readonly T[]): Promise<Outcomes>;
+  findEarlierTries?(attempt: Attempt, items: readonly T[]): Promise<Outcomes>;
   /** May replace the error of items that were certainly not written. `node` is the one that has refused them. */
-  explain?(
+  explainRefusal?(
     attempt: Attempt,
     items: readonly T[],
     cause: unknown,

@@ -13,7 +13,7 @@ import {
   type WriteItem,
   type UnchangedKey,
 } from '../../replica/writes.ts';
-import { Coordination, writeError } from './coordination.ts';
+import { Coordination, errorOfFailedWrite } from './coordination.ts';
 import { replicasOf } from './earlier-tries.ts';
 import { GroupCommit } from './group-commit.ts';
 import type { ParsedItem } from './item.ts';
@@ -179,7 +179,9 @@ export class Writer {
       const reached = await replicateRecord(router.replicas, stored, { level, deadline, sets });
       return reached === level || onTimeout === 'degrade' ? null : recordTooLate(level);
     };
-    const error = await keep().catch((cause: unknown) => writeError(attempt, requestError(cause), null));
+    const error = await keep().catch((cause: unknown) =>
+      errorOfFailedWrite(attempt, requestError(cause), null),
+    );
     if (error === null) return { results, token };
     const unrecorded = (result: ItemResult): ItemResult => {
       if ('error' in result) return { id: result.id, error };

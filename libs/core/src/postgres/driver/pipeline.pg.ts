@@ -198,4 +198,4 @@ export function inOneAnswer<T>(client: Client, send: () => T): T {
 }
 
 /** Delays everything that is sent on the connection, until the returned function is called. */
-export const hold = (client: pg.ClientBase): (() => void) => of(client)?.hold() ?? (() => undefined);
+export const holdPipeline = (client: pg.ClientBase): (() => void) => of(client)?.hold() ?? (() => undefined);

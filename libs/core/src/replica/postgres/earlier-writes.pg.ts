@@ -80,7 +80,7 @@ const closeStatement = statement(
 export async function writeAgain<T extends KeyItem>(
   options: WriteOptions<T>,
   { definition, name }: CollectionRow,
-  { first, isDone }: SecondWrite,
+  { first, skipsKey }: SecondWrite,
   write: (options: WriteOptions<T>) => Promise<NodeOutcome>,
 ): Promise<NodeOutcome> {
   const { client, table } = options;
@@ -89,7 +89,7 @@ export async function writeAgain<T extends KeyItem>(
     textArray(part.items.map(({ id }) => id)),
   ]);
   const current = new Map(rows.map((row) => [row.id, { ...row, dot: dotOf(row) }]));
-  const items = part.items.filter(({ id }) => !isDone(id, current.get(id)));
+  const items = part.items.filter(({ id }) => !skipsKey(id, current.get(id)));
   if (items.length === 0) return { written: new Map(), recorded: new Map() };
   const outcome = await write({ ...options, parts: [{ ...part, items }] });
   const second = [...outcome.written.values()];

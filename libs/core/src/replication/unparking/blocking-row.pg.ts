@@ -7,7 +7,7 @@ import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { noteClashSql } from '../apply/parking/clash.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
 import type { TargetTable } from '../apply/target/target-table.ts';
-import { findNamed, matchColumns, valuesFor } from '../apply/target/target.pg.ts';
+import { lookUpNamedObjects, matchColumns, valuesFor } from '../apply/target/target.pg.ts';
 
 export interface BlockingRow {
   readonly key: KeyTexts;
@@ -57,7 +57,7 @@ export async function findBlockingRow(
     values: image.values.filter((value) => value !== undefined),
   };
   const columns = matchColumns(table, row.table);
-  await findNamed(client, table, [row]);
+  await lookUpNamedObjects(client, table, [row]);
   const { rows: indexes } = await client.query<UniqueIndex>(indexesSql, [tableOf(table)]);
   for (const index of indexes) {
     const names = columns.map(({ name }) => name);

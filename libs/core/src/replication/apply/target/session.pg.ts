@@ -180,7 +180,7 @@ export class ApplySession {
    * row and for the commit. So the transaction is sent, because its commit has no tag, but without the rows written
    * before this call.
    */
-  async publish(): Promise<void> {
+  async publishLaterWrites(): Promise<void> {
     await this.replicationOrigin?.lift();
   }
 
@@ -190,7 +190,8 @@ export class ApplySession {
   }
 
   /**
-   * Sets the commit time of a tagged transaction. Each transaction that applies changes calls this, before `publish`.
+   * Sets the commit time of a tagged transaction. Each transaction that applies changes calls this, before
+   * `publishLaterWrites`.
    */
   setCommitTime(): Promise<unknown> {
     return this.replicationOrigin?.setTime() ?? Promise.resolve();

@@ -227,7 +227,7 @@ export const valuesFor = (
  * Looks up the database objects that incoming rows refer to by name. If an object does not exist here, fails with the
  * error of the cast. Call it before valuesFor.
  */
-export async function findNamed(
+export async function lookUpNamedObjects(
   client: Pick<pg.ClientBase, 'query'>,
   table: TargetTable,
   rows: readonly RowImage[],

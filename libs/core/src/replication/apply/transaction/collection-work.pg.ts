@@ -51,7 +51,10 @@ import { writeVersions } from './version-writes.pg.ts';
 import { completeMerges } from './merges.pg.ts';
 
 /** Decides what to write in all collections of a transaction. Throws RowsNeeded if changes lack their rows. */
-export async function prepareAll(works: readonly CollectionWork[], counts: ApplyCounts): Promise<void> {
+export async function mergeAndPlanWrites(
+  works: readonly CollectionWork[],
+  counts: ApplyCounts,
+): Promise<void> {
   const needed: NeededRow[] = [];
   for (const work of works) needed.push(...(await work.decide()));
   if (needed.length > 0) throw new RowsNeeded(needed);
@@ -80,7 +83,7 @@ export class CollectionWork {
    * Rows that the statements of this collection touched. Filled only if triggers or foreign keys may write further
    * rows.
    */
-  readonly watched: WatchedStatement[] = [];
+  readonly touchedRowReports: WatchedStatement[] = [];
   /** Whether writes were skipped because they belong to a dropped collection. */
   hasDropped = false;
   /** The rows of versions that lost a conflict earlier and win now. They are rebuilt from the conflict records. */
@@ -125,8 +128,7 @@ export class CollectionWork {
     }
   }
 
-  /** Locks and reads the local states. */
-  async read(): Promise<void> {
+  async lockAndReadStates(): Promise<void> {
     const ordered = this.copying && this.keys.size >= copyKeysMin;
     const [epoch, order] = await awaitAll([
       this.local.read(
@@ -301,7 +303,7 @@ export class CollectionWork {
    * Deletes rows. Call it for all collections before any row is written: if a foreign key's action changes a row that
    * this transaction also writes, the written row must remain. Returns whether there are rows to delete.
    */
-  remove(sent: Promise<unknown>[]): boolean {
+  sendDeletes(sent: Promise<unknown>[]): boolean {
     const { gone } = this;
     if (gone.length === 0) return false;
     this.watch('remove', sent, () => sent.push(this.rows.remove(gone)));
@@ -309,7 +311,7 @@ export class CollectionWork {
   }
 
   /**
-   * Deletes and writes the rows of all collections in one statement. Call it instead of `remove`. Returns whether there
+   * Deletes and writes the rows of all collections in one statement. Call it instead of `sendDeletes`. Returns whether there
    * are any rows.
    */
   static writeTogether(works: readonly CollectionWork[], sent: Promise<unknown>[]): boolean {
@@ -356,7 +358,7 @@ export class CollectionWork {
     const report = session.run<{ touched: string }>('touched', sql.touchedSql, []);
     sent.push(
       report.then(({ rows }) =>
-        this.watched.push({ collection: table.collection, kind, acting, report: rows[0]!.touched }),
+        this.touchedRowReports.push({ collection: table.collection, kind, acting, report: rows[0]!.touched }),
       ),
     );
   }
@@ -366,9 +368,9 @@ export class CollectionWork {
    * was read. Returns true if the commit can be sent at once, because a statement fails whenever the transaction must
    * not commit. Returns false if the answers must be checked before the commit.
    */
-  send(sent: Promise<unknown>[]): boolean {
+  sendWrites(sent: Promise<unknown>[]): boolean {
     const { planned, winners, records } = this.writing;
-    if (this.isPublished) sent.push(this.statements.session.publish());
+    if (this.isPublished) sent.push(this.statements.session.publishLaterWrites());
     if (this.freeing !== null) this.free(this.freeing, sent);
     if (this.writes !== 'together') this.watch('write', sent, () => this.writeRows(winners, sent));
     this.checkDeferrable(sent);
@@ -378,7 +380,7 @@ export class CollectionWork {
     // Other nodes must receive the new conflict records of siblings, and of purged rows that have arrived again: see
     // upsertConflictsSql.
     if (records.some(({ kind }) => kind === 'returned' || this.statements.table.keepsSiblings))
-      sent.push(this.statements.session.publish());
+      sent.push(this.statements.session.publishLaterWrites());
     const merged = mostAdvanced([...records, ...this.received]);
     if (merged.length > 0)
       sent.push(

@@ -17,7 +17,7 @@ import { hasCode } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { monotonicMs } from '../../../platform/runtime.ts';
 import { columnsFrom } from '../../../postgres/columns.pg.ts';
-import { hold } from '../../../postgres/driver/pipeline.pg.ts';
+import { holdPipeline } from '../../../postgres/driver/pipeline.pg.ts';
 import { isConnectionError, isLockConflict } from '../../../postgres/classify.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
 import { commitRefused, isRefusedSql } from '../../../postgres/refusal.ts';
@@ -129,7 +129,7 @@ async function send(
     sent.push(commitUnlessRefused(client));
     return sent;
   };
-  const letGo = hold(client);
+  const letGo = holdPipeline(client);
   let sent: Promise<unknown>[];
   try {
     sent = statements();

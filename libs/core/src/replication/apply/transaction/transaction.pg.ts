@@ -19,7 +19,7 @@ import { keyText, type DataChange, type KeyTexts } from '../../../model/changes/
 import { hasCode, PgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { textArray } from '../../../postgres/binary-array.ts';
-import { hold } from '../../../postgres/driver/pipeline.pg.ts';
+import { holdPipeline } from '../../../postgres/driver/pipeline.pg.ts';
 import { flushSql } from '../../../postgres/flush.pg.ts';
 import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { beginRefusable, commitUnlessRefused, rollBack } from '../../../postgres/transaction.pg.ts';
@@ -33,9 +33,9 @@ import {
 } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { withAddedColumns, type TargetTable } from '../target/target-table.ts';
-import { findNamed } from '../target/target.pg.ts';
+import { lookUpNamedObjects } from '../target/target.pg.ts';
 import { causedRows } from './caused-changes.ts';
-import { CollectionWork, prepareAll, type HorizonIgnored } from './collection-work.pg.ts';
+import { CollectionWork, mergeAndPlanWrites, type HorizonIgnored } from './collection-work.pg.ts';
 import { applyOnFastPath } from './fast-path.pg.ts';
 import { readEpoch } from './local-states.pg.ts';
 import { versionRows } from './prefer-row.pg.ts';
@@ -266,7 +266,7 @@ async function groupByCollection(
       const rows = changes.flatMap((change) =>
         change.kind === 'write' && change.row !== null ? [change.row] : [],
       );
-      await findNamed(session.client, table, rows);
+      await lookUpNamedObjects(session.client, table, rows);
     }
   }
   return works;
@@ -331,7 +331,7 @@ async function lockAndReadStates(attempt: Attempt): Promise<void> {
   await awaitStatements([
     beginTransaction(attempt),
     session.setCommitTime(),
-    ...works.map((work) => work.read()),
+    ...works.map((work) => work.lockAndReadStates()),
   ]);
   const dropped = works.find((work) => work.hasDropped);
   if (dropped !== undefined && refusesDropped(request))
@@ -370,7 +370,7 @@ const isFlushedLater = (request: ApplyRequest): boolean => request.kind === 'log
  */
 async function mergeChanges({ works }: Attempt): Promise<ApplyCounts> {
   const counts: ApplyCounts = { written: 0, skipped: 0, conflicts: 0, found: [], vanished: 0 };
-  await prepareAll(works, counts);
+  await mergeAndPlanWrites(works, counts);
   return counts;
 }
 
@@ -393,7 +393,7 @@ async function writeMergedStates(attempt: Attempt, counts: ApplyCounts): Promise
   const pipeline: Pipeline = [];
   let timing: CommitTiming;
 
-  const releasePipeline = hold(session.client);
+  const releasePipeline = holdPipeline(session.client);
   try {
     timing = sendPlannedWrites(attempt, pipeline);
     sendBookkeeping(attempt, counts, pipeline);
@@ -428,17 +428,17 @@ async function writeMergedStates(attempt: Attempt, counts: ApplyCounts): Promise
 function sendPlannedWrites({ works, writing }: Attempt, pipeline: Pipeline): CommitTiming {
   let timing: CommitTiming = 'with-writes';
   if (writing === 'together') {
-    // This statement has both the deletes and the rows, so `send` leaves the rows out.
+    // This statement has both the deletes and the rows, so `sendWrites` leaves the rows out.
     const hasRows = CollectionWork.writeTogether(works, pipeline);
     if (hasRows) timing = 'after-answers';
   } else {
     for (const work of works) {
-      const hasDeletes = work.remove(pipeline);
+      const hasDeletes = work.sendDeletes(pipeline);
       if (hasDeletes) timing = 'after-answers';
     }
   }
   for (const work of works) {
-    const mayCommitAtOnce = work.send(pipeline);
+    const mayCommitAtOnce = work.sendWrites(pipeline);
     if (!mayCommitAtOnce) timing = 'after-answers';
   }
   return timing;
@@ -493,10 +493,10 @@ async function awaitStatements(pipeline: Pipeline): Promise<void> {
  * version, so either these rows get new versions, or the transaction fails.
  */
 async function versionCausedChanges({ session, request, works }: Attempt): Promise<void> {
-  const watched = works.flatMap((work) => work.watched);
-  if (watched.length === 0) return;
+  const touchedRowReports = works.flatMap((work) => work.touchedRowReports);
+  if (touchedRowReports.length === 0) return;
   const plannedKeys = new Map(works.map((work) => [work.collection, work.written()]));
-  const causedKeys = causedRows(watched, plannedKeys);
+  const causedKeys = causedRows(touchedRowReports, plannedKeys);
   if (causedKeys.size === 0) return;
 
   const actions = request.kind === 'retry' ? request.actions : 'wait';
@@ -509,7 +509,7 @@ async function versionCausedChanges({ session, request, works }: Attempt): Promi
   }
 
   // Applied changes are not sent on to other nodes. But these are writes of this node, which the others need.
-  await session.publish();
+  await session.publishLaterWrites();
   for (const [collection, keys] of causedKeys) {
     const table = await session.catalog.table(collection);
     await versionRows(session.client, table, keys);
