@@ -14,7 +14,7 @@
  *   epoch            Counts before the hlc. The triggers raise it only in a leased collection, for a newer writer.
  *   seen             Null. Replication sets it if the node knows more than `clock`, such as a write that has lost.
  *   deleted          Whether the row is gone. The version then stays as a tombstone.
- *   applied          False: the write was made here, so it is sent to the other nodes.
+ *   applied          False. Replication sets it in versions that came from another node, so that they are not sent on.
  *   request          The id of the gateway's request, if any.
  *   crdt             The state of CRDT fields, counters and merged columns, if any.
  *
@@ -22,10 +22,14 @@
  * this node knew of the key, and is greater than the version that it replaced. So a write never causes a conflict on
  * its own node. Conflicts are found later, when the versions of two nodes meet (model/versioning/merge.ts).
  *
+ * There are two exceptions. Replication brings its own versions (section 1). A write that only adds an embedding has
+ * seen no more than the version that it replaces, so it keeps `seen`, and conflicts stay open (section 4c).
+ *
  * Rules for correctness:
  * - The triggers run after the statement, except for a truncate. A BEFORE trigger would give a version to an
  *   `on conflict do nothing` that changes nothing.
- * - Keys are locked in key order, and rows before versions. Replication takes its locks in the same order.
+ * - The user's statement has locked its rows, in any order. The trigger then locks their versions in key order.
+ *   Replication also locks rows before versions, and versions in key order.
  * - There is no NOTIFY and no temporary table, because PREPARE TRANSACTION refuses both.
  * - Users' names are always quoted, and SQL comments quote none: pgquorum.follow_rename replaces them in the text.
  *
@@ -35,7 +39,8 @@
  * - Sessions cache the plans. A plan may be made while the table is empty, when a sequential scan looks cheapest. So
  *   sequential scans are off, and the sub-selects are written so that they can be neither hashed nor joined.
  *
- * `triggerFunction` is the outline. The numbered sections after it follow the order in which the function runs.
+ * `triggerFunction` is the outline. The numbered sections after it follow the order in which the function runs, except
+ * that it tests for the rare case 4c before 4a.
  */
 import { writeStep } from '../model/versioning/derived.ts';
 import { quoteName, quoteTable, quoteText, quoteTextInBody } from '../postgres/identifier.ts';
@@ -281,7 +286,7 @@ function requireWriterLease(trigger: Trigger): string {
  * 3. The node, the time and the request of the write are read.
  */
 
-/** Both usually come from sequences, which can be read without a query. */
+/** This usually needs no query: the node's number and the highest purge horizon are cached in sequences. */
 function readNodeAndTime(trigger: Trigger): string {
   const readUnconfirmed = `__unconfirmed := coalesce(pg_sequence_last_value('pgquorum.unconfirmed_dot'), 0);`;
   return block`
@@ -445,7 +450,7 @@ const touchesNoOtherKey = (trigger: Trigger): string => block`
  */
 
 const slowPath = (trigger: Trigger): string => block`
-  -- Slow path: any number of keys in any state. They are locked in key order.
+  -- Slow path: any number of keys in any state. Their versions are locked in key order.
   ${insertVersions(trigger)}
   on conflict (${versionKeys(trigger.table)}) do update set
     ${replaceVersion(trigger)};
@@ -534,7 +539,7 @@ function replaceVersion(trigger: Trigger): string {
         then ${ownCounterSeen} + 1 end,
     -- The write has seen all that this node knows of the key, including the losers of conflicts.
     clock = coalesce(v.seen, v.clock) || ${newDot},
-    -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+    -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
     seen = case when v.seen is not null
       then pgquorum.clear_seen(${collectionName(table)}, ${keyTextSql(inVersions(table), 'v.')}, v.clock, v.seen) end,
     deleted = excluded.deleted,
@@ -599,6 +604,7 @@ function handleOpenConflicts(trigger: Trigger): string {
 
 const supersedeOpenConflicts = (trigger: Trigger): string => block`
   -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+  -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
   update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
   from (${touchedKeys(trigger)}) k
   where ${isOpenConflict(trigger.table)} and c.key = ${keyTextSql(trigger.table, 'k.')}

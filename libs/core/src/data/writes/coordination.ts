@@ -11,11 +11,13 @@
  * Invariants:
  * - A commit is never undone. So an error does not always mean that nothing was written: `consistency_not_met` says
  *   that the write is committed, and `write_outcome_unknown` that it may take effect.
- * - Among writes that are acknowledged beyond ONE, none loses against one that was acknowledged before it began.
+ * - Among writes that have reached a level beyond ONE, none loses against one that was acknowledged before it began. A
+ *   write that was degraded to ONE has no such guarantee.
  * - Beyond ONE, all tries of a request together take effect at most once.
  *
- * Each item has its own state, and succeeds or fails alone. The numbers are the steps of `run`. Usually an item goes
- * from `unwritten` to `committed` to `acknowledged`.
+ * Each item has its own state and result. But the items that go to one node are committed together, so an error that
+ * stops the router fails all of them. The numbers are the steps of `run`. Usually an item goes from `unwritten` to
+ * `committed` to `acknowledged`.
  *
  *   +--> unwritten ---- 1 too few replicas are up; 3 no node accepts it ---------------------> failed
  *   |     |     |
@@ -130,6 +132,8 @@ export class Coordination<T extends KeyItem> {
     await this.#checkPreconditions(); // 1
     if (this.#mayBeRetry()) await this.#findEarlierTries(this.#attempt, this.#uncommitted(this.#items)); // 2
 
+    // Another round follows only if step 5 has discarded a try, which then no longer counts. A new write is discarded
+    // only after an outage of its coordinator. The deadline is the last limit: after it, step 3 fails the items.
     let token: Token | null;
     do {
       await this.#commitItems(); // 3
@@ -168,7 +172,8 @@ export class Coordination<T extends KeyItem> {
    */
   async #findEarlierTries(attempt: Attempt, items: readonly T[]): Promise<void> {
     if (items.length === 0 || !hasIdempotencyKey(attempt)) return;
-    // The nodes would only report the try that has lost again.
+    // This lookup would report the lost try again. It is off for all items, because from the second round on, each item
+    // that is left has a lost try. The coordinator still looks for other tries when it commits (`request.lost`).
     if (this.#lostTries.size > 0) return;
     const outcomes = await this.#writeKind.findEarlierTries?.(attempt, items);
     if (outcomes !== undefined) this.#recordOutcomes(outcomes);
@@ -262,7 +267,10 @@ export class Coordination<T extends KeyItem> {
     if (this.#needsCommit(id)) this.#states.set(id, { kind: 'failed', error });
   }
 
-  /** Step 4. Waits until enough replicas have the committed writes, or until the deadline. Step 5 follows at once. */
+  /**
+   * Step 4. Waits until enough replicas have the committed writes, or until the deadline. If the change log does not
+   * bring the writes in time, the replicator sends them. Step 5 follows at once.
+   */
   async #replicateAndVerify(): Promise<void> {
     const { replicator, request } = this.#attempt;
     const committed = this.#itemsIn('committed');
@@ -390,6 +398,7 @@ export class Coordination<T extends KeyItem> {
 
     for (const { item, state } of contested) {
       const { result } = state;
+      // A write is "carried" if it is done only because a majority has a rightful winner in its place.
       const commit = carried.has(item.id) ? withRequestRecord(state.commit) : state.commit;
       const remedy = remedies.get(item.id);
       if (remedy === undefined) this.#states.set(item.id, { kind: 'acknowledged', commit, result });
@@ -399,8 +408,16 @@ export class Coordination<T extends KeyItem> {
 
   /**
    * Step 7. Takes the endangered items through steps 3 and 4 again, in a coordination of their own. This time the
-   * coordinator first fetches the key's writes from a majority, so there is never a third time. If it then has a
-   * rightful winner, it writes nothing, and that winner is replicated instead. Returns whether anything was written.
+   * coordinator first fetches the key's writes from a majority, so there is never a third time. `SecondWriteGuard` then
+   * looks at the current version of each key:
+   * - If it is a rightful winner, nothing is written, and that winner is replicated instead.
+   * - Otherwise, with the remedy `write-again`, the key is written a second time, and that write is replicated.
+   * - Otherwise a second write is not allowed, and the remedy is the result: `acknowledge` or `fail`.
+   *
+   * So items with these two remedies come here only for the first case. With `acknowledge`, step 6 has seen a rightful
+   * winner on too few replicas. Until a majority has that winner, a read could still return an older write.
+   *
+   * Returns whether anything was written.
    */
   async #rewriteEndangered({ deletes, secondWriteKind }: CheckAfterCommit<T>): Promise<boolean> {
     const endangered = this.#itemsIn('endangered');
@@ -419,6 +436,7 @@ export class Coordination<T extends KeyItem> {
     await second.#commitItems();
     const rewritten = new Set(second.#commits().map(({ write }) => write.id));
 
+    // Each item that was not written again either gets a winner to replicate, or ends here.
     for (const { item, state } of endangered) {
       const secondState = second.#stateOf(item.id);
       if (secondState.kind !== 'failed') continue;

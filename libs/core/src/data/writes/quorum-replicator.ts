@@ -126,7 +126,7 @@ export class QuorumReplicator {
     return new PgquorumError(
       'replicas_unavailable',
       `fewer replicas of the shard are available than the ${required} that consistency=${level} ` +
-        'needs; nothing was written',
+        'needs; this try has written nothing',
     );
   }
 
@@ -215,6 +215,7 @@ export class QuorumReplicator {
   }
 
   #chooseFirstWay(writes: readonly CommittedWrite[]): Way {
+    // `unchanged` names the values that a patch has not touched. They are sent only to a replica that lacks them.
     const { kind, coordinator, unchanged } = writes[0]!;
     const node = this.#router.nodes.byName(coordinator);
     if (kind === 'found' || node === undefined) return { kind: 'state-read-later' };
@@ -226,7 +227,10 @@ export class QuorumReplicator {
 
   // By the log.
 
-  /** Waits a short time for the change log, and adds the replicas that it has reached to the holders. */
+  /**
+   * Waits for the change log, and adds the replicas that it has reached to the holders. The wait ends after a few times
+   * the usual lag: between 50 ms and a second, plus round trips (`patienceMs` in replica/log-latency.ts).
+   */
   async #waitForLog(
     { collection, deadline, level }: LevelContext,
     coordinator: RoutedNode,
@@ -240,7 +244,9 @@ export class QuorumReplicator {
     if (waits.length === 0) return;
 
     // A replica recognizes a write by its dot: the coordinator's node number and a counter. A node that was restored
-    // from a backup may use a dot twice. So an arrival counts only if the coordinator's number is confirmed.
+    // from a backup may use a dot twice. So an arrival counts only if the coordinator's number is confirmed. After each
+    // start of a server, the replicator process confirms it by comparing the database with what the other nodes
+    // remember of it (membership/identity/identity.pg.ts).
     const isConfirmedByCommit = writes.every((write) => write.isConfirmed === true);
     const confirming = isConfirmedByCommit ? undefined : replicas.of(coordinator).confirmedNumber(deadline);
     const arrivals = [...Map.groupBy(waits, ({ node }) => node)].map(async ([node, waitsOfNode]) => {
@@ -429,7 +435,10 @@ export class QuorumReplicator {
     return refusals;
   }
 
-  /** Adds the shard's writer to the acknowledgement, if it has the write on disk. */
+  /**
+   * Reads the key's state from the shard's writer, and adds that node to the acknowledgement if the state includes the
+   * write. If the key is still below its level, this also sends the state to the other replicas.
+   */
   async #askWriter(
     context: LevelContext,
     writer: string,

@@ -13,10 +13,10 @@
  * The winner. The greatest survivor wins, by (epoch, hlc, node, counter). The epoch rises with a newer lease or row
  * lock, and the hlc is the time of the write. So the later write usually wins. The table gets its row.
  *
- * The losers. The other survivors stay in the state. The caller stores each, with its whole row, as an open record in
- * pgquorum.conflict, from which a user can restore it. A loser leaves the state when a later write has seen it. Its
- * record is then superseded, unless the strategy vector-clock keeps it open. Resolvers and merged columns
- * (merge-columns.ts) start from this result.
+ * The losers. The other survivors stay in the state, except for repeats of a request and outdated embeddings (step 3).
+ * The caller stores each loser, with its row if it has one, as an open record in pgquorum.conflict, from which a user
+ * can restore it. A loser leaves the state when a later write has seen it. Its record is then superseded, unless the
+ * strategy vector-clock keeps it open. Resolvers and merged columns (merge-columns.ts) start from this result.
  *
  *   write                     dot  clock         winner  losers  seen          (after merging all writes so far)
  *   node 1 inserts            1.1  {1: 1}        1.1             {1: 1}
@@ -26,8 +26,9 @@
  *   node 1 updates again      1.3  {1: 3, 2: 1}  1.3             {1: 3, 2: 1}
  *
  * Invariants:
- * - Merging is commutative, associative and idempotent (merge.property.test.ts). So every order and repetition of
- *   delivery leads to the same state, and nodes agree without asking each other.
+ * - With the same known requests, merging is commutative, associative and idempotent (merge.property.test.ts). So every
+ *   order and repetition of delivery leads to the same state, and nodes agree without asking each other. A node that
+ *   knows fewer requests may keep more losers, but has the same winner.
  * - `seen` covers the clock of every version in the state.
  * - No version in a state covers another one.
  * - The winner is the greatest version in the state. Since a write is always greater than what it has seen
@@ -161,10 +162,10 @@ export interface RememberedRequest extends RequestWrite {
  * Of the writes of one request, only the greatest can be an open loser. The hlc must be remembered, because the
  * greatest write may be overwritten, and so forgotten by the state, before a smaller one arrives.
  *
- * Suppose that a request was written twice, and a third write has seen only one of the two. The third write is then
- * concurrent with the other one, and leaves a conflict record. It is not safe to treat it as if it had seen both. If
- * two requests were each repeated on the other's coordinator, each request would then count as having seen the other.
- * Nodes that learn this in different orders would drop different rows.
+ * A write that has seen only one of a request's two writes still conflicts with the other one. It is not safe to treat
+ * it as if it had seen both. Suppose that node 1 writes request A and then B, while node 2 writes B and then A. B on
+ * node 1 would replace both writes of A, and A on node 2 both writes of B. Nodes that learn this in different orders
+ * would drop different rows.
  */
 export type KnownRequests = ReadonlyMap<string, readonly RequestWrite[]>;
 export const noRequests: KnownRequests = new Map();

@@ -11,8 +11,9 @@
  *
  * This file owns the order of these steps, and the retries. A `CollectionWork` has the statements for one collection.
  *
- * Invariant: a row, its version and its conflict records change together or not at all. So a row that loses a conflict
- * is never overwritten without its record. Applying a change again writes nothing, so a caller may repeat any request.
+ * Invariant: a row, its version and its conflict records change together or not at all. So a row is never overwritten
+ * without the record that the merge has planned for it. Applying a change again leaves its key as it is, so a caller
+ * may repeat any request. The progress and the caller's own statements are then written again.
  */
 import { collectionEpochOf } from '../../../collections/epoch.ts';
 import { keyText, type DataChange, type KeyTexts } from '../../../model/changes/change.ts';
@@ -147,7 +148,8 @@ async function tryFastPath(
     }
     case 'delivery':
     case 'retry':
-      // The driver may fail to send a statement of the caller. The fast path would commit the other statements.
+      // These requests bring statements of the caller, which the driver may refuse to send. Only the slow path checks
+      // that before it sends the commit (`hasDriverAccepted`). The fast path would commit the changes without them.
       return 'unfit';
     case 'nested':
       // The fast path always commits.
@@ -321,9 +323,11 @@ function fillAddedColumns(table: TargetTable, change: DataChange): DataChange {
 /**
  * Begins the transaction, and reads the local state of each key: its version, the writes that it has seen, and its open
  * conflicts. The statements are sent at once, and the server runs them in order. They follow these rules:
- * - Rows are locked before versions, and both in key order, as users' statements lock them.
- * - The version of a tombstone is never locked before its row exists. A user's insert would hold the row and wait for
- *   our lock, while we wait for the row. So a user can still write a key that has no row: step 3 detects that.
+ * - Rows are locked before versions, and versions in key order, as in a user's statement. Rows are locked in key order
+ *   too, but a user may lock them in any order. So a deadlock is possible, and the applier yields (`lockTimeoutMs`).
+ * - If a key has no row, its version (a tombstone) is not locked here. Otherwise a user could insert the row and wait
+ *   for our lock on the version, while our own insert in step 3 waits for that row. So a user can still write such a
+ *   key after we have read it. Step 3 detects that.
  * - One statement takes the locks and a later one reads. A locking statement may return rows from its older snapshot.
  */
 async function lockAndReadStates(attempt: Attempt): Promise<void> {
@@ -362,9 +366,10 @@ const isFlushedLater = (request: ApplyRequest): boolean => request.kind === 'log
  * - The write has seen the local version. It replaces that version, and supersedes the losers that it has seen too.
  * - Neither has seen the other. This is a conflict: the greater version wins, and the other one is the loser.
  *
- * Each new loser gets a conflict record with its version and its whole row. If the local row loses, it is read now,
- * before step 3 overwrites it. Every node that gets both writes chooses the same winner, and derives a record with the
- * same id. In a table with counters or merged columns, the two rows may be combined instead (plan-merge.ts).
+ * Each new loser gets a conflict record with its version and its whole row. The record of a losing delete has no row.
+ * If the local row loses, it is read now, before step 3 overwrites it. Every node that gets both writes chooses the
+ * same winner, and derives a record with the same id. In a table with counters or merged columns, the two rows may be
+ * combined instead (plan-merge.ts).
  *
  * Throws `RowsNeeded` if a change has only some columns, and this node lacks the row on which it builds.
  */
@@ -382,8 +387,12 @@ type Pipeline = Promise<unknown>[];
 /**
  * When the commit may be sent:
  * - with-writes: in the same pipeline, which saves a round trip. No answer is checked before the commit. So everything
- *   that can go wrong must make a statement fail, or refuse the commit. The commit then becomes a rollback.
+ *   that can go wrong must make a statement fail, or refuse the commit. The transaction is then rolled back.
  * - after-answers: in step 4.
+ *
+ * A statement refuses the commit by calling pgquorum.refuse_commit. The commit was prepared in a portal when the
+ * transaction began, and that function replaces it with an empty query. Unlike an error, this leaves no entry in the
+ * server's log (postgres/refusal.ts).
  */
 type CommitTiming = 'with-writes' | 'after-answers';
 
