@@ -17,11 +17,11 @@ set enable_seqscan = off as $body$
 #variable_conflict use_column
 declare
   __key_0 text; -- the key of the first row
-  __drawn bigint; -- the counter for that key
+  __new_counter bigint; -- the counter for that key
   __request uuid; -- the id of the request that writes that key
   __requests jsonb; -- the request of each key, if several share the transaction
-  __named text; -- the setting pgquorum.request
-  __own bigint; -- the value of pgquorum.number_cache
+  __request_setting text; -- the setting pgquorum.request
+  __number_cache bigint; -- the value of pgquorum.number_cache
   __me smallint; -- the number of this node
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
@@ -61,9 +61,10 @@ begin
   -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
   -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
   -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
-  __own := pg_sequence_last_value('pgquorum.number_cache');
-  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
-    __me := __own & 65535;
+  __number_cache := pg_sequence_last_value('pgquorum.number_cache');
+  if __number_cache >> 16
+    = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __number_cache & 65535;
   else
     select n.number into strict __me from pgquorum.identity n;
   end if;
@@ -79,22 +80,22 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __named := nullif(current_setting('pgquorum.request', true), '');
-    if __named like '{%' then
-      __requests := __named;
+    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    if __request_setting like '{%' then
+      __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
-      __request := __named;
+      __request := __request_setting;
     end if;
   end if;
 
   -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-  __drawn := nextval('pgquorum.dot');
+  __new_counter := nextval('pgquorum.dot');
   insert into pgquorum."version_posts"
     (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
   select __key_0,
-    __floor, __me, __drawn, -- hlc, origin, counter
-    jsonb_build_object(__me, __drawn), -- clock
+    __floor, __me, __new_counter, -- hlc, origin, counter
+    jsonb_build_object(__me, __new_counter), -- clock
     null, false, false, -- seen, deleted, applied
     get_byte(sha256(convert_to(("__key_0"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
     __request, null -- request, crdt
@@ -105,7 +106,7 @@ begin
   on conflict do nothing; -- the key has a version already, usually a tombstone
 
   if not found then
-    -- Slow path: any number of keys in any state. They are locked in key order.
+    -- Slow path: any number of keys in any state. Their versions are locked in key order.
     insert into pgquorum."version_posts" as v
       (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
     select k."id",
@@ -139,7 +140,7 @@ begin
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
       -- The write has seen all that this node knows of the key, including the losers of conflicts.
       clock = coalesce(v.seen, v.clock) || excluded.clock,
-      -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+      -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
       seen = case when v.seen is not null
         then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
       deleted = excluded.deleted,
@@ -170,6 +171,7 @@ begin
     if exists (select from pgquorum.conflict c where c.collection = 'posts' and c.state = 'open') then
       perform set_config('pgquorum.seen_more', 'off', true);
       -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+      -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
       update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
       from (select "id" from new_rows) k
       where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
@@ -203,11 +205,11 @@ set enable_seqscan = off as $body$
 -- columns <hash of the columns>.
 declare
   __key_0 text; -- the key of the first row
-  __drawn bigint; -- the counter for that key
+  __new_counter bigint; -- the counter for that key
   __request uuid; -- the id of the request that writes that key
   __requests jsonb; -- the request of each key, if several share the transaction
-  __named text; -- the setting pgquorum.request
-  __own bigint; -- the value of pgquorum.number_cache
+  __request_setting text; -- the setting pgquorum.request
+  __number_cache bigint; -- the value of pgquorum.number_cache
   __me smallint; -- the number of this node
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
@@ -248,9 +250,10 @@ begin
   -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
   -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
   -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
-  __own := pg_sequence_last_value('pgquorum.number_cache');
-  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
-    __me := __own & 65535;
+  __number_cache := pg_sequence_last_value('pgquorum.number_cache');
+  if __number_cache >> 16
+    = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __number_cache & 65535;
   else
     select n.number into strict __me from pgquorum.identity n;
     __unconfirmed := coalesce(pg_sequence_last_value('pgquorum.unconfirmed_dot'), 0);
@@ -267,24 +270,24 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __named := nullif(current_setting('pgquorum.request', true), '');
-    if __named like '{%' then
-      __requests := __named;
+    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    if __request_setting like '{%' then
+      __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
-      __request := __named;
+      __request := __request_setting;
     end if;
   end if;
 
   -- The first branch names each column, so it needs the columns that the table had when this function was made.
   if pgquorum.planned_columns_fingerprint('"public"."posts"'::regclass) = '<hash of the columns>' then
     -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-    __drawn := nextval('pgquorum.dot');
+    __new_counter := nextval('pgquorum.dot');
     update pgquorum."version_posts" v set
       hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
       origin = __me,
-      counter = __drawn,
-      clock = v.clock || jsonb_build_object(__me, __drawn),
+      counter = __new_counter,
+      clock = v.clock || jsonb_build_object(__me, __new_counter),
       deleted = false,
       applied = false,
       request = __request,
@@ -298,12 +301,12 @@ begin
           ]::text[], null),
           jsonb_build_object(E'likes', n."likes"::numeric - o."likes")))
           from old_rows o, new_rows n),
-        __me, __drawn, greatest(__floor, v.hlc + 16),
+        __me, __new_counter, greatest(__floor, v.hlc + 16),
         __request is not null, -- a gateway's request sets a counter, and SQL adds to it
         __unconfirmed)
     where v."id" = __key_0
       and v.seen is null -- the clock covers all that this node knows of the key
-      and coalesce((v.clock ->> __me::text)::bigint, 0) < __drawn -- the sequence is not behind
+      and coalesce((v.clock ->> __me::text)::bigint, 0) < __new_counter -- the sequence is not behind
       and not v.deleted
       and not exists (select from old_rows offset 1) -- the row was updated once
       and not exists (select from pgquorum.conflict c
@@ -314,7 +317,7 @@ begin
         where not (k."id" = __key_0));
 
     if not found then
-      -- Slow path: any number of keys in any state. They are locked in key order.
+      -- Slow path: any number of keys in any state. Their versions are locked in key order.
       insert into pgquorum."version_posts" as v
         (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
       select k."id",
@@ -364,7 +367,7 @@ begin
             then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
         -- The write has seen all that this node knows of the key, including the losers of conflicts.
         clock = coalesce(v.seen, v.clock) || excluded.clock,
-        -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+        -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
         seen = case when v.seen is not null
           then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
         deleted = excluded.deleted,
@@ -397,6 +400,7 @@ begin
       if exists (select from pgquorum.conflict c where c.collection = 'posts' and c.state = 'open') then
         perform set_config('pgquorum.seen_more', 'off', true);
         -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+        -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
         update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
         from (select "id" from new_rows union select "id" from old_rows) k
         where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
@@ -405,7 +409,7 @@ begin
     end if;
   else
     -- The table was altered. Rows are compared as JSON until pgquorum replaces this function.
-    -- Slow path: any number of keys in any state. They are locked in key order.
+    -- Slow path: any number of keys in any state. Their versions are locked in key order.
     insert into pgquorum."version_posts" as v
       (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
     select k."id",
@@ -450,7 +454,7 @@ begin
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
       -- The write has seen all that this node knows of the key, including the losers of conflicts.
       clock = coalesce(v.seen, v.clock) || excluded.clock,
-      -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+      -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
       seen = case when v.seen is not null
         then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
       deleted = excluded.deleted,
@@ -483,6 +487,7 @@ begin
     if exists (select from pgquorum.conflict c where c.collection = 'posts' and c.state = 'open') then
       perform set_config('pgquorum.seen_more', 'off', true);
       -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+      -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
       update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
       from (select "id" from new_rows union select "id" from old_rows) k
       where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
@@ -513,11 +518,11 @@ set enable_seqscan = off as $body$
 #variable_conflict use_column
 declare
   __key_0 text; -- the key of the first row
-  __drawn bigint; -- the counter for that key
+  __new_counter bigint; -- the counter for that key
   __request uuid; -- the id of the request that writes that key
   __requests jsonb; -- the request of each key, if several share the transaction
-  __named text; -- the setting pgquorum.request
-  __own bigint; -- the value of pgquorum.number_cache
+  __request_setting text; -- the setting pgquorum.request
+  __number_cache bigint; -- the value of pgquorum.number_cache
   __me smallint; -- the number of this node
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
@@ -557,9 +562,10 @@ begin
   -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
   -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
   -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
-  __own := pg_sequence_last_value('pgquorum.number_cache');
-  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
-    __me := __own & 65535;
+  __number_cache := pg_sequence_last_value('pgquorum.number_cache');
+  if __number_cache >> 16
+    = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __number_cache & 65535;
   else
     select n.number into strict __me from pgquorum.identity n;
   end if;
@@ -575,28 +581,28 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __named := nullif(current_setting('pgquorum.request', true), '');
-    if __named like '{%' then
-      __requests := __named;
+    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    if __request_setting like '{%' then
+      __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
-      __request := __named;
+      __request := __request_setting;
     end if;
   end if;
 
   -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-  __drawn := nextval('pgquorum.dot');
+  __new_counter := nextval('pgquorum.dot');
   update pgquorum."version_posts" v set
     hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
     origin = __me,
-    counter = __drawn,
-    clock = v.clock || jsonb_build_object(__me, __drawn),
+    counter = __new_counter,
+    clock = v.clock || jsonb_build_object(__me, __new_counter),
     deleted = true,
     applied = false,
     request = __request
   where v."id" = __key_0
     and v.seen is null -- the clock covers all that this node knows of the key
-    and coalesce((v.clock ->> __me::text)::bigint, 0) < __drawn -- the sequence is not behind
+    and coalesce((v.clock ->> __me::text)::bigint, 0) < __new_counter -- the sequence is not behind
     and not exists (select from pgquorum.conflict c
       where c.collection = 'posts' and c.state = 'open' and c.key = ("__key_0"::text collate "C"))
     and not exists (select from (select "id" from "public"."posts") t where t."id" = __key_0)
@@ -605,7 +611,7 @@ begin
       where not (k."id" = __key_0));
 
   if not found then
-    -- Slow path: any number of keys in any state. They are locked in key order.
+    -- Slow path: any number of keys in any state. Their versions are locked in key order.
     insert into pgquorum."version_posts" as v
       (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
     select k."id",
@@ -636,7 +642,7 @@ begin
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
       -- The write has seen all that this node knows of the key, including the losers of conflicts.
       clock = coalesce(v.seen, v.clock) || excluded.clock,
-      -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+      -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
       seen = case when v.seen is not null
         then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
       deleted = excluded.deleted,
@@ -667,6 +673,7 @@ begin
     if exists (select from pgquorum.conflict c where c.collection = 'posts' and c.state = 'open') then
       perform set_config('pgquorum.seen_more', 'off', true);
       -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+      -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
       update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
       from (select "id" from old_rows) k
       where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
@@ -699,11 +706,11 @@ set enable_seqscan = off as $body$
 #variable_conflict use_column
 declare
   __key_0 text; -- the key of the first row
-  __drawn bigint; -- the counter for that key
+  __new_counter bigint; -- the counter for that key
   __request uuid; -- the id of the request that writes that key
   __requests jsonb; -- the request of each key, if several share the transaction
-  __named text; -- the setting pgquorum.request
-  __own bigint; -- the value of pgquorum.number_cache
+  __request_setting text; -- the setting pgquorum.request
+  __number_cache bigint; -- the value of pgquorum.number_cache
   __me smallint; -- the number of this node
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
@@ -751,9 +758,10 @@ begin
   -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
   -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
   -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
-  __own := pg_sequence_last_value('pgquorum.number_cache');
-  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
-    __me := __own & 65535;
+  __number_cache := pg_sequence_last_value('pgquorum.number_cache');
+  if __number_cache >> 16
+    = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __number_cache & 65535;
   else
     select n.number into strict __me from pgquorum.identity n;
   end if;
@@ -769,16 +777,16 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __named := nullif(current_setting('pgquorum.request', true), '');
-    if __named like '{%' then
-      __requests := __named;
+    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    if __request_setting like '{%' then
+      __requests := __request_setting;
       __request := null;
     else
-      __request := __named;
+      __request := __request_setting;
     end if;
   end if;
 
-  -- Slow path: any number of keys in any state. They are locked in key order.
+  -- Slow path: any number of keys in any state. Their versions are locked in key order.
   insert into pgquorum."version_posts" as v
     (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
   select k."id",
@@ -810,7 +818,7 @@ begin
         then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
     -- The write has seen all that this node knows of the key, including the losers of conflicts.
     clock = coalesce(v.seen, v.clock) || excluded.clock,
-    -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+    -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
     seen = case when v.seen is not null
       then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
     deleted = excluded.deleted,
@@ -843,6 +851,7 @@ begin
   if exists (select from pgquorum.conflict c where c.collection = 'posts' and c.state = 'open') then
     perform set_config('pgquorum.seen_more', 'off', true);
     -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+    -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
     update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
     from (select "id"
       from pgquorum.truncated_rows(tg_relid, E'"id"::text') truncated ("id" text)) k

@@ -17,11 +17,11 @@ set enable_seqscan = off as $body$
 #variable_conflict use_column
 declare
   __key_0 text; -- the key of the first row
-  __drawn bigint; -- the counter for that key
+  __new_counter bigint; -- the counter for that key
   __request uuid; -- the id of the request that writes that key
   __requests jsonb; -- the request of each key, if several share the transaction
-  __named text; -- the setting pgquorum.request
-  __own bigint; -- the value of pgquorum.number_cache
+  __request_setting text; -- the setting pgquorum.request
+  __number_cache bigint; -- the value of pgquorum.number_cache
   __me smallint; -- the number of this node
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
@@ -61,9 +61,10 @@ begin
   -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
   -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
   -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
-  __own := pg_sequence_last_value('pgquorum.number_cache');
-  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
-    __me := __own & 65535;
+  __number_cache := pg_sequence_last_value('pgquorum.number_cache');
+  if __number_cache >> 16
+    = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __number_cache & 65535;
   else
     select n.number into strict __me from pgquorum.identity n;
   end if;
@@ -79,22 +80,22 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __named := nullif(current_setting('pgquorum.request', true), '');
-    if __named like '{%' then
-      __requests := __named;
+    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    if __request_setting like '{%' then
+      __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
-      __request := __named;
+      __request := __request_setting;
     end if;
   end if;
 
   -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-  __drawn := nextval('pgquorum.dot');
+  __new_counter := nextval('pgquorum.dot');
   insert into pgquorum."version_posts"
     (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
   select __key_0,
-    __floor, __me, __drawn, -- hlc, origin, counter
-    jsonb_build_object(__me, __drawn), -- clock
+    __floor, __me, __new_counter, -- hlc, origin, counter
+    jsonb_build_object(__me, __new_counter), -- clock
     null, false, false, -- seen, deleted, applied
     get_byte(sha256(convert_to(("__key_0"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
     __request, null -- request, crdt
@@ -105,7 +106,7 @@ begin
   on conflict do nothing; -- the key has a version already, usually a tombstone
 
   if not found then
-    -- Slow path: any number of keys in any state. They are locked in key order.
+    -- Slow path: any number of keys in any state. Their versions are locked in key order.
     insert into pgquorum."version_posts" as v
       (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
     select k."id",
@@ -139,7 +140,7 @@ begin
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
       -- The write has seen all that this node knows of the key, including the losers of conflicts.
       clock = coalesce(v.seen, v.clock) || excluded.clock,
-      -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+      -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
       seen = case when v.seen is not null
         then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
       deleted = excluded.deleted,
@@ -170,6 +171,7 @@ begin
     if current_setting('pgquorum.seen_more', true) = 'on' then
       perform set_config('pgquorum.seen_more', 'off', true);
       -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+      -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
       update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
       from (select "id" from new_rows) k
       where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
@@ -202,11 +204,11 @@ set enable_seqscan = off as $body$
 #variable_conflict use_column
 declare
   __key_0 text; -- the key of the first row
-  __drawn bigint; -- the counter for that key
+  __new_counter bigint; -- the counter for that key
   __request uuid; -- the id of the request that writes that key
   __requests jsonb; -- the request of each key, if several share the transaction
-  __named text; -- the setting pgquorum.request
-  __own bigint; -- the value of pgquorum.number_cache
+  __request_setting text; -- the setting pgquorum.request
+  __number_cache bigint; -- the value of pgquorum.number_cache
   __me smallint; -- the number of this node
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
@@ -246,9 +248,10 @@ begin
   -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
   -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
   -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
-  __own := pg_sequence_last_value('pgquorum.number_cache');
-  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
-    __me := __own & 65535;
+  __number_cache := pg_sequence_last_value('pgquorum.number_cache');
+  if __number_cache >> 16
+    = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __number_cache & 65535;
   else
     select n.number into strict __me from pgquorum.identity n;
   end if;
@@ -264,35 +267,35 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __named := nullif(current_setting('pgquorum.request', true), '');
-    if __named like '{%' then
-      __requests := __named;
+    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    if __request_setting like '{%' then
+      __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
-      __request := __named;
+      __request := __request_setting;
     end if;
   end if;
 
   -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-  __drawn := nextval('pgquorum.dot');
+  __new_counter := nextval('pgquorum.dot');
   update pgquorum."version_posts" v set
     hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
     origin = __me,
-    counter = __drawn,
-    clock = v.clock || jsonb_build_object(__me, __drawn),
+    counter = __new_counter,
+    clock = v.clock || jsonb_build_object(__me, __new_counter),
     deleted = false,
     applied = false,
     request = __request
   where v."id" = __key_0
     and v.seen is null -- the clock covers all that this node knows of the key
-    and coalesce((v.clock ->> __me::text)::bigint, 0) < __drawn -- the sequence is not behind
+    and coalesce((v.clock ->> __me::text)::bigint, 0) < __new_counter -- the sequence is not behind
     and exists (select from (select "id" from "public"."posts") t where t."id" = __key_0)
     and not exists ( -- no other key was touched
       select from (select "id" from new_rows union all select "id" from old_rows) k
       where not (k."id" = __key_0));
 
   if not found then
-    -- Slow path: any number of keys in any state. They are locked in key order.
+    -- Slow path: any number of keys in any state. Their versions are locked in key order.
     insert into pgquorum."version_posts" as v
       (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
     select k."id",
@@ -325,7 +328,7 @@ begin
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
       -- The write has seen all that this node knows of the key, including the losers of conflicts.
       clock = coalesce(v.seen, v.clock) || excluded.clock,
-      -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+      -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
       seen = case when v.seen is not null
         then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
       deleted = excluded.deleted,
@@ -352,6 +355,7 @@ begin
     if current_setting('pgquorum.seen_more', true) = 'on' then
       perform set_config('pgquorum.seen_more', 'off', true);
       -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+      -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
       update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
       from (select "id" from new_rows union select "id" from old_rows) k
       where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
@@ -382,11 +386,11 @@ set enable_seqscan = off as $body$
 #variable_conflict use_column
 declare
   __key_0 text; -- the key of the first row
-  __drawn bigint; -- the counter for that key
+  __new_counter bigint; -- the counter for that key
   __request uuid; -- the id of the request that writes that key
   __requests jsonb; -- the request of each key, if several share the transaction
-  __named text; -- the setting pgquorum.request
-  __own bigint; -- the value of pgquorum.number_cache
+  __request_setting text; -- the setting pgquorum.request
+  __number_cache bigint; -- the value of pgquorum.number_cache
   __me smallint; -- the number of this node
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
@@ -426,9 +430,10 @@ begin
   -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
   -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
   -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
-  __own := pg_sequence_last_value('pgquorum.number_cache');
-  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
-    __me := __own & 65535;
+  __number_cache := pg_sequence_last_value('pgquorum.number_cache');
+  if __number_cache >> 16
+    = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __number_cache & 65535;
   else
     select n.number into strict __me from pgquorum.identity n;
   end if;
@@ -444,35 +449,35 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __named := nullif(current_setting('pgquorum.request', true), '');
-    if __named like '{%' then
-      __requests := __named;
+    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    if __request_setting like '{%' then
+      __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
-      __request := __named;
+      __request := __request_setting;
     end if;
   end if;
 
   -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-  __drawn := nextval('pgquorum.dot');
+  __new_counter := nextval('pgquorum.dot');
   update pgquorum."version_posts" v set
     hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
     origin = __me,
-    counter = __drawn,
-    clock = v.clock || jsonb_build_object(__me, __drawn),
+    counter = __new_counter,
+    clock = v.clock || jsonb_build_object(__me, __new_counter),
     deleted = true,
     applied = false,
     request = __request
   where v."id" = __key_0
     and v.seen is null -- the clock covers all that this node knows of the key
-    and coalesce((v.clock ->> __me::text)::bigint, 0) < __drawn -- the sequence is not behind
+    and coalesce((v.clock ->> __me::text)::bigint, 0) < __new_counter -- the sequence is not behind
     and not exists (select from (select "id" from "public"."posts") t where t."id" = __key_0)
     and not exists ( -- no other key was touched
       select from (select "id" from old_rows) k
       where not (k."id" = __key_0));
 
   if not found then
-    -- Slow path: any number of keys in any state. They are locked in key order.
+    -- Slow path: any number of keys in any state. Their versions are locked in key order.
     insert into pgquorum."version_posts" as v
       (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
     select k."id",
@@ -503,7 +508,7 @@ begin
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
       -- The write has seen all that this node knows of the key, including the losers of conflicts.
       clock = coalesce(v.seen, v.clock) || excluded.clock,
-      -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+      -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
       seen = case when v.seen is not null
         then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
       deleted = excluded.deleted,
@@ -534,6 +539,7 @@ begin
     if current_setting('pgquorum.seen_more', true) = 'on' then
       perform set_config('pgquorum.seen_more', 'off', true);
       -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+      -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
       update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
       from (select "id" from old_rows) k
       where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
@@ -566,11 +572,11 @@ set enable_seqscan = off as $body$
 #variable_conflict use_column
 declare
   __key_0 text; -- the key of the first row
-  __drawn bigint; -- the counter for that key
+  __new_counter bigint; -- the counter for that key
   __request uuid; -- the id of the request that writes that key
   __requests jsonb; -- the request of each key, if several share the transaction
-  __named text; -- the setting pgquorum.request
-  __own bigint; -- the value of pgquorum.number_cache
+  __request_setting text; -- the setting pgquorum.request
+  __number_cache bigint; -- the value of pgquorum.number_cache
   __me smallint; -- the number of this node
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
@@ -618,9 +624,10 @@ begin
   -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
   -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
   -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
-  __own := pg_sequence_last_value('pgquorum.number_cache');
-  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
-    __me := __own & 65535;
+  __number_cache := pg_sequence_last_value('pgquorum.number_cache');
+  if __number_cache >> 16
+    = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __number_cache & 65535;
   else
     select n.number into strict __me from pgquorum.identity n;
   end if;
@@ -636,16 +643,16 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __named := nullif(current_setting('pgquorum.request', true), '');
-    if __named like '{%' then
-      __requests := __named;
+    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    if __request_setting like '{%' then
+      __requests := __request_setting;
       __request := null;
     else
-      __request := __named;
+      __request := __request_setting;
     end if;
   end if;
 
-  -- Slow path: any number of keys in any state. They are locked in key order.
+  -- Slow path: any number of keys in any state. Their versions are locked in key order.
   insert into pgquorum."version_posts" as v
     (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
   select k."id",
@@ -677,7 +684,7 @@ begin
         then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
     -- The write has seen all that this node knows of the key, including the losers of conflicts.
     clock = coalesce(v.seen, v.clock) || excluded.clock,
-    -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+    -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
     seen = case when v.seen is not null
       then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
     deleted = excluded.deleted,
@@ -710,6 +717,7 @@ begin
   if current_setting('pgquorum.seen_more', true) = 'on' then
     perform set_config('pgquorum.seen_more', 'off', true);
     -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+    -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
     update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
     from (select "id"
       from pgquorum.truncated_rows(tg_relid, E'"id"::text') truncated ("id" text)) k

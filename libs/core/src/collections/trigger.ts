@@ -294,7 +294,8 @@ function readNodeAndTime(trigger: Trigger): string {
     -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
     -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
     __number_cache := pg_sequence_last_value('pgquorum.number_cache');
-    if __number_cache >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    if __number_cache >> 16
+      = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
       __me := __number_cache & 65535;
     else
       select n.number into strict __me from pgquorum.identity n;

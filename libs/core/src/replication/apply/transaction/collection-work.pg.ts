@@ -311,8 +311,8 @@ export class CollectionWork {
   }
 
   /**
-   * Deletes and writes the rows of all collections in one statement. Call it instead of `sendDeletes`. Returns whether there
-   * are any rows.
+   * Deletes and writes the rows of all collections in one statement. Call it instead of `sendDeletes`. Returns
+   * whether there are any rows.
    */
   static writeTogether(works: readonly CollectionWork[], sent: Promise<unknown>[]): boolean {
     const tables = works.map((work) => ({
