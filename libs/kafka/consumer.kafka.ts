@@ -52,7 +52,7 @@ export interface ConsumeOptions<Row = VectorRow> {
   readonly versions?: VersionStore;
   /** Ends the consumer after the handler that is running. */
   readonly signal?: AbortSignal;
-  /** How often the consumer polls for the topics of new nodes. Default: 5000. */
+  /** How often the consumer polls for the topics of new nodes, and for new partitions. Default: 5000. */
   readonly topicsEveryMs?: number;
   /** More settings of kafkajs's consumer. */
   readonly consumer?: Omit<ConsumerConfig, 'groupId' | 'partitionAssigners' | 'allowAutoTopicCreation'>;

@@ -10,6 +10,7 @@
  * last message is committed with the offset, and that message is read again after each assignment, and when the
  * partition has a new leader.
  */
+import { isDeepStrictEqual } from 'node:util';
 import kafkajs, {
   type Admin,
   type Consumer,
@@ -123,7 +124,8 @@ export class Member {
     const { kafka, patterns, read, topicsEveryMs } = this.#group;
     const { signal } = this.#ended;
     await this.#admin.connect();
-    const topics = await this.#topics();
+    const partitionCounts = await this.#partitionCounts();
+    const topics = [...partitionCounts.keys()].toSorted();
     for (const [name, partition] of read) {
       if (topics.includes(partition.topic)) continue;
       if (!(await this.#report(gapIn(partition, 'replaced', 'the topic was deleted')))) return;
@@ -141,13 +143,17 @@ export class Member {
     for (;;) {
       await pause(topicsEveryMs, signal);
       if (signal.aborted) return;
-      if (String(await this.#topics()) !== String(topics) || (await this.#wasOverwritten())) return;
+      // By itself, kafkajs takes up to five minutes to notice a new partition.
+      if (!isDeepStrictEqual(await this.#partitionCounts(), partitionCounts)) return;
+      if (await this.#wasOverwritten()) return;
     }
   }
 
-  async #topics(): Promise<string[]> {
-    const all = await this.#admin.listTopics();
-    return all.filter((topic) => this.#group.patterns.some((pattern) => pattern.test(topic))).toSorted();
+  /** Maps each topic that the group reads to the number of its partitions. */
+  async #partitionCounts(): Promise<Map<string, number>> {
+    const { topics } = await this.#admin.fetchTopicMetadata();
+    const wanted = topics.filter(({ name }) => this.#group.patterns.some((pattern) => pattern.test(name)));
+    return new Map(wanted.map(({ name, partitions }) => [name, partitions.length]));
   }
 
   async #committed(partitions: readonly Partition[]): Promise<Position[]> {

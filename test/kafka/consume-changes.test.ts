@@ -192,6 +192,31 @@ describeWithKafka('consumeChanges', () => {
     expect(members.flatMap(({ gaps }) => gaps)).toEqual([]);
   });
 
+  test('reads partitions that are added while it runs, and empty ones of a change log are no gap', async () => {
+    const format = 'debezium';
+    const log = await node(1);
+    const published = await node(1, { format });
+    const consumer = follow({ format });
+    await published.write(put('before'));
+    await consumer.has('before');
+
+    for (const { topic } of [log, published]) {
+      await admin.createPartitions({ topicPartitions: [{ topic, count: 2 }] });
+      await eventually('the topic has two partitions', async () => {
+        const { topics } = await admin.fetchTopicMetadata({ topics: [topic] });
+        return topics[0]!.partitions.length === 2;
+      });
+    }
+    const restarted = await node(1, { format });
+    await restarted.write(put('in the new partition', 100n, 1));
+    await consumer.has('in the new partition');
+    expect(consumer.changes.map(({ transaction }) => transaction)).toEqual([
+      { index: 0, last: true },
+      undefined,
+    ]);
+    expect(consumer.gaps).toEqual([]);
+  });
+
   test('what retention removed while it was away ends every run, until a handler has taken the gap', async () => {
     const n1 = await node(1);
     await n1.append(writeOf(put('a')));
