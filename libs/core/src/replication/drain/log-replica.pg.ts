@@ -100,7 +100,7 @@ export const reachedOn = (
  * Heartbeats count, so an idle origin is among them. The time of a commit is by the clock of its origin.
  */
 export async function heardWithin(nodes: readonly Reached[], withinMs: number): Promise<Set<number>> {
-  const sql = `select distinct origin from pgquorum.progress
+  const sql = `select origin from pgquorum.progress
     where commit_time > clock_timestamp() - $1 * interval '1 millisecond'`;
   const found = await Promise.all(
     nodes.map(({ client }) => client.query<{ origin: number }>(sql, [withinMs])),

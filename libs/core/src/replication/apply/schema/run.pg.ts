@@ -53,7 +53,7 @@ export const stoppedAt = (problem: string | null): number =>
 /** The timeout is long, because a statement may rewrite a large table. */
 const statementMsMax = 7 * 24 * 3_600_000;
 /** Short, because users' statements queue behind a waiting lock request. */
-export const lockTimeoutMs = 2000;
+const lockTimeoutMs = 2000;
 
 /**
  * Opens a session for schema changes. It has no replication origin, so that the schema changes appear in this node's
