@@ -367,11 +367,7 @@ const rowsOf = ({ node, uses }: Participant): CommittedRows[] =>
     return {
       node: node.name,
       collection: collection.name,
-      keys: [...written].map(([id, { dot, row }]) =>
-        row?.counter === dot.counter
-          ? ([id, dot.origin, dot.counter] as const)
-          : ([id, dot.origin, dot.counter, row?.counter ?? null] as const),
-      ),
+      keys: [...written].map(([id, { dot }]) => [id, dot.origin, dot.counter] as const),
       ...(collection.writers && { generations: Object.fromEntries(generations) }),
     };
   });

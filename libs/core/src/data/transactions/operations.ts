@@ -60,11 +60,8 @@ export interface TransactionVector extends Omit<StoredVector, 'embedding' | 'met
 export interface CommittedRows {
   readonly node: string;
   readonly collection: string;
-  /**
-   * Each key with the dot of its last write. `row` is set only if that write was an operation on CRDT fields. `row` is
-   * then the counter of the transaction's last write of the row itself, or null if there was none.
-   */
-  readonly keys: readonly (readonly [id: string, origin: number, counter: number, row?: number | null])[];
+  /** Each key with the dot of its last write. */
+  readonly keys: readonly (readonly [id: string, origin: number, counter: number])[];
   /** In a leased collection: the writer generation of each shard. */
   readonly generations?: Readonly<Record<number, number>>;
 }

@@ -44,8 +44,8 @@ export interface Use {
 export interface Written {
   readonly shard: ShardNumber;
   readonly dot: Dot;
-  /** The last write of the row. Null if there were only operations on CRDT fields. */
-  readonly row: Dot | null;
+  /** False if there were only operations on CRDT fields. */
+  readonly hasNewVersion: boolean;
 }
 
 export type Versioned = VersionColumns & { readonly id: string };
@@ -128,11 +128,12 @@ export class Participant {
 
   /**
    * The epochs to give the written rows. They come from the writer generation of the transaction lease. So the rows win
-   * against a commit of an earlier holder that arrives late, whatever the clocks say.
+   * against a commit of an earlier holder that arrives late, whatever the clocks say. Two phases do not ensure that: a
+   * majority may have the commit without this node, and an upsert does not compare versions with a majority.
    */
   get epochs(): Marker['epochs'] {
     return this.writtenUses.flatMap(({ collection, holders, written }) => {
-      const rows = [...written].filter(([, { shard, row }]) => row !== null && holders.has(shard));
+      const rows = [...written].filter(([, { shard, hasNewVersion }]) => hasNewVersion && holders.has(shard));
       return [...Map.groupBy(rows, ([, { shard }]) => holders.get(shard)!.generation.number)].map(
         ([generation, group]) => ({
           collection,
@@ -161,8 +162,8 @@ export class Participant {
     const { version, operation } = await this.transaction.patch(collection, item, request);
     // An operation on CRDT fields is applied after the row is written, and does not change the version of the row.
     const { written } = this.#useOf(collection);
-    const row = patchesRow(item) ? dotOf(version) : (written.get(item.id)?.row ?? null);
-    written.set(item.id, { shard: item.shard, dot: dotOf(operation ?? version), row });
+    const hasNewVersion = patchesRow(item) || written.get(item.id)?.hasNewVersion === true;
+    written.set(item.id, { shard: item.shard, dot: dotOf(operation ?? version), hasNewVersion });
     return [{ ...version, id: item.id }];
   }
 
@@ -222,7 +223,7 @@ export class Participant {
       written.set(row.id, {
         shard: shardOf(row.id, collection.definition),
         dot: dotOf(row),
-        row: dotOf(row),
+        hasNewVersion: true,
       });
     return [...rows];
   }
