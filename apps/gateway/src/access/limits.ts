@@ -47,7 +47,7 @@ export class Limits {
     // transaction: a caller then gets a slot even if all open transactions wait for locks.
     const runningMax = requestsMax + 2 * settings.openTransactionsMax;
     this.#transactionQueue = new AdmissionQueue({ runningMax, waitingMax, waitMs });
-    this.#rates = perS === undefined ? null : new CallRates({ perS, burst: perS });
+    this.#rates = perS === undefined ? null : new CallRates(perS);
   }
 
   get running(): number {

@@ -1,6 +1,6 @@
 /**
- * Limits how often each caller may call. Each caller has a bucket of credits, which fills at a fixed rate up to a
- * maximum, the burst. A call takes one credit. Pure: the caller passes the time.
+ * Limits how often each caller may call. Each caller has a bucket of credits, which fills at a fixed rate up to the
+ * credits of one second, the burst. A call takes one credit. Pure: the caller passes the time.
  */
 
 interface Bucket {
@@ -22,9 +22,9 @@ export class CallRates {
   /** In the order of their last calls, the latest at the end. */
   readonly #buckets = new Map<string, Bucket>();
 
-  constructor({ perS, burst }: { readonly perS: number; readonly burst: number }) {
+  constructor(perS: number) {
     this.#perMs = perS / 1000;
-    this.#burst = burst;
+    this.#burst = perS;
   }
 
   /** Returns 0 if the caller may go on, else the time in ms until it may. A refused call takes no credit. */
