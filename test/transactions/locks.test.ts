@@ -141,16 +141,21 @@ test('an unfinished part of a node that is up stops no transaction that only wri
 });
 
 describe('if the node fails with a commit that no other node has', () => {
-  /** Commits a transaction on n1 alone, with a timestamp later than that of all other writes. Returns its id. */
-  async function commitUnseen(name: string, ...ids: string[]): Promise<string> {
-    await isRunBy(0);
+  /** Stops the change log of n1, and writes the row `a` there with a timestamp later than that of all other writes. */
+  async function writeUnseen(name: string): Promise<void> {
     await deposit(name, 'a', 1);
+    await isRunBy(0);
     await balances(name);
     for (const node of cluster.servers.slice(1)) await stopLog(n1(), node);
     await withUserSession(n1(), (session) =>
       session.query(`set pgquorum.least_hlc = ${BigInt(Date.now() + 30_000) << 16n};
         update ${name} set metadata = metadata where id = 'a'`),
     );
+  }
+
+  /** Commits a transaction on n1 alone. Returns its id. */
+  async function commitUnseen(name: string, ...ids: string[]): Promise<string> {
+    await writeUnseen(name);
     let id = '';
     const committing = client.transaction(async (transaction) => {
       id = transaction.id;
@@ -173,5 +178,13 @@ describe('if the node fails with a commit that no other node has', () => {
     const id = await commitUnseen(name, 'a', 'b');
     await withoutN1('kill9', () => deposit(name, 'a', 10));
     expect([await repeatCommit(id), await balances(name)]).toEqual(['quorum', [111, 100]]);
+  });
+
+  test('and it is not in the Raft log, it loses against the next node despite its later timestamp', async () => {
+    const name = await create('late');
+    await openAccounts(name, 'a');
+    await writeUnseen(name);
+    await withoutN1('kill9', () => deposit(name, 'a', 10));
+    expect(await balances(name)).toEqual([11]);
   });
 });
