@@ -57,6 +57,12 @@ export class DebeziumEncoder implements ChangeEncoder {
   }
 
   record(change: Change, commit: Commit, originName: string, place?: TransactionPlace): RecordContent {
+    // The writer puts a gap in place of a row that is too large. This format cannot tell consumers of a missing row.
+    if (change.kind === 'gap')
+      throw new PgquorumError(
+        'not_supported',
+        `collection ${change.collection}: ${change.reason}; raise that limit, and publishing continues with this row`,
+      );
     if (change.kind !== 'write')
       throw new PgquorumError('invariant_broken', `a change of kind ${change.kind} has no Debezium format`);
     const table = this.#table(change);
