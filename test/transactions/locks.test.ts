@@ -188,3 +188,18 @@ describe('if the node fails with a commit that no other node has', () => {
     expect(await balances(name)).toEqual([11]);
   });
 });
+
+test('a commit at ONE in a leased collection cannot be raised to QUORUM by repeating it', async () => {
+  const name = await create('raised', { writes: 'leased' });
+  const atOne = { ...patient, consistency: 'one' } as const;
+  let id = '';
+  await client.transaction((transaction) => {
+    id = transaction.id;
+    return transaction.upsert(name, [account('a', 1)]);
+  }, atOne);
+  await expect(client.transactions.commit(id, patient)).rejects.toMatchObject({
+    code: 'not_supported',
+    body: { committed: true, detail: expect.stringContaining('at consistency=one') },
+  });
+  expect(await client.transactions.commit(id, atOne)).toMatchObject({ consistency: 'one' });
+});

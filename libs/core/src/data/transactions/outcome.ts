@@ -183,12 +183,22 @@ export async function acknowledge(
 async function acknowledgeIn(
   { router, replicator, settings }: TransactionParts,
   name: string,
-  { id, rows, visibleOn = [] }: Committed,
+  { id, rows, level: committedLevel, hasTwoPhases, visibleOn = [] }: Committed,
   options: AcknowledgeOptions & { readonly checksLeases: boolean },
 ): Promise<{ name: string; level: Consistency; token: string | null }> {
   const { deadline, onTimeout, checksLeases } = options;
   const collection = await router.directory.get(name, deadline);
   const level = levelOf(collection, options.level, settings);
+  // Only two phases keep a transaction whole when the writer of a shard fails (commit.ts). Waiting cannot replace them.
+  const isRaised = level !== 'one' && levelOf(collection, committedLevel ?? undefined, settings) === 'one';
+  const hasSeveralReplicas = (collection.definition.replicationFactor ?? router.nodes.all.length) > 1;
+  if (isRaised && !hasTwoPhases && collection.writers !== undefined && hasSeveralReplicas)
+    throw new PgquorumError(
+      'not_supported',
+      `transaction ${id} is committed at consistency=one, which cannot be raised afterwards in the leased ` +
+        `collection ${name}; repeat the commit with consistency=one`,
+      { extra: { transaction: id, committed: true } },
+    );
   const context = { collection, deadline, level, onTimeout, fence: options.fence };
   const writes = rows.flatMap(({ node, keys, generations }) =>
     keys.map(([key, origin, counter]): CommittedWrite => {
