@@ -103,6 +103,16 @@ test('a node that has missed whole moves to other models gets the columns of the
   ]);
 });
 
+test('a node that attaches a table late does not get the column of an abandoned move', async () => {
+  await cluster.everywhere('create table tidied (id text primary key, embedding vector(3))');
+  const attached = { embedding: 'embedding', metadata: null, updatedAt: null };
+  const definition = { ...testDefinition, attached, spareColumn: { name: 'dropped', dimension: 2 } };
+  const table = { ...ownTable('tidied', definition), attached };
+  await decideOnly('tidied', () => ({ kind: 'create-collection', table, definition, replicas: [] }));
+  expect([await catchUp(0), await catchUp(1)]).toEqual([true, true]);
+  await expect(cluster.query(1, 'select dropped from tidied')).rejects.toMatchObject({ code: '42703' });
+});
+
 test('a late detach keeps the losing rows where the request wanted them', async () => {
   await cluster.everywhere('create table items (id text primary key, embedding vector(3))');
   await attachCollection({ nodes, name: 'items', request: request({ table: 'public.items' }) });

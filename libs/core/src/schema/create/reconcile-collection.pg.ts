@@ -276,8 +276,10 @@ async function prepareCreate(client: pg.Client, decided: Live, context: Creating
   const { epoch, live } = decided;
   const { table, definition } = live;
   const { node, when, state } = context;
-  const spare =
-    definition.spareColumn === undefined ? [] : [addVectorColumnSql(live, definition.spareColumn)];
+  // The owner of an attached table may have dropped the column of an abandoned move.
+  const isAbandoned = definition.attached !== undefined && definition.nextEmbedder === undefined;
+  const { spareColumn } = definition;
+  const spare = spareColumn === undefined || isAbandoned ? [] : [addVectorColumnSql(live, spareColumn)];
   if (await takeLoaded(client, decided, context))
     return [...spare, ...adoptStatements(table, definition, state.role)];
   const install = installStatements(table, definition, state.role, epoch);
