@@ -86,6 +86,63 @@ test('a view on the old column fails the last step, and the next move drops that
   await expectColumns('viewed', 'embedding_3 id metadata');
 });
 
+test('the same request finishes a move whose last step has failed', async () => {
+  await client.collections.put('resumed', { embedder: { field: 'text' } });
+  await cluster.query(1, 'create view in_the_way as select embedding from resumed');
+  const move = async () =>
+    cluster.finished((await client.collections.reembed('resumed', { model: 'second-6' })).job.id, longWait);
+  expect(await move()).toMatchObject({ state: 'failed' });
+  await cluster.query(1, 'drop view in_the_way');
+  expect(await move()).toMatchObject({ state: 'done' });
+  await expectColumns('resumed', 'embedding_2 id metadata');
+  expect((await client.collections.get('resumed')).definition).not.toHaveProperty('spareColumn');
+});
+
+test('no node adds or drops the column while a long reader keeps the table locked on one', async () => {
+  await client.collections.put('dumped', { embedder: { field: 'text' } });
+  await client.vectors.upsert('dumped', [{ id: 'textless', embedding: [1, 2, 3, 4] }], {
+    consistency: 'all',
+  });
+  await using reader = await cluster.session(1);
+  await reader.query('begin; select from dumped');
+  const { job } = await client.collections.reembed('dumped', { model: 'second-6' });
+  const whyWaiting = async () => (await cluster.job(job.id)).error?.detail;
+  expect(await eventually('the job waits', whyWaiting)).toContain('locked on node n2');
+  await expectColumns('dumped', 'embedding id metadata');
+  await reader.query('commit');
+  await eventually('the job cannot switch', async () => (await whyWaiting())?.includes('textless'));
+  await reader.query('begin; select from dumped');
+  await client.jobs.cancel(job.id);
+  await eventually('the job waits again', async () => (await whyWaiting())?.includes('locked on node n2'));
+  await expectColumns('dumped', 'embedding embedding_2 id metadata');
+  await reader.query('commit');
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'cancelled' });
+  await expectColumns('dumped', 'embedding id metadata');
+});
+
+test('a move does not drop the column that an abandoned move has left in an attached table', async () => {
+  await cluster.everywhere('create table owned (id int primary key, body text, embedding vector(4))');
+  await client.jobs.wait(await client.collections.attach('owned', { table: 'public.owned' }));
+  await cluster.query(0, `insert into owned values (1, null, '[1,2,3,4]')`);
+  const abandoned = await client.collections.reembed('owned', { column: 'body', into: 'better' });
+  await expectColumns('owned', 'better body embedding id');
+  await client.collections.change('owned', { embedder: null });
+  expect(await cluster.finished(abandoned.job.id, longWait)).toMatchObject({ state: 'failed' });
+  await cluster.query(0, `update owned set better = '[4,3,2,1]'`);
+  const move = async () => {
+    const { job } = await client.collections.reembed('owned', { column: 'body', allowMissing: true });
+    return cluster.finished(job.id, longWait);
+  };
+  const refused = await move();
+  expect(await cluster.query(0, 'select better from owned')).toEqual([{ better: '[4,3,2,1]' }]);
+  expect(refused).toMatchObject({ state: 'failed', error: { detail: expect.stringContaining('better') } });
+  await cluster.caughtUp();
+  await cluster.everywhere('alter table owned rename better to mine');
+  expect(await move()).toMatchObject({ state: 'done' });
+  await expectColumns('owned', 'body embedding embedding_2 id mine');
+  await client.collections.detach('owned');
+});
+
 test('a node that joins during the move of a sharded collection gets its columns, also one added by hand', async () => {
   const id = await beginMove('parts', { replicationFactor: 2, shards: 4 });
   await cluster.everywhere('alter table parts add note text');

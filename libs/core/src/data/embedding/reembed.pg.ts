@@ -32,6 +32,8 @@ import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { isStatementError, isTemporary } from '../../postgres/classify.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { drain, lagText } from '../../replication/index.ts';
 import { logsOf } from '../../replication/index.pg.ts';
 import {
@@ -60,6 +62,8 @@ const freshMs = 3000;
 /** After this time all gateways know of the switch: they read a definition again after a second. */
 const gatewaysKnowMs = 3000;
 const drainWithinMs = 30_000;
+/** Short, because users queue behind a waiting lock request. But autovacuum gives way only after a second. */
+const lockWithinMs = 2000;
 /** How the job polls a condition. After `withinMs` it pauses, lets other jobs run, and is resumed later. */
 const patience = { everyMs: 500, withinMs: 60_000 };
 
@@ -131,7 +135,12 @@ class Move {
     const { next, from } = this.#job.arguments;
     if (this.#checkpoint.total !== undefined) throw givenUp();
     // An earlier move may have ended before it could drop its column.
-    if (definition.spareColumn !== undefined) await this.#dropSpare(definition.spareColumn.name);
+    if (definition.spareColumn !== undefined) {
+      const { name } = definition.spareColumn;
+      if (definition.attached !== undefined)
+        await this.#onAll((nodes, table) => refuseAbandoned(nodes, table, name));
+      await this.#dropSpare(name);
+    }
     const spareColumn = await this.#onAll((nodes) => this.#prepareColumn(nodes));
     await this.#redefine((before) => {
       if (embeddingColumn(before) !== from || (before.nextEmbedder ?? before.spareColumn) !== undefined)
@@ -152,7 +161,10 @@ class Move {
     const hasColumn = await awaitAll(nodes.map(({ client }) => checkColumn(client, table, next.into, type)));
     if (table.attached !== undefined && hasColumn.every(Boolean)) return null;
     const column = { name: next.into, dimension: next.dimension };
-    if (!isAlteredByMigrations(topology, table)) return column;
+    if (!isAlteredByMigrations(topology, table)) {
+      await requireUnlocked(nodes, table);
+      return column;
+    }
     this.#checkpoint = { isAdded: true };
     await this.#job.report({ done: 0, unit: 'rows' }, this.#checkpoint);
     await runAsMigration(nodes, topology, addVectorColumnSql({ table, definition }, column)).catch(
@@ -245,12 +257,14 @@ class Move {
   async #dropSpare(name: string): Promise<void> {
     const { signal } = this.#job;
     const { collection } = this.#job.arguments;
+    const { table } = await this.#live();
     await sleep(gatewaysKnowMs, signal);
     const finishWrites = async (nodes: readonly OpenNode[]): Promise<void> => {
       // A prepared transaction keeps its lock on the table, and one that must be redone needs the column.
       await settleIfInDoubt(nodes, { collection, signal });
       // This only saves work: changes that arrive after the drop have to be fetched again.
       await drain(logsOf(nodes), logsOf(nodes), { withinMs: drainWithinMs, signal });
+      await requireUnlocked(nodes, table);
     };
     await withNodes(this.#place.nodes, signal, finishWrites, 'live');
     await this.#redefine((before) => {
@@ -329,6 +343,50 @@ function explainRefusal(cause: unknown): never {
   throw new PgquorumError('ddl_failed', (cause as Error).message, { cause });
 }
 
+/**
+ * Pauses the job while a long transaction, such as a backup, uses the table on a node. A change of the definition would
+ * leave that node behind, and the collection would pause for as long as the columns differ.
+ */
+async function requireUnlocked(nodes: readonly OpenNode[], table: CollectionTable): Promise<void> {
+  const lockSql = `lock table ${quoteTable(tableNameOf(table))} in access exclusive mode`;
+  for (const { name, client } of nodes) {
+    try {
+      await transactionWith(client, { settings: { lock_timeout: lockWithinMs } }, () =>
+        client.query(lockSql),
+      );
+    } catch (cause) {
+      if (hasCondition(cause, 'lock_not_available'))
+        throw jobWaits(`a backup or another transaction keeps ${table.collection} locked on node ${name}`);
+      // A node that joins may not have the table yet.
+      if (!hasCondition(cause, 'undefined_table', 'invalid_schema_name')) throw cause;
+    }
+  }
+}
+
+/** Throws if an attached table still has the column of an abandoned move, because its owner may use it by now. */
+async function refuseAbandoned(
+  nodes: readonly OpenNode[],
+  table: CollectionTable,
+  name: string,
+): Promise<void> {
+  const types = await awaitAll(nodes.map(({ client }) => readColumnType(client, table, name)));
+  if (types.some((type) => type !== undefined))
+    throw invalid(`an earlier move has left the column ${name}: drop or rename it, and repeat the request`);
+}
+
+/** Returns undefined if the table has no such column. */
+async function readColumnType(
+  client: pg.Client,
+  table: CollectionTable,
+  name: string,
+): Promise<string | undefined> {
+  const { rows } = await client.query<{ type: string }>(
+    `select a.type from ${columnsFrom('type')} a where a.relation = $1::regclass and a.name = $2`,
+    [quoteTable(tableNameOf(table)), name],
+  );
+  return rows[0]?.type;
+}
+
 /** Returns whether the table has the column. Throws if the column has the wrong type, or has vectors already. */
 async function checkColumn(
   client: pg.Client,
@@ -337,13 +395,10 @@ async function checkColumn(
   type: string,
 ): Promise<boolean> {
   const target = quoteTable(tableNameOf(table));
-  const { rows } = await client.query<{ type: string }>(
-    `select a.type from ${columnsFrom('type')} a where a.relation = $1::regclass and a.name = $2`,
-    [target, name],
-  );
-  if (rows[0] === undefined) return false;
-  if (rows[0].type.replace(/^public\./, '') !== type)
-    throw invalid(`into: column ${name} has the type ${rows[0].type}, but the model needs ${type}`);
+  const presentType = await readColumnType(client, table, name);
+  if (presentType === undefined) return false;
+  if (presentType.replace(/^public\./, '') !== type)
+    throw invalid(`into: column ${name} has the type ${presentType}, but the model needs ${type}`);
   if (
     (await client.query(`select from ${target} where ${quoteName(name)} is not null limit 1`)).rowCount === 1
   )

@@ -48,10 +48,15 @@ export function planReembed(
   { name, epoch, definition, table }: CollectionRow,
   { embedder, dimension, into }: Wanted,
 ): Pick<ReembedJob['arguments'], 'collection' | 'epoch' | 'from' | 'next'> {
-  const { embedder: before, nextEmbedder: begun } = definition;
+  const { embedder: before, nextEmbedder: begun, spareColumn } = definition;
   if (begun !== undefined && !givesSameVectors(begun, embedder)) throw stillMoving(begun);
-  if (before !== undefined && givesSameVectors(before, embedder))
-    throw invalid(`model: the collection has ${before.model} already`);
+  if (before !== undefined && givesSameVectors(before, embedder)) {
+    if (spareColumn === undefined || table.attached !== undefined)
+      throw invalid(`model: the collection has ${before.model} already`);
+    // The move has switched, but has not dropped the old column yet.
+    const next = { ...embedder, into: embeddingColumn(table)!, dimension };
+    return { collection: name, epoch, from: spareColumn.name, next };
+  }
   if (before !== undefined && !hasSameText(before, embedder))
     throw invalid('the text must stay in the field or column that the embedder has now');
   if (into !== undefined && table.attached === undefined)
