@@ -29,7 +29,6 @@ const unsigned64 = fc.oneof(
 const text = fc.oneof(fc.string({ maxLength: 60 }), fc.string({ unit: 'grapheme', maxLength: 60 }));
 const scalars: Readonly<Record<string, fc.Arbitrary<unknown>>> = {
   uint32: fc.nat({ max: 2 ** 32 - 1 }),
-  sint32: half,
   int64: signed64,
   uint64: unsigned64,
   bool: fc.boolean(),

@@ -63,7 +63,6 @@ const int32 = value<number>(
 const valueWriters: ReadonlyMap<string, ValueWriter> = new Map([
   ['int32', int32],
   ['uint32', value<number>(0, (found, into) => into.varint(found >>> 0), isZero)],
-  ['sint32', value<number>(0, (found, into) => into.zigzag(found), isZero)],
   ['int64', int64],
   ['uint64', int64],
   [
