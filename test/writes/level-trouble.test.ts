@@ -95,9 +95,15 @@ async function timed<T>(work: () => Promise<T>): Promise<{ ms: number; answer: T
   return { ms: performance.now() - before, answer };
 }
 
-test('columns that come and go between two writes do not cost an acknowledgement', async () => {
+test('columns that come, change their type and go between two writes do not cost an acknowledgement', async () => {
   expect((await put(['ddl'], '?consistency=all')).status).toBe(200);
-  for (const change of ['add column note text', 'add column more int default 7', 'drop column note']) {
+  for (const change of [
+    'add column note varchar(20)',
+    'add column more int default 7',
+    'alter more type bigint',
+    'alter note type text',
+    'drop column note',
+  ]) {
     await cluster.everywhere(`alter table docs ${change}`);
     expect((await put(['ddl'], '?consistency=all')).body).toMatchObject({ consistency: 'all' });
     await cluster.query(1, `update docs set metadata = '{"n": 1}' where id = 'ddl'`);
