@@ -292,7 +292,7 @@ test('a table with rows on two nodes is attached after a preview, and detached',
   );
   expect(await run('detach old --losers public.lost')).toMatchObject({
     code: 2,
-    stderr: expect.stringMatching(/removes the vector index async of old.*collections\s+alter\s+old/s),
+    stderr: expect.stringMatching(/removes the vector index async of old.*create\s+index.*hnsw/s),
   });
   await text('collections change old --index none');
   await text('detach old --losers public.lost');
