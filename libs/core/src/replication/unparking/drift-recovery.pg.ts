@@ -16,6 +16,7 @@ import { NodeCopy } from '../copy/copy.pg.ts';
 import { CollectionStatements } from '../apply/target/collection-statements.pg.ts';
 import { removeParked, type Flow, type ParkedChange } from '../apply/parking/parking.pg.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
+import { readVersion } from '../apply/transaction/local-states.pg.ts';
 import { readVersionsSql } from '../apply/transaction/statements.ts';
 import { hasCode } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -158,10 +159,7 @@ export class DriftRecovery {
     });
     const width = table.key.length;
     return new Map(
-      rows.map((row) => [
-        keyText(row.slice(0, width) as string[]),
-        JSON.parse((row[width + 6] ?? row[width + 5]) as string) as Clock,
-      ]),
+      rows.map((row) => [keyText(row.slice(0, width) as string[]), readVersion(row.slice(width)).seen]),
     );
   }
 }

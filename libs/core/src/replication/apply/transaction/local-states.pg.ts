@@ -302,7 +302,8 @@ type LocalFields = [
   crdt: string | null,
 ];
 
-function readVersion(row: unknown[]): LocalVersion {
+/** Reads the columns of `readVersionsSql` that follow the key. */
+export function readVersion(row: unknown[]): LocalVersion {
   const fields = row as LocalFields;
   const [, , , , clockText, seenText, deleted, request, crdtText] = fields;
   const clock = JSON.parse(clockText) as Clock;
