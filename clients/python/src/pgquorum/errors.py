@@ -300,9 +300,9 @@ class ChangeRefused(PgquorumError):
 
 
 class NotSupported(PgquorumError):
-    """This version does not support the request. Remove the field or option that the detail names, or change the
-    collection so that it allows it. If the error is in the log of a replicator, check with `pgquorum versions` that
-    no process is older than the others.
+    """The request is not supported. The detail says what stands in the way: change that in the request, the
+    collection or the table. If the error is in the log of a replicator, check with `pgquorum versions` that no
+    process is older than the others.
     """
 
     code = "not_supported"
