@@ -132,9 +132,11 @@ describe('without a replicator', () => {
 
   test('health, metrics and the command line show it, and the action of health aborts only this one', async () => {
     const id = await prepareOn(0, 1);
+    const advised = { code: 'transaction_in_doubt', cause: 'no_replicator' } as const;
+    // Each node measures an age when it answers. So the order is certain only if the ages differ clearly.
+    await untilProblem(gateway, advised);
     const other = await prepareOn(2);
     await listed(other);
-    const advised = { code: 'transaction_in_doubt', cause: 'no_replicator' } as const;
     await eventually(
       'health has both',
       async () => (await healthOf(gateway)).transactionsInDoubt?.count === 2,
