@@ -15,7 +15,7 @@ test('the parameters of a URL are merged with the settings of pgquorum, which wi
     idle_in_transaction_session_timeout: '999999',
     statement_timeout: '77000',
   });
-  const node = { url: `${fresh.nodes[0]!.url}?${parameters}` };
+  const node = { url: `${fresh.nodes[0]!.url}?${parameters.toString()}` };
   const merged = {
     work_mem: '1234',
     synchronous_commit: 'on',
@@ -28,7 +28,8 @@ test('the parameters of a URL are merged with the settings of pgquorum, which wi
   expect(single.rows).toMatchObject([{ settings: { ...merged, statement_timeout: '77000' } }]);
 
   const pool = createPool(node, { application, max: 1, answerWithinMs: 20_000 });
-  const pooled = await pool.query(settingsSql).finally(() => pool.end());
+  const pooled = await pool.query(settingsSql);
+  await pool.end();
   expect(pooled.rows).toMatchObject([{ settings: { ...merged, statement_timeout: '20000' } }]);
 
   // Some providers choose the server by an option, so a plain connection needs the options too.
