@@ -300,8 +300,8 @@ class ChangeRefused(PgquorumError):
 
 
 class NotSupported(PgquorumError):
-    """The request is not supported. The detail says what stands in the way: change that in the request, the
-    collection or the table. If the error is in the log of a replicator, check with `pgquorum versions` that no
+    """The request is not supported. Remove the field, option or trigger that the detail names, or change the
+    collection to allow it. If the error is in the log of a replicator, check with `pgquorum versions` that no
     process is older than the others.
     """
 
