@@ -243,8 +243,11 @@ export class FaultProxy implements AsyncDisposable {
 }
 
 function end({ client, server }: Connection): void {
-  client.resetAndDestroy();
-  server.resetAndDestroy();
+  for (const socket of [client, server]) {
+    // Node cannot reset a socket that it is shutting down: it reports EINVAL, and leaves the socket open for good.
+    if (socket.writableEnded) socket.destroy();
+    else socket.resetAndDestroy();
+  }
 }
 
 async function sleepUntil(dueAt: number): Promise<void> {

@@ -96,16 +96,14 @@ with open(sys.argv[1], 'wb') as out:
 const blockRows = 500;
 const programMsMax = 600_000;
 
+export const embeddingPython = (): ReturnType<typeof pythonWith> =>
+  pythonWith('embeddings', ['onnxruntime', 'tokenizers<0.23', 'huggingface_hub', 'numpy']);
+
 /** Returns `unavailable` if the Python packages or the model cannot be downloaded. */
 export async function realEmbeddings(): Promise<
   RealEmbeddings | { readonly kind: 'unavailable'; readonly reason: string }
 > {
-  const found = await pythonWith('embeddings', [
-    'onnxruntime',
-    'tokenizers<0.23',
-    'huggingface_hub',
-    'numpy',
-  ]);
+  const found = await embeddingPython();
   if (found.kind === 'unavailable') return found;
   const embed = async (texts: readonly string[]): Promise<number[][]> => {
     const bytes = await outputOf(found.python, embedProgram, JSON.stringify(texts));
@@ -138,7 +136,7 @@ export async function realEmbeddings(): Promise<
  * Runs a Python program, and returns what it writes to the file that its argument names. The output is cached, so the
  * program runs only once for each input.
  */
-async function outputOf(python: string, program: string, input: string): Promise<Buffer> {
+export async function outputOf(python: string, program: string, input: string): Promise<Buffer> {
   const folder = join(machineCacheDir(), 'real-embeddings');
   const file = join(folder, createHash('sha256').update(program).update(input).digest('hex').slice(0, 16));
   mkdirSync(folder, { recursive: true, mode: 0o755 });

@@ -5,6 +5,7 @@
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { isFinished, type Job, type JobQuery, type JobRequest } from './job.ts';
+import { expiryNowSql } from '../postgres/expiry.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -97,7 +98,7 @@ export async function pruneJobs(client: Client, { keptMs, keptMax }: JobRetentio
            and ((j.updated_at, j.id) <=
            (select f.updated_at, f.id from pgquorum.job f where f.state in ('done', 'failed', 'cancelled')
            order by f.updated_at desc, f.id desc offset $2 limit 1)
-             or j.updated_at < clock_timestamp() - $1 * interval '1 millisecond')
+             or j.updated_at < ${expiryNowSql()} - $1 * interval '1 millisecond')
          order by j.updated_at, j.id limit ${rowsPerStep}))`,
       [keptMs, keptMax],
     );

@@ -4,6 +4,7 @@
  */
 import { randomBytes, randomUUID } from 'node:crypto';
 import { setTimeout as realSleep } from 'node:timers/promises';
+import type { ClusterClock } from './cluster-clock.ts';
 
 /** The longest delay of a timer. Node.js fires a timer with a longer delay at once. */
 const timerMsMax = 2 ** 31 - 1;
@@ -30,13 +31,45 @@ let simulated = noSimulation;
 /** A clock that never goes back. Use it for deadlines and durations. Only differences of its values have a meaning. */
 export const monotonicMs = (): number => simulated()?.nowMs ?? performance.now();
 
-/** The time since 1970. It jumps when somebody sets the clock of the machine. */
-export const wallClockMs = (): number => simulated()?.nowMs ?? Date.now();
+/** The time since 1970, as the clock of this machine shows it. Use it only for times that come from that clock. */
+export const machineClockMs = (): number => simulated()?.nowMs ?? Date.now();
+
+const clusterClocks: ClusterClock[] = [];
+
+/** Corrects `wallClockMs` by this clock until the result is disposed of. Of several clocks, the first one counts. */
+export function followClock(clock: ClusterClock): Disposable {
+  clusterClocks.push(clock);
+  return {
+    [Symbol.dispose]() {
+      if (clusterClocks.includes(clock)) clusterClocks.splice(clusterClocks.indexOf(clock), 1);
+    },
+  };
+}
+
+const followedClock = (): ClusterClock | undefined =>
+  simulated() === undefined ? clusterClocks[0] : undefined;
+
+/** The time since 1970. If the clock of this machine is wrong, it is the time of the cluster (cluster-clock.ts). */
+export function wallClockMs(): number {
+  const shownMs = machineClockMs();
+  const reading = { offsetMs: shownMs - toWallClockMs(monotonicMs()), roundTripMs: 0 };
+  return shownMs - (followedClock()?.errorMs(reading) ?? 0);
+}
+
+/**
+ * The time since 1970, by the slowest clock that any node has had in the last day. Use it to delete old things. Then a
+ * clock that jumps ahead deletes nothing early, and neither does the correction of a clock that was behind.
+ */
+export const slowestClockMs = (): number =>
+  Math.min(wallClockMs(), toWallClockMs(monotonicMs()) + (followedClock()?.slowestOffsetMs ?? Infinity));
+
+/** How far the clocks of the nodes have been apart in the last day, including their jumps. */
+export const clockSpreadMs = (): number => followedClock()?.spreadMs ?? 0;
 
 /** The wall clock in the format of ISO 8601. */
 export const wallClockText = (): string => new Date(wallClockMs()).toISOString();
 
-/** Converts a value of `monotonicMs` to the time since 1970, as if nobody had set the clock since the process began. */
+/** Converts a value of `monotonicMs` to the steady clock: the time since 1970, as if nobody ever set the clock. */
 export const toWallClockMs = (atMs: number): number => performance.timeOrigin + atMs;
 
 export const setTimer = (work: () => void, ms: number): Timer =>

@@ -144,3 +144,7 @@ export async function describeTable<F extends Fact>(
   const sql = `select ${describeTableSql('$1::regclass', wanted, options)} as columns`;
   return (await client.query<{ columns: Column<F>[] | null }>(sql, [table])).rows[0]!.columns ?? [];
 }
+
+/** SQL: a number that changes when a column of the relation with this oid is added, renamed, altered or dropped. */
+export const columnsStampSql = (relation: string): string =>
+  `(select sum(a.xmin::text::bigint) from pg_attribute a where a.attrelid = ${relation} and a.attnum > 0)`;

@@ -157,7 +157,7 @@ export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOpt
     : [...sessionOptions, ...(options.byKey ? [byKeyOptions] : []), ...abandonedOptions(node, options)];
   return {
     connectionString,
-    // Of two values for one setting, the server takes the last.
+    // The server takes the last value if a setting occurs twice.
     options: [...urlOptions, ...ownOptions].join(' '),
     application_name: options.application,
     ...timeoutsOf(node, options),

@@ -6,6 +6,7 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
+import { awaitAll } from './await-all.ts';
 import { withConnection, type ConnectOptions, type Server } from './connect.pg.ts';
 import { quoteText } from './identifier.ts';
 import { hasCondition, sqlState } from './sqlstate.ts';
@@ -103,8 +104,8 @@ export const sessionRole = async (client: pg.Client): Promise<string> =>
  * The `do` block catches the error, so that the error neither aborts the transaction nor fills the server's log.
  */
 
-const trySql = (scope: 'session' | 'local'): string =>
-  `do 'begin set ${scope} session_replication_role = replica; exception when insufficient_privilege then null; end'`;
+const trySql = (scope: 'session' | 'local', role = 'replica'): string =>
+  `do 'begin set ${scope} session_replication_role = ${role}; exception when insufficient_privilege then null; end'`;
 const foundSql = `select current_setting('session_replication_role') = 'replica' as replica`;
 
 /**
@@ -114,6 +115,19 @@ const foundSql = `select current_setting('session_replication_role') = 'replica'
 export async function becomeReplica(client: Client, scope: 'session' | 'local'): Promise<boolean> {
   await client.query(trySql(scope));
   return (await client.query<{ replica: boolean }>(foundSql)).rows[0]!.replica;
+}
+
+/**
+ * Runs the statements that `send` sends at once with only those triggers that also fire for replicated rows. Call this
+ * inside a transaction.
+ */
+export async function asReplica<T>(client: Client, send: () => Promise<T>): Promise<T> {
+  const [, result] = await awaitAll([
+    client.query(trySql('local')),
+    send(),
+    client.query(trySql('local', 'default')),
+  ]);
+  return result;
 }
 
 /**

@@ -19,6 +19,7 @@ import { until } from '../../platform/loops.ts';
 import { beginResyncWithin } from '../../changelog/index.pg.ts';
 import { slotPrefix } from '../../model/names.ts';
 import type { TopologyNode } from '../topology/topology.ts';
+import { wallClockText } from '../../platform/runtime.ts';
 
 const endWithinMs = 5000;
 const slotsWithinMs = 60_000;
@@ -41,7 +42,7 @@ export async function retireNumbers(
     change,
   ]);
   const retired = await client.query<{ number: number; spare: boolean }>(
-    `update pgquorum.member set retired = true, lost_at = clock_timestamp()
+    `update pgquorum.member set retired = true, lost_at = '${wallClockText()}'
      where name = $1 and number <= $2 and not retired returning number, spare`,
     numbers,
   );

@@ -6,6 +6,7 @@
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { isOutOfService } from '../../postgres/classify.ts';
+import { deadlineIn, within } from '../../postgres/deadline.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
@@ -22,6 +23,7 @@ const settings: ControlSettings = {
   snapshotThreshold: raftNodeDefaults.snapshotThreshold,
 };
 const firstElectionMs = 200;
+const withdrawnWithinMs = 1000;
 
 export class StandIns {
   readonly #connections: ControlConnections;
@@ -77,7 +79,17 @@ export class StandIns {
   }
 
   async stop(): Promise<void> {
+    const leaders = this.#nodes.filter(({ name }) => this.#members.get(name)?.raft.isLeader === true);
     await Promise.all([...this.#members.values()].map((member) => member.stop()));
     this.#members.clear();
+    await Promise.all(leaders.map((node) => this.#withdrawClaim(node)));
+  }
+
+  /** Otherwise the next member of the node would seem to lead, from taking the lock until its first report. */
+  async #withdrawClaim(node: NodeAddress): Promise<void> {
+    const withdrawn = this.#connections.ifOpen(node)?.query('update pgquorum.topology set leader = null');
+    // A failure must not fail the decision. The first report of the next member corrects the claim too.
+    if (withdrawn !== undefined)
+      await within(deadlineIn(withdrawnWithinMs), withdrawn).catch(() => undefined);
   }
 }

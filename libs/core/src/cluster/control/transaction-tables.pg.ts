@@ -18,27 +18,27 @@ const storeSql = (isGone: string): string => `with moved as (
     returning set_config('synchronous_commit', 'off', true)
   ), given as (
     select * from jsonb_to_recordset($2) g(id uuid, index bigint, "isCommitted" boolean, reason text, key jsonb,
-      parts jsonb, "isFinished" boolean)
+      parts jsonb, "redoAnswer" text, "isFinished" boolean)
     where exists (select from moved)
   ), gone as (
     delete from pgquorum.transaction_decision d where d.id ${isGone} and exists (select from moved)
   ), gone_parts as (
     delete from pgquorum.transaction_part p where p.id ${isGone} and exists (select from moved)
   ), finished as (
-    update pgquorum.transaction_decision d set is_finished = true, finished_at = clock_timestamp()
+    update pgquorum.transaction_decision d set is_finished = true, finished_index = $1
     where d.id = any ($3::uuid[]) and not d.is_finished and exists (select from moved)
   ), finished_parts as (
     update pgquorum.transaction_part p set is_finished = true
     where p.id = any ($3::uuid[]) and exists (select from moved)
   ), put as (
     insert into pgquorum.transaction_decision as d
-      (id, index, is_committed, reason, request, body_hash, is_finished, finished_at)
+      (id, index, is_committed, reason, request, body_hash, is_finished, finished_index, redo_answer)
     select g.id, g.index, g."isCommitted", g.reason, (g.key ->> 'request')::uuid, g.key ->> 'bodyHash', g."isFinished",
-      case when g."isFinished" then clock_timestamp() end
+      case when g."isFinished" then $1 end, g."redoAnswer"
     from given g
     on conflict (id) do update set index = excluded.index, is_committed = excluded.is_committed,
       reason = excluded.reason, is_finished = excluded.is_finished,
-      finished_at = case when excluded.is_finished then coalesce(d.finished_at, excluded.finished_at) end
+      finished_index = case when excluded.is_finished then coalesce(d.finished_index, excluded.finished_index) end
   )
   insert into pgquorum.transaction_part (id, node, collection, origin, shards, states, is_finished)
   select g.id, p.node, p.collection, p.origin, p.shards, p.states, g."isFinished"
@@ -61,11 +61,13 @@ const readSql = `select d.id, d.index::float8 as index, d.is_committed as "isCom
     (select coalesce(json_agg(p), '[]') from (
       select p.node, p.origin, p.collection, p.shards, p.states from pgquorum.transaction_part p
       where p.id = d.id and d.is_committed) p) as parts,
-    d.is_finished as "isFinished"
+    d.redo_answer as "redoAnswer", d.is_finished as "isFinished"
   from pgquorum.transaction_decision d order by d.index`;
 
-export const readAllDecisions = async (client: Client): Promise<TransactionDecision[]> =>
-  (await client.query<TransactionDecision>(readSql)).rows;
+export async function readAllDecisions(client: Client): Promise<TransactionDecision[]> {
+  const { rows } = await client.query<TransactionDecision>(readSql);
+  return rows.map(({ redoAnswer, ...decision }) => ({ ...decision, ...(redoAnswer && { redoAnswer }) }));
+}
 
 /**
  * Stores the changes of the command at `index`, unless the node has them already. The node must have all earlier

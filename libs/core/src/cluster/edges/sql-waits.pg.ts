@@ -4,8 +4,9 @@
  *
  * Each calling session draws a ticket from a sequence. The loop works in rounds. A round reads the last ticket that was
  * drawn, and then the WAL position. Invariant: this position covers the commits of all sessions up to that ticket. A
- * peer counts towards the consistency level if it has applied the log up to that position, has left no change of this
- * node unapplied, and has flushed its WAL afterwards.
+ * peer counts towards the consistency level if it has read the log up to that position, has all values of these
+ * changes, and has flushed its WAL afterwards. The changes may be parked or dead letters: the peer passes them on if
+ * this node is lost (replication/copy/set-aside.pg.ts).
  *
  * The query to a peer travels at the same time as the replicated commit, and waits on the peer until that commit is
  * applied. So a call takes one round trip. A waiting session asks again four times a second, so nothing here is
@@ -82,9 +83,9 @@ const roundSql = `with taken as materialized (
  * Waits on a peer for a position. It also compares the publications, because an edge takes some seconds to notice that
  * the publications of its origin were created again.
  */
-const repeatedQuerySql = `select a.applied, coalesce(a.problem, (select 'has missed changes' from pgquorum.source s
-    where s.origin = $1 and s.log = 'wal' and s.publication <> $4)) as problem
-  from pgquorum.await_position($1::bigint, $2, $3, ${queries.waitMs}) a`;
+const repeatedQuerySql = `select a.stored, a.problem, exists (select from pgquorum.source s
+    where s.origin = $1 and s.log = 'wal' and s.publication <> $4) as "hasMissed"
+  from pgquorum.await_stored($1::bigint, $2, $3, $5, ${queries.waitMs}) a`;
 /** Runs on the peer after the wait: flushes its WAL, and returns the index of its topology. */
 const flushedSql = `select t.index::float8, (select count(*) from (${flushIfBehindSql}) f) from pgquorum.topology t`;
 
@@ -98,6 +99,13 @@ interface Begun {
   readonly edgesIndex: number;
   readonly index: number;
   readonly publication: number | null;
+  readonly problem: string | null;
+}
+
+interface PeerAnswer {
+  /** The position that the peer has on disk, and the index of its topology. */
+  readonly reached?: { readonly position: bigint; readonly index: number };
+  /** With a problem, the position may still be enough for earlier rounds. */
   readonly problem: string | null;
 }
 
@@ -211,14 +219,14 @@ class SqlWaits implements AsyncDisposable {
     peer.queries += 1;
     const answer = await this.#query(peer, round, begun).finally(() => (peer.queries -= 1));
     if (this.#isDisposed) return;
-    if ('problem' in answer) peer.pausedUntilMs = monotonicMs() + retryPauseMs;
-    else {
-      await this.#learnTopology(answer.index);
-      this.#tickets.heard(name, answer);
+    const { reached } = answer;
+    if (answer.problem !== null) peer.pausedUntilMs = monotonicMs() + retryPauseMs;
+    if (reached !== undefined) {
+      await this.#learnTopology(reached.index);
+      this.#tickets.heard(name, reached);
       await this.#answer();
     }
-    const problem =
-      'problem' in answer ? answer.problem : answer.position < round.position ? 'is behind' : null;
+    const problem = answer.problem ?? (reached?.position === round.position ? null : 'is behind');
     if (problem !== null) await this.#onOwn('problem', problemSql, [name, this.#lastTicket, problem]);
     else if (peer.hasProblem)
       await this.#onOwn('no problem', 'delete from pgquorum.wait_problem where node = $1', [name]);
@@ -228,8 +236,8 @@ class SqlWaits implements AsyncDisposable {
   async #query(
     peer: Peer,
     { position }: Round,
-    { edgesIndex, publication }: Begun,
-  ): Promise<{ position: bigint; index: number } | { problem: string }> {
+    { edgesIndex, publication, index }: Begun,
+  ): Promise<PeerAnswer> {
     const { name, number } = this.#options.node;
     try {
       const client = await this.#connections.on(peer.node.address);
@@ -238,19 +246,21 @@ class SqlWaits implements AsyncDisposable {
       // Three transactions, but one round trip.
       const [, [found], [flushed]] = await awaitAll([
         expedites ? rowsOf(client, 'expedite', expediteSql, [[name]]) : undefined,
-        rowsOf<{ applied: string; problem: string | null }>(client, 'query', repeatedQuerySql, [
-          number,
-          String(position),
-          edgesIndex,
-          publication,
-        ]),
+        rowsOf<{ stored: string | null; problem: string | null; hasMissed: boolean }>(
+          client,
+          'query',
+          repeatedQuerySql,
+          [number, String(position), edgesIndex, publication, index],
+        ),
         rowsOf<{ index: number }>(client, 'flushed', flushedSql, []),
       ]);
-      const { applied, problem } = found!;
-      if (problem !== null) return { problem };
+      const { stored, problem, hasMissed } = found!;
+      if (stored === null) return { problem };
+      if (hasMissed) return { problem: 'has missed changes' };
       // A peer that knows of no edge from this node answers with the greatest possible position. So limit the answer to
       // the position of this round.
-      return { position: BigInt(applied) < position ? BigInt(applied) : position, index: flushed!.index };
+      const reached = BigInt(stored) < position ? BigInt(stored) : position;
+      return { reached: { position: reached, index: flushed!.index }, problem };
     } catch (cause) {
       if (!isDatabaseError(cause)) throw cause;
       return { problem: `does not answer (${connectionProblem(cause)})` };

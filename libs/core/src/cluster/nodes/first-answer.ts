@@ -43,9 +43,11 @@ const graceMs = 500;
 export async function firstAnswer<T>(attempts: TwoAttempts<T>): Promise<FirstAnswer<T>> {
   const { deadline, lateAfterMs, second } = attempts;
   const over = new AbortController();
-  const signal =
-    deadline.signal === undefined ? over.signal : AbortSignal.any([deadline.signal, over.signal]);
-  const bounded = { ...deadline, signal };
+  // With `AbortSignal.any`, the whole request would stay in memory until the next full garbage collection.
+  const passOn = (): void => over.abort(deadline.signal!.reason);
+  if (deadline.signal?.aborted === true) passOn();
+  deadline.signal?.addEventListener('abort', passOn);
+  const bounded = { ...deadline, signal: over.signal };
   let askedTwice = false;
   let timer: Timer | undefined;
   const ofFirst = attempts.first(bounded).then((answer) => ({ answer, from: 'first' as const }));
@@ -70,6 +72,8 @@ export async function firstAnswer<T>(attempts: TwoAttempts<T>): Promise<FirstAns
     throw (cause as AggregateError).errors[0];
   } finally {
     clearTimer(timer);
+    // A gRPC call aborts its signal also when it has succeeded. That must not cut off the slower attempt.
+    deadline.signal?.removeEventListener('abort', passOn);
     if (askedTwice) {
       const cutting = setTimer(() => over.abort(), graceMs);
       void Promise.allSettled([ofFirst, ofSecond]).then(() => clearTimer(cutting));

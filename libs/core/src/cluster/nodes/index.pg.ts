@@ -4,3 +4,4 @@ export { askEach, onFirst, type Node } from './node.pg.ts';
 export { Nodes } from './nodes.pg.ts';
 export { nodeStateSql, type NodeState } from './probe.pg.ts';
 export { isKnownSql, repeatedQuerySql, RepeatedQuery } from './repeated-query.pg.ts';
+export { endOversleptSessions, resetFutureTimes } from './future-times.pg.ts';

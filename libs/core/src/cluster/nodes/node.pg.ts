@@ -118,6 +118,8 @@ export interface NodeOptions {
   readonly isUnwatched?: () => boolean;
   /** Called for each request, and if a probe fails or finds a change. */
   readonly onActivity?: () => void;
+  /** Called when a probe has read the clock of the node. */
+  readonly onClock?: (sample: TimedSample) => void;
   /** Called for each answer to a probe. `wasAway`: before this probe, the node did not answer or could not write. */
   readonly onAnswer: (
     node: Node,
@@ -666,6 +668,7 @@ export class Node implements RoutedNode, StatusSession {
       });
     const atMs = monotonicMs();
     this.#clock = { ...takeSample(answer.nowMs, toWallClockMs(beganMs), toWallClockMs(atMs)), atMs };
+    this.#options.onClock?.(this.#clock);
     this.#problem = null;
     this.#breaker.answered({ atMs, tookMs: atMs - beganMs });
     if (this.#breaker.rejectsRequests) this.#cutInflight();

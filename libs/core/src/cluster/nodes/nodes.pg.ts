@@ -6,7 +6,7 @@ import { tableChanged } from '../../collections/changed-table.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
 import { programVersions, tooOld } from '../../platform/config/versions.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs } from '../../platform/runtime.ts';
+import { followClock, monotonicMs } from '../../platform/runtime.ts';
 import type { ClusterNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { within, type Deadline } from '../../postgres/deadline.ts';
 import { edgeBetween } from '../topology/edges.ts';
@@ -27,6 +27,7 @@ import { Node, idleAfterMs, type KnownNode, type NodeOptions } from './node.pg.t
 import type { ProbeAnswer } from './probe.pg.ts';
 import { Revisions, type Committed } from './revisions.ts';
 import { inOrderOf, type RoutedNodes } from './routed-node.ts';
+import { ClusterClock } from '../../platform/cluster-clock.ts';
 
 export interface NodesOptions {
   /** Connections to each node, without those for probes and status. */
@@ -52,13 +53,19 @@ export interface NodesOptions {
   readonly waiting?: readonly WaitingNode[];
   /** The topology from which the caller has taken the nodes. */
   readonly topology?: NodeTopology;
+  /** The clock to feed, if these nodes replace others. */
+  readonly clock?: ClusterClock;
   /** Called if the cluster has a version that this program does not know. All nodes then count as down. */
   readonly onTooOld?: (cause: PgquorumError) => void;
 }
 
 const firstProbeMs = 500;
+/** The clock of a silent node counts for this long. It must not outvote a correction of the other clocks for ever. */
+const clockVotesMs = 600_000;
 
 export class Nodes implements RoutedNodes<Node> {
+  readonly clock: ClusterClock;
+  readonly #following: Disposable;
   #all: readonly Node[];
   #byName: ReadonlyMap<string, Node>;
   readonly #options: NodesOptions;
@@ -81,6 +88,8 @@ export class Nodes implements RoutedNodes<Node> {
 
   constructor(nodes: readonly ClusterNode[], options: NodesOptions) {
     this.#options = options;
+    this.clock = options.clock ?? new ClusterClock();
+    this.#following = followClock(this.clock);
     this.waiting = options.waiting ?? [];
     this.#topology = this.#followed = options.topology ?? noTopology;
     this.#all = nodes.map((node) => this.#open({ joining: false, ...node }));
@@ -100,6 +109,15 @@ export class Nodes implements RoutedNodes<Node> {
       idleMs: () => monotonicMs() - this.#activeAtMs,
       isUnwatched: () => this.#options.watches?.(node.name, this.#topology) === false,
       onActivity: () => this.#noteActivity(),
+      onClock: (sample) => {
+        // A dormant node is not probed, so its reading would not show that its clock was corrected.
+        const probed = this.#all.filter(({ isDormant }) => !isDormant);
+        const readings = probed.map(
+          ({ name, clock }) =>
+            [name, clock !== null && sample.atMs - clock.atMs < clockVotesMs ? clock : null] as const,
+        );
+        this.clock.note(new Map(readings), sample, sample.atMs);
+      },
       onAnswer: (from, answer, { wasAway, askedAtMs, hasPositions }) => {
         if (!this.#all.includes(from)) return;
         if (answer.isClosed || isRemovedNumber(this.#topology, answer.number))
@@ -360,6 +378,7 @@ export class Nodes implements RoutedNodes<Node> {
   }
 
   async close(): Promise<void> {
+    this.#following[Symbol.dispose]();
     await Promise.all([...this.#all.map((node) => node.close()), ...this.#closing]);
   }
 }

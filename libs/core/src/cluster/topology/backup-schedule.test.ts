@@ -32,6 +32,7 @@ const failed = (failure: Partial<BackupFailure>): BackupRuns => ({
     detail: '',
     since: at(dayMs),
     at: at(dayMs),
+    schedule: daily.since,
     runs: 1,
     ...failure,
   },
@@ -60,6 +61,12 @@ test.each<[Partial<BackupFailure>, boolean, number]>([
     expect(nextRunAtMs(daily, failed(failure), isNeeded)).toBe(dayMs + pauseMs);
   },
 );
+
+test('a run that is dated in the future does not stop the schedule', () => {
+  const nowMs = -365 * dayMs;
+  for (const runs of [noBackupRuns, made, failed({})]) expect(beginsAt(nowMs, daily, runs, false)).toBe(true);
+  expect(beginsAt(minuteMs, daily, made, false)).toBe(false);
+});
 
 test('setting the schedule again ends the pause after a failure', () => {
   expect(nextRunAtMs({ ...daily, since: at(dayMs + 1) }, failed({ runs: 50 }))).toBe(dayMs + 1);

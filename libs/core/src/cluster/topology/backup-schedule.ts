@@ -67,6 +67,8 @@ export interface BackupFailure {
   /** The time of the first failure since the last success. */
   readonly since: string;
   readonly at: string;
+  /** The `since` of the schedule whose run has failed. */
+  readonly schedule: string;
   /** How many runs of one schedule have failed in a row. It is 0 while the job of the first run is still retrying. */
   readonly runs: number;
 }
@@ -102,9 +104,16 @@ const hourMs = 3_600_000;
 export const regularAtMs = ({ everyMs, target, since }: BackupSchedule, { last }: BackupRuns): number =>
   last?.target === target ? Date.parse(last.startedAt) + everyMs : Date.parse(since);
 
+/** Whether the time has come. No pause is longer than the interval, so a time beyond that is from a wrong clock. */
+const hasCome = (atMs: number, nowMs: number, { everyMs }: BackupSchedule): boolean =>
+  nowMs >= atMs || atMs > nowMs + everyMs + 60_000;
+
+export const isRegularDue = (nowMs: number, schedule: BackupSchedule, runs: BackupRuns): boolean =>
+  hasCome(regularAtMs(schedule, runs), nowMs, schedule);
+
 /** How many runs in a row have failed since the schedule was set. Earlier failures must not delay its retries. */
 export const failedRunsOf = ({ since }: BackupSchedule, { failure }: BackupRuns): number =>
-  failure === null || failure.at < since ? 0 : failure.runs;
+  failure === null || failure.schedule !== since ? 0 : failure.runs;
 
 /** When the next run begins. `isNeeded`: the archive cannot go on without a new backup. */
 export function nextRunAtMs(schedule: BackupSchedule, runs: BackupRuns, isNeeded = false): number {
@@ -112,7 +121,7 @@ export function nextRunAtMs(schedule: BackupSchedule, runs: BackupRuns, isNeeded
   const { everyMs, since } = schedule;
   if (failure === null) return isNeeded ? 0 : regularAtMs(schedule, runs);
   // Setting the schedule again retries at once. An operator does that after removing the cause of the failure.
-  if (failure.at < since) return Date.parse(since);
+  if (failure.schedule !== since) return Date.parse(since);
   if (failure.code === 'node_unreachable' && failure.runs === 1) return Date.parse(failure.at);
   // Another backup does not help if an operator has cancelled this one, or if the server cannot verify any.
   const isBad = ['backup_damaged', 'backup_file_missing'].includes(failure.code);
@@ -137,7 +146,7 @@ export function beginsAt(
   isNeeded: boolean,
 ): boolean {
   const { running, failure } = runs;
-  if (nowMs < nextRunAtMs(schedule, runs, isNeeded)) return false;
+  if (!hasCome(nextRunAtMs(schedule, runs, isNeeded), nowMs, schedule)) return false;
   if (running === null) return true;
   const isAwaited = failure !== null || nowMs > overdueAtMs(schedule, runs);
   return isNeeded && running.step === 'verify' && !isAwaited;

@@ -14,6 +14,7 @@ export {
   nextRunAtMs,
   noBackupRuns,
   overdueAtMs,
+  isRegularDue,
   regularAtMs,
   settingSql,
   type BackupFailure,

@@ -45,6 +45,8 @@ export interface CommitCommand {
   readonly key: TransactionKey | null;
   readonly parts: readonly TransactionPart[];
   readonly leases: readonly NeededLease[];
+  /** A redo stores it for a repeated commit (data/transactions/outcome.ts). */
+  readonly redoAnswer?: string;
 }
 
 export interface AbortCommand {
@@ -77,6 +79,7 @@ export interface TransactionDecision {
   readonly key: TransactionKey | null;
   /** Empty if the transaction was aborted. */
   readonly parts: readonly TransactionPart[];
+  readonly redoAnswer?: string;
   readonly isFinished: boolean;
 }
 
@@ -145,9 +148,10 @@ export class TransactionDecisions {
   ): TransactionDecision {
     const common = { id: command.id, index, isFinished: false };
     const reason = command.kind === 'abort-transaction' ? command.reason : this.#obstacle(command, cluster);
-    return command.kind === 'commit-transaction' && reason === null
-      ? { ...common, isCommitted: true, reason, key: command.key, parts: command.parts }
-      : { ...common, isCommitted: false, reason, key: null, parts: [] };
+    if (command.kind === 'abort-transaction' || reason !== null)
+      return { ...common, isCommitted: false, reason, key: null, parts: [] };
+    const { key, parts, redoAnswer } = command;
+    return { ...common, isCommitted: true, reason, key, parts, ...(redoAnswer && { redoAnswer }) };
   }
 
   /** Why the transaction must not commit at this place in the log. */

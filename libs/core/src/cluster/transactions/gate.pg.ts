@@ -49,7 +49,7 @@ const closeSql = `update pgquorum.transaction_gate g
   returning g.closed_until::text as until`;
 
 /** Opens only the gates that this process has closed. If another process closed them later, `closed_until` differs. */
-const openSql = `update pgquorum.transaction_gate g set closed_until = clock_timestamp()
+const openSql = `update pgquorum.transaction_gate g set closed_until = '-infinity'
   where ${ofGates} and g.closed_until = $3`;
 
 const sealSql = `update pgquorum.transaction_gate g

@@ -1,5 +1,6 @@
 /** Deletes old rows of pgquorum.transaction_marker. A marker records the outcome of a transaction's part on a node. */
 import type pg from 'pg';
+import { expiryNowSql } from '../../postgres/expiry.ts';
 
 const rowsPerStep = 5000;
 
@@ -8,9 +9,9 @@ const rowsPerStep = 5000;
  * lost. A node that has not caught up with the Raft log since its server started may lack decisions, so it keeps all
  * markers.
  */
-const pruneSql = `delete from pgquorum.transaction_marker where ctid = any (array(
+const pruneSql = (): string => `delete from pgquorum.transaction_marker where ctid = any (array(
     select m.ctid from pgquorum.transaction_marker m
-    where m.expires_at < statement_timestamp()
+    where m.expires_at < ${expiryNowSql()}
       and not exists (select from pgquorum.transaction_decision d where d.id = m.id)
       and exists (select from pgquorum.topology t where t.current_since = pg_postmaster_start_time())
     order by m.expires_at limit ${rowsPerStep}))`;
@@ -18,7 +19,7 @@ const pruneSql = `delete from pgquorum.transaction_marker where ctid = any (arra
 /** Returns the number of deleted markers. */
 export async function pruneMarkers(client: Pick<pg.ClientBase, 'query'>): Promise<number> {
   for (let gone = 0; ;) {
-    const step = (await client.query(pruneSql)).rowCount ?? 0;
+    const step = (await client.query(pruneSql())).rowCount ?? 0;
     gone += step;
     if (step < rowsPerStep) return gone;
   }

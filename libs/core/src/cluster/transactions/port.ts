@@ -91,8 +91,8 @@ export interface Decided {
   readonly id: string;
   readonly index: number;
   readonly ageMs: number;
-  /** The time since the second phase was finished. Null until then. */
-  readonly finishedForMs: number | null;
+  /** The log index at which the second phase was finished. Null until then. */
+  readonly finishedIndex: number | null;
   /** Empty if the transaction was aborted. */
   readonly parts: readonly DecidedPart[];
 }
@@ -100,10 +100,10 @@ export interface Decided {
 export interface WantedDecisions {
   readonly afterIndex: number;
   /**
-   * A finished decision is returned only if it has been finished for this long, or if one of its nodes may have lost
+   * A finished decision is returned only if it was finished up to this log index, or if one of its nodes may have lost
    * its part.
    */
-  readonly finishedForMs: number;
+  readonly expiredIndex: number;
   /** The nodes that answer. A finished part of any other node needs no work until that node is removed. */
   readonly reached: readonly string[];
   /** These nodes count as removed. */
@@ -120,8 +120,15 @@ export interface Holdings {
   readonly position: number;
   /** Origin -> how far this node has applied the WAL of that origin. An origin is missing during a resync. */
   readonly applied: Readonly<Record<number, number>>;
-  /** The collections that have changes which the node could not apply yet. */
-  readonly parked: readonly string[];
+  /**
+   * For each collection and origin: the LSN of the first change that the node could not apply yet. With the position 0,
+   * the collection may lack any change of any origin.
+   */
+  readonly parked: readonly {
+    readonly collection: string;
+    readonly origin: number;
+    readonly position: number;
+  }[];
   readonly traceOf: (part: PreparedPart) => Trace;
 }
 
@@ -129,6 +136,7 @@ export interface WriteSet {
   readonly part: DecidedPart;
   readonly request: string | null;
   readonly bodyHash: string | null;
+  readonly redoAnswer?: string | null;
   readonly states: readonly WriteChange[];
 }
 

@@ -53,25 +53,44 @@ export function runRecovery(options: RecoveryOptions, schedule: Schedule): Promi
   });
 }
 
+/** Tells the age of log indexes by the monotonic clock, because the clock of a node may jump. */
+class IndexAges {
+  /** The oldest comes first. */
+  readonly #seen: { readonly index: number; readonly atMs: number }[] = [];
+
+  /** Notes that the log has reached `index`. Returns an index that it had reached `ageMs` ago, or 0. */
+  advance(index: number, ageMs: number): number {
+    const nowMs = monotonicMs();
+    if (index !== this.#seen.at(-1)?.index) this.#seen.push({ index, atMs: nowMs });
+    const place = this.#seen.findLastIndex(({ atMs }) => atMs <= nowMs - ageMs);
+    if (place === -1) return 0;
+    this.#seen.splice(0, place);
+    return this.#seen[0]!.index;
+  }
+}
+
 class Closer {
+  readonly #ages = new IndexAges();
   /** By part: where the WAL of its node ended when the part was first seen committed there. */
   #positions = new Map<string, number>();
 
   async close(round: Round): Promise<void> {
     const forgetAfterMs = (await round.writeSetBytes()) > crowdedBytes ? crowdedKeptMs : keptMs;
+    const newestIndex = Math.max(0, ...[...round.overviews.values()].map(({ index }) => index));
+    const expiredIndex = this.#ages.advance(newestIndex, forgetAfterMs);
     const prepared = new Set(
       [...round.overviews.values()].flatMap((overview) => overview.prepared.map(({ id }) => id)),
     );
     const positions = new Map<string, number>();
-    for await (const page of round.pages(forgetAfterMs)) {
+    for await (const page of round.pages(expiredIndex)) {
       const finished: string[] = [];
       const forgotten: string[] = [];
-      for (const { id, parts, ageMs, finishedForMs } of page.decisions) {
+      for (const { id, parts, ageMs, finishedIndex } of page.decisions) {
         // An aborted transaction does not wait for nodes that are down. If such a node returns with a prepared part,
         // recovery aborts the transaction again.
         if (prepared.has(id) || !parts.every((part) => isThere(page, part))) continue;
-        if (finishedForMs !== null) {
-          if (finishedForMs >= forgetAfterMs) forgotten.push(id);
+        if (finishedIndex !== null) {
+          if (finishedIndex <= expiredIndex) forgotten.push(id);
           continue;
         }
         const isSpread = parts.map((part) => {
@@ -103,7 +122,12 @@ class Closer {
         replica.traceOf(part) === 'none' &&
         (name === part.node || edgeBetween(page.topology, name, part.node))
       ) {
-        const isParked = shares.some(({ collection }) => replica.parked.includes(collection));
+        // Later changes do not count, because a collection with hot rows may always have some that are parked.
+        const isParked = replica.parked.some(
+          (first) =>
+            shares.some(({ collection }) => collection === first.collection) &&
+            (first.position === 0 || (first.origin === number && first.position <= position)),
+        );
         if (isParked || (replica.applied[number] ?? 0) < position) lacking.lagging.push(name);
       }
     }

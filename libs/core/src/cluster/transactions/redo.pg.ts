@@ -19,15 +19,16 @@ import type { Topology } from '../topology/topology.ts';
 import { sharesOf, type DecidedPart, type Share } from './part-progress.ts';
 import { statesOf } from './write-set.ts';
 
-const writeSetSql = `select d.request, d.body_hash as "bodyHash", to_json(p.states) as states
+const writeSetSql = `select d.request, d.body_hash as "bodyHash", d.redo_answer as "redoAnswer",
+    to_json(p.states) as states
   from pgquorum.transaction_part p join pgquorum.transaction_decision d on d.id = p.id where p.id = $1 and p.node = $2`;
 
 /** Returns null if the decision was forgotten in the meantime. */
 export async function readWriteSet(client: pg.ClientBase, part: DecidedPart): Promise<WriteSet | null> {
-  const { rows } = await client.query<Pick<WriteSet, 'request' | 'bodyHash'> & { states: string[] }>(
-    writeSetSql,
-    [part.id, part.node],
-  );
+  const { rows } = await client.query<Omit<WriteSet, 'part' | 'states'> & { states: string[] }>(writeSetSql, [
+    part.id,
+    part.node,
+  ]);
   return rows[0] === undefined ? null : { ...rows[0], part, states: rows.flatMap(statesOf) };
 }
 
@@ -35,15 +36,14 @@ export async function readWriteSet(client: pg.ClientBase, part: DecidedPart): Pr
  * Writes the marker. It overwrites a marker that says "not committed", which may have been written when a client asked
  * for the outcome of the transaction.
  */
-const markSql = `insert into pgquorum.transaction_marker as m (id, node, is_committed, expires_at)
-  values ($1, $2, true, clock_timestamp() + interval '${markersKeptMs} ms')
-  on conflict (id, node) do update set is_committed = true, expires_at = excluded.expires_at where not m.is_committed`;
+const markSql = `insert into pgquorum.transaction_marker as m (id, node, is_committed, expires_at, redo_answer)
+  values ($1, $2, true, clock_timestamp() + interval '${markersKeptMs} ms', $3)
+  on conflict (id, node) do update
+  set is_committed = true, expires_at = excluded.expires_at, redo_answer = $3 where not m.is_committed`;
 
-/**
- * Records the idempotency key. The record stores no response for a retry, because the write set does not contain one.
- */
-const recordSql = `insert into pgquorum.request_record (request, kind, name, body_hash)
-  values ($1, 'commit', $2::text || ' redo', $3) on conflict do nothing`;
+/** Records the idempotency key. */
+const recordSql = `insert into pgquorum.request_record (request, kind, name, body_hash, content)
+  values ($1, 'commit', $2::text || ' redo', $3, $4) on conflict do nothing`;
 
 const lockTimeoutMs = 500;
 
@@ -83,15 +83,19 @@ export class Redoer implements AsyncDisposable {
    * Writes the marker, and checks that the node knows that it holds the shards. A node that does not know this yet
    * would skip their states, and must not get the marker.
    */
-  #mark({ client }: ApplySession, { part, request, bodyHash }: WriteSet, shares: readonly Share[]) {
+  #mark(
+    { client }: ApplySession,
+    { part, request, bodyHash, redoAnswer }: WriteSet,
+    shares: readonly Share[],
+  ) {
     return awaitAll([
       ...shares.flatMap(({ collection, shards, epochs }) =>
         epochs === null
           ? []
           : client.query('select pgquorum.check_holders($1, $2, $3)', [collection, shards, epochs]),
       ),
-      client.query(markSql, [part.id, part.node]),
-      request === null ? undefined : client.query(recordSql, [request, part.id, bodyHash]),
+      client.query(markSql, [part.id, part.node, redoAnswer]),
+      request === null ? undefined : client.query(recordSql, [request, part.id, bodyHash, redoAnswer]),
     ]);
   }
 

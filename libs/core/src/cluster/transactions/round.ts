@@ -156,12 +156,12 @@ export class Round {
    * Yields the decisions that may need work, oldest first. Redoes the lost parts of each page before it yields the
    * page.
    */
-  async *pages(finishedForMs: number): AsyncGenerator<Page> {
+  async *pages(expiredIndex: number): AsyncGenerator<Page> {
     const source = this.#source;
     if (source === undefined) return;
     const { replicas, gone, signal, only } = this.#options;
     const reached = [...this.overviews.keys()].map(({ name }) => name);
-    const wanted = { afterIndex: 0, finishedForMs, reached, gone: gone === undefined ? [] : [gone] };
+    const wanted = { afterIndex: 0, expiredIndex, reached, gone: gone === undefined ? [] : [gone] };
     await using redoer = replicas.openRedoer();
     for (let isMore = true; isMore && signal?.aborted !== true;) {
       const decisions = await this.#on(source).readDecisions(wanted, this.#deadlineFor(source));

@@ -102,7 +102,7 @@ class Settling {
     this.#index ??= Math.max(...[...round.overviews.values()].map(({ index }) => index));
     obstacles.push(...(await this.#stillPrepared(round, on)));
     const early = new Set([...this.#prepared.values()].flat());
-    for await (const { decisions, progress } of round.pages(Infinity))
+    for await (const { decisions, progress } of round.pages(-1))
       for (const { id, index, parts } of decisions) {
         if (index > this.#index && !early.has(id)) continue;
         for (const part of parts) {

@@ -26,6 +26,9 @@ import {
 import { preparedSql } from './prepared.pg.ts';
 import type { Evidence, Trace } from './part-progress.ts';
 
+/** At most this many parked changes of a collection are read, because a paused collection may have millions. */
+const parkedReadMax = 1000;
+
 type Client = Pick<pg.ClientBase, 'query'>;
 
 /** Asks the nodes that are up. Leaves out those that do not answer. */
@@ -34,12 +37,17 @@ export const askUp = <T>(
   ask: (client: pg.PoolClient) => Promise<T>,
 ): Promise<Map<Node, T>> => answersOf(nodes, askMs, (node, deadline) => node.run(deadline, ask));
 
+/** Negative after the clock was set back, until housekeeping resets the time. */
 const ageSql = (since: string): string => `date_part('epoch', clock_timestamp() - ${since}) * 1000`;
+
+/** A time in the future counts as old too. Otherwise a clock that was set back would keep a transaction in doubt. */
+const distanceSql = (since: string): string => `abs(${ageSql(since)})`;
 
 const overviewSql = `select t.transaction_index::float8 as index,
     exists (select from pgquorum.transaction_decision) as "hasDecisions",
     exists (select from pg_locks l where ${holdsLockSql(nodeLockKeySql(`'control'`))}) as "takesProposals",
-    (select coalesce(json_agg(json_build_object('id', p.id, 'node', p.node, 'ageMs', ${ageSql('p.prepared')})), '[]')
+    (select coalesce(json_agg(
+        json_build_object('id', p.id, 'node', p.node, 'ageMs', ${distanceSql('p.prepared')})), '[]')
       from ${preparedSql} p) as prepared
   from pgquorum.topology t`;
 
@@ -50,7 +58,7 @@ export const readOverview = async (client: Client): Promise<Overview> =>
 
 const evidenceSql = `select u.id,
     exists (select from pgquorum.transaction_marker m where m.id = u.id and m.is_committed) as "hasMarker",
-    (select json_build_object('isCommitted', d.is_committed, 'index', d.index, 'ageMs', ${ageSql('d.stored_at')})
+    (select json_build_object('isCommitted', d.is_committed, 'index', d.index, 'ageMs', ${distanceSql('d.stored_at')})
       from pgquorum.transaction_decision d where d.id = u.id) as decision
   from unnest($1::uuid[]) u(id)`;
 
@@ -71,7 +79,7 @@ const decisionsSql = `with present as materialized (
     where n.state not in ('removed', 'lost') and n.name <> all ($4)
   )
   select d.id, d.index::float8 as index, ${ageSql('d.stored_at')} as "ageMs",
-    ${ageSql('d.finished_at')} as "finishedForMs",
+    d.finished_index::float8 as "finishedIndex",
     (select coalesce(json_agg(p), '[]') from (
       select d.id, p.node, min(p.origin) as origin, d.is_finished as "isFinished",
         json_agg(json_build_object('collection', p.collection, 'shards', p.shards)) as collections
@@ -80,15 +88,15 @@ const decisionsSql = `with present as materialized (
     select * from pgquorum.transaction_decision d where d.index > $1 and (not d.is_finished
       or exists (select from pgquorum.transaction_part p
         where p.id = d.id and not exists (select from present n where n.name = p.node and n.number <= p.origin))
-      or ${ageSql('d.finished_at')} >= $2 and not exists (
+      or d.finished_index <= $2 and not exists (
         select from pgquorum.transaction_part p join present n on n.name = p.node
         where p.id = d.id and n.name <> all ($3)))
     order by d.index limit ${decisionsPerPage}
   ) d order by d.index`;
 
 export async function readDecisions(client: Client, wanted: WantedDecisions): Promise<Decided[]> {
-  const { afterIndex, finishedForMs, reached, gone } = wanted;
-  return (await client.query<Decided>(decisionsSql, [afterIndex, finishedForMs, reached, gone])).rows;
+  const { afterIndex, expiredIndex, reached, gone } = wanted;
+  return (await client.query<Decided>(decisionsSql, [afterIndex, expiredIndex, reached, gone])).rows;
 }
 
 export async function readWriteSetBytes(client: Client): Promise<number> {
@@ -105,8 +113,11 @@ const holdingsSql = `select n.number, ${confirmedSql} as "isConfirmed",
       select g.origin, (${reachedSql('g')})::float8 as reached
       from pgquorum.progress g join pgquorum.source s on s.origin = g.origin and s.log = g.log
       where s.log <> 'capture' and s.state = 'ready') p) as applied,
-    array(select c.name from pgquorum.collection c,
-      lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin limit 1) p) as parked,
+    (select coalesce(json_agg(f), '[]') from pgquorum.collection c, lateral (
+      select c.name as collection, p.origin,
+        case when sum(count(*)) over () < ${parkedReadMax} then min(coalesce(p.position, 0)) else 0 end as position
+      from (select * from pgquorum.parked k where k.collection = c.name order by k.origin limit ${parkedReadMax}) p
+      group by p.origin) f) as parked,
     (select coalesce(
         json_object_agg(m.id || m.node, case when m.answer is null then 'redone' else 'committed' end), '{}')
       from pgquorum.transaction_marker m where m.id = any ($1::uuid[]) and m.is_committed) as markers

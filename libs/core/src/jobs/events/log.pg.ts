@@ -6,14 +6,16 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { clockSpreadMs, wallClockMs } from '../../platform/runtime.ts';
 import type { EventId, EventPosition, EventType, StoredEvent } from './event.ts';
+import { expiryNowSql } from '../../postgres/expiry.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
 const rowsPerStep = 5000;
 /**
  * How far back a stream starts when it continues on another node. This must be more than the difference between the
- * nodes' clocks, and between the times at which they learn of an event.
+ * times at which the nodes learn of an event.
  */
 const overlapMs = 300_000;
 
@@ -57,16 +59,18 @@ export async function positionAfter(client: Client, id: EventId): Promise<EventP
 
 /**
  * The position at which a stream resumes after an event that another node has sent at `atMs`. It is `overlapMs` earlier
- * than that event, so the client gets some events twice.
+ * than that event, so the client gets some events twice. If clocks have differed, it is earlier by that much again. A
+ * time in the future says nothing about the age of the event, so then the client gets all stored events.
  */
 export async function positionSince(client: Client, atMs: number): Promise<EventPosition> {
-  const since = new Date(atMs - overlapMs);
+  const isFuture = atMs > wallClockMs() + overlapMs / 2;
+  const sinceMs = isFuture ? 0 : Math.max(0, atMs - overlapMs - clockSpreadMs());
   const { rows } = await client.query<{ held: boolean; xid: string | null; arrival: string | null }>(
     `select f.at < $1 as held, e.xid::text as xid, (e.arrival - 1)::text as arrival
      from pgquorum.event_forgotten f left join
-     lateral (select e.xid, e.arrival from pgquorum.event e where e.at >= $1 order by e.xid, e.arrival limit 1) e on
+     lateral (select e.xid, e.arrival from pgquorum.event e where e.at >= $2 order by e.xid, e.arrival limit 1) e on
      true`,
-    [since],
+    [new Date(atMs - overlapMs), new Date(sinceMs)],
   );
   const row = rows[0];
   if (row?.held !== true) throw expired();
@@ -128,7 +132,7 @@ export async function pruneEvents(client: Client, keptMs: number): Promise<numbe
     const step = await client.query(
       `with gone as (delete from pgquorum.event e
            where e.ctid = any(array(select o.ctid from pgquorum.event o
-           where o.at < statement_timestamp() - $1 * interval '1 millisecond' order by o.at limit ${rowsPerStep}))
+           where o.at < ${expiryNowSql()} - $1 * interval '1 millisecond' order by o.at limit ${rowsPerStep}))
            returning e.xid, e.arrival, e.at),
          last as (select g.xid, g.arrival from gone g order by g.xid desc, g.arrival desc limit 1),
          noted as (update pgquorum.event_forgotten f set xid = greatest(f.xid, l.xid),

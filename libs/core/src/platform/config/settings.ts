@@ -52,6 +52,8 @@ const setting = <T extends z.ZodType>(
 ): Setting<T> => ({ env, schema, fallback, about, ...extra });
 
 const MIB = 1024 * 1024;
+/** WebAssembly addresses only 4 GiB. */
+export const searchMemoryLimitBytes = 3584 * MIB;
 
 export const kafkaSecuritySettings = {
   kafkaTls: setting(
@@ -712,6 +714,13 @@ export const settingsTable = {
     12,
     'Largest number of connections from one gateway to one node, without those for transactions, leases and ' +
       'decisions.',
+  ),
+  searchMemoryBytesMax: setting(
+    'PGQUORUM_SEARCH_MEMORY_BYTES_MAX',
+    integer(MIB, searchMemoryLimitBytes),
+    256 * MIB,
+    'Memory of a gateway for the codes of all collections that it searches (docs/guides/search.md).',
+    { unit: 'bytes' },
   ),
   bodyBytesMax: setting(
     'PGQUORUM_BODY_BYTES_MAX',

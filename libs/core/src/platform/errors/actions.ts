@@ -56,6 +56,16 @@ export const actions = {
     harmless('Show the writers', ['writers', collection], 'listWriters', { collection }),
   collection: (name: string) =>
     harmless(`Show ${name}`, ['collections', 'show', name], 'getCollection', { name }),
+  useHnsw: (name: string) =>
+    harmless(
+      `Give ${name} the index hnsw`,
+      ['collections', 'change', name, '--index', 'hnsw'],
+      'changeCollection',
+      {
+        name,
+        index: { type: 'hnsw' },
+      },
+    ),
   attach: (name: string, table: string) =>
     harmless(`Attach ${table} again`, ['attach', table, '--as', name], 'attachTable', { name, table }),
   schemaChanges: () => harmless('Show the schema changes', ['schema-changes'], 'getSchemaChanges'),

@@ -729,6 +729,15 @@ export const errorCodes = {
     'The transaction is already committed',
     'It cannot be continued or rolled back. Begin a new transaction.',
   ),
+  patch_contested: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The transaction is committed, but one of its patches may lose',
+    'Another node has patched the same row at the same time, usually because a node or a link has failed. Do not ' +
+      'repeat the transaction. Send each of its patched rows a patch with empty metadata at quorum, which ' +
+      'decides the race. Then read the rows, and write the missing fields again.',
+  ),
   transaction_too_large: entry(
     413,
     'RESOURCE_EXHAUSTED',
@@ -751,6 +760,14 @@ export const errorCodes = {
     false,
     'A condition of the transaction does not hold',
     'The transaction was rolled back. Read the row again before you begin another one.',
+  ),
+  write_not_repeatable: entry(
+    409,
+    'ABORTED',
+    false,
+    'A second write would make a trigger count twice',
+    'The first write may be committed, and may have lost a conflict. Read the row. If it lacks your change, send a ' +
+      'request with a new Idempotency-Key, which counts as another write.',
   ),
   write_outcome_unknown: entry(
     504,

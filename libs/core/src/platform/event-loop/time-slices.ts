@@ -5,14 +5,18 @@
 import { setImmediate as nextRound } from 'node:timers/promises';
 import { monotonicMs } from '../runtime.ts';
 
-const sliceMs = 15;
 let last: Promise<void> = Promise.resolve();
 
 export class TimeSlice {
+  readonly #sliceMs: number;
   #beganMs = monotonicMs();
 
+  constructor(sliceMs = 15) {
+    this.#sliceMs = sliceMs;
+  }
+
   get isOver(): boolean {
-    return monotonicMs() - this.#beganMs > sliceMs;
+    return monotonicMs() - this.#beganMs > this.#sliceMs;
   }
 
   async next(): Promise<void> {

@@ -38,7 +38,8 @@ export class JsonText<T = unknown> {
 }
 
 /** Like `JSON.stringify`, but copies each `JsonText` into the result without parsing it. */
-export const writeJson = (value: unknown): string => jsonParts(value).join('');
+export const writeJson = (value: unknown): string =>
+  value instanceof JsonText ? value.text : jsonParts(value).join('');
 
 /** Like `writeJson`, but returns the text in parts, so that a large answer need not become one string. */
 export function jsonParts(value: unknown): string[] {
