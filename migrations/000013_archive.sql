@@ -44,9 +44,20 @@ comment on column pgquorum.archive.received is 'The last value of pgquorum.heart
 -- edge stores its position only after it has applied the changes before it, or stored them as parked changes or dead
 -- letters. A state that was copied, or is still to be copied, has no commit time. In that case the result stays as it
 -- was at the previous heartbeat.
-create function pgquorum.received(previous jsonb) returns jsonb
+--
+-- The result is by the clock of the cluster. clock_errors maps the nodes with a wrong clock to how far it is ahead. A
+-- commit time that is still in the future after this correction proves nothing, and counts as none. sent_ms is null
+-- while the replicator does not know the clocks.
+create function pgquorum.received(previous jsonb, sent_ms numeric, clock_errors jsonb) returns jsonb
   language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off as $$
+declare
+  error_ms constant numeric := coalesce(case when sent_ms is null then previous ->> 'clockErrorMs'
+    else clock_errors ->> (select n.name from pgquorum.node n) end::numeric, 0);
+  now_ms numeric := ceil(extract(epoch from clock_timestamp()) * 1000) - error_ms;
+  -- Two clocks that count as right can be this far apart.
+  apart_ms constant numeric := 5000;
 begin
+  if abs(now_ms - sent_ms) > apart_ms then now_ms := sent_ms; end if;
   return (
     with recursive parked as (
       (select p.collection, p.origin, p.commit_time as at from pgquorum.parked p
@@ -77,19 +88,29 @@ begin
       union all
       select u.origin, u.collection, 'missed', null from pgquorum.pause u where u.missed
     ), timed as (
-      select o.name, f.collection, f.obstacle, coalesce(floor(extract(epoch from f.at) * 1000), (
+      select o.name, f.collection, f.obstacle, coalesce(case when c.ms <= now_ms + apart_ms then c.ms end, (
           select (e ->> case when f.collection is null then 'readMs' else 'appliedMs' end)::numeric
           from jsonb_array_elements(previous -> 'origins') e where e ->> 'origin' = o.name
         ), (previous ->> 'atMs')::numeric, 0) as ms
       from facts f left join pgquorum.member m on m.number = f.origin,
-        coalesce(m.name, 'node ' || f.origin) o(name)
-    ), clock as (
-      select ceil(extract(epoch from clock_timestamp()) * 1000) as ms
+        coalesce(m.name, 'node ' || f.origin) o(name),
+        floor(extract(epoch from f.at) * 1000 - coalesce((clock_errors ->> o.name)::numeric, 0)) c(ms)
+    ), covered as (
+      select a.backup, l.names, case when l.names = '{}' then least(now_ms, (select min(t.ms) from timed t))
+        else coalesce((previous -> 'backups' -> a.backup ->> 'coveredMs')::numeric,
+          floor(extract(epoch from a.first_at) * 1000)) end as ms
+      from pgquorum.archive a cross join lateral (
+        select array(select c.name from pgquorum.collection c
+          except select jsonb_object_keys(a.fingerprints -> 'collections') order by 1 limit 10)) l(names)
+      where a.fingerprints is not null and a.ended is null
     )
-    select jsonb_build_object('atMs', (select c.ms from clock c), 'origins', coalesce(jsonb_agg(x.origin), '[]'))
+    select jsonb_build_object('atMs', now_ms, 'sentMs', coalesce(sent_ms, (previous ->> 'sentMs')::numeric, 0),
+      'clockErrorMs', error_ms, 'origins', coalesce(jsonb_agg(x.origin), '[]'),
+      'backups', (select jsonb_object_agg(c.backup, jsonb_build_object('lacks', c.names, 'coveredMs', c.ms))
+        from covered c))
     from (
       select jsonb_build_object('origin', t.name, 'appliedMs', min(t.ms),
-        'readMs', coalesce(min(t.ms) filter (where t.collection is null), (select c.ms from clock c)),
+        'readMs', coalesce(min(t.ms) filter (where t.collection is null), now_ms),
         'obstacle', (array_agg(t.obstacle order by t.ms, t.collection nulls last))[1],
         -- Heartbeats go to all peers, so they must stay small.
         'collections', case when count(distinct t.collection) <= 10
@@ -100,6 +121,7 @@ begin
   );
 end
 $$;
-comment on function pgquorum.received(jsonb) is
-  'For each origin: up to which time this node has all its writes, and what it has not applied.';
-revoke execute on function pgquorum.received(jsonb) from public;
+comment on function pgquorum.received(jsonb, numeric, jsonb) is
+  'For each origin: up to which time this node has all its writes, and what it has not applied. For each backup'
+  ' with an archive: the collections that it lacks.';
+revoke execute on function pgquorum.received(jsonb, numeric, jsonb) from public;

@@ -201,8 +201,8 @@ test('a node that lacks an archived commit, as after a restore, adds nothing to 
   await using archiving = await Archiving.open();
   const backup = await running(archiving);
   await archiving.stop();
-  const { to: from, timeMs } = (await listArchive(backup)).at(-1)!;
-  const ofOtherHistory = { from, to: { position: from.position + 1n, rows: 0 }, timeMs };
+  const { to: from, timeMs, commitUs } = (await listArchive(backup)).at(-1)!;
+  const ofOtherHistory = { from, to: { position: from.position + 1n, rows: 0 }, timeMs, commitUs };
   await backup.target.write(fileName(archiveFolder(backup.backup, 'n1'), ofOtherHistory), '');
   const files = await listArchive(backup);
   await archiving.query(insert('other'));

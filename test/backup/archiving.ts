@@ -22,7 +22,8 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { Sessions } from '#core/postgres/sessions.pg.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
-import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
+import { ClusterClock } from '#core/platform/cluster-clock.ts';
 
 export interface TestBackup extends ArchiveSource {
   readonly schema: string;
@@ -58,8 +59,10 @@ export class Archiving implements AsyncDisposable {
   readonly #logger = listeningLogger().logger;
   #running: { readonly abort: AbortController; readonly done: Promise<unknown> } | null = null;
 
-  static async open(count = 1): Promise<Archiving> {
-    const archiving = new Archiving(await startCluster({ count, collections: ['docs'], started: 'nodes' }));
+  static async open(count = 1, servers?: ClusterOptions['servers']): Promise<Archiving> {
+    const archiving = new Archiving(
+      await startCluster({ count, servers, collections: ['docs'], started: 'nodes' }),
+    );
     await archiving.schedule(true);
     return archiving;
   }
@@ -92,9 +95,12 @@ export class Archiving implements AsyncDisposable {
     const abort = new AbortController();
     const schedule = { everyMs: 50, signal: abort.signal };
     const options = { node: this.#node, settings: this.settings, logger: this.#logger, fileBytes };
+    const clock = new ClusterClock();
+    const right = { offsetMs: 0, roundTripMs: 0 };
+    clock.note(new Map([[this.#node.name, right]]), right, 0);
     const done = Promise.all([
       runArchives(options, schedule),
-      runHeartbeat(this.#node.address, 50, schedule),
+      runHeartbeat(this.#node.address, 50, schedule, clock),
     ]);
     this.#running = { abort, done };
   }

@@ -107,7 +107,13 @@ test('the writes of a node that may hold shards and is not archived count only u
     obstacle: null,
     collections: null,
   });
-  const received: Received = { atMs: 1000, origins: [from('n2'), from('n3')] };
+  const received: Received = {
+    atMs: 1000,
+    sentMs: 1000,
+    clockErrorMs: 0,
+    backups: null,
+    origins: [from('n2'), from('n3')],
+  };
   expect(limitsOf('n1', received, { nodes: ['n1', 'n2'], inPartsSinceMs: 500 })).toEqual([
     { node: 'n1', origin: 'n3', completeMs: 500, obstacle: 'not_archived' },
   ]);

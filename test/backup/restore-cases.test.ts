@@ -422,6 +422,8 @@ test('a moment has the transactions before it, also rows that a constraint of th
   expect(await lines(cluster, 0, 'table first')).toEqual([]);
   const newest = await lines(cluster, 0, 'table docs');
   await dropCollection({ nodes: cluster.addresses(), name: 'docs' });
-  expect((await restoreInto(cluster, from)).warnings).toEqual([expect.stringContaining('single UNIQUE')]);
+  expect((await restoreInto(cluster, from, { collections: ['docs'] })).warnings).toEqual([
+    expect.stringContaining('single UNIQUE'),
+  ]);
   expect(await lines(cluster, 0, 'table docs')).toEqual(newest);
 });

@@ -178,3 +178,31 @@ test('a collection with tenants keeps its field and its constraint', async () =>
     });
   }
 });
+
+test('slots do not copy the rows of a created collection to disk', async () => {
+  await cluster.create('bulky');
+  await cluster.query(
+    0,
+    `insert into bulky select n, '[1,1,1]', jsonb_build_object('text', repeat('x', 1500))
+     from generate_series(1, 2000) n`,
+  );
+  await cluster.edges.applied();
+  using later = new Taking(cluster);
+  await later.backUp();
+  await using reader = await cluster.session(0);
+  await reader.query(`select pg_create_logical_replication_slot('restored_rows', 'pgoutput', true)`);
+  await restoreInto(cluster, later, { collections: ['bulky'], as: 'bulky_again' });
+  await reader.query(`set logical_decoding_work_mem = '1MB'`);
+  const spillsWith = async (origin: string): Promise<boolean> => {
+    await reader.query(
+      `select from pg_logical_slot_peek_binary_changes('restored_rows', null, null,
+         'proto_version', '1', 'publication_names', 'pgquorum', 'origin', $1)`,
+      [origin],
+    );
+    const spilled = await reader.query(
+      `select from pg_stat_replication_slots where slot_name = 'restored_rows' and spill_bytes > 0`,
+    );
+    return spilled.rowCount === 1;
+  };
+  expect([await spillsWith('none'), await spillsWith('any')]).toEqual([false, true]);
+});

@@ -44,6 +44,11 @@ test('retention keeps every moment within the age and so many good backups, and 
   );
 });
 
+test('a backup with a wrong date removes no recent backup, and keeps no old one', () => {
+  const backups = [3, 95, 80, 9000, 60].map((fromMs) => ({ id: String(fromMs), fromMs, isCounted: true }));
+  expect(expiredBackups(backups, { ageMs: 10 }, 100)).toEqual(['60', '9000']);
+});
+
 /** Stores a backup without collections, with one file of its archive. */
 async function storeBackup(
   target: BackupTarget,

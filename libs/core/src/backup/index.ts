@@ -1,5 +1,5 @@
 /** Other folders import backup/ through this file. None of these parts talks to a server. */
-export { limitsOf, obstacleText, writesText, type Limit } from './archive/received.ts';
+export { limitsOf, obstacleText, writesText, type Coverage, type Limit } from './archive/received.ts';
 export {
   archiveFactsSql,
   backupArchives,

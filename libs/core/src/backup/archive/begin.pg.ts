@@ -12,7 +12,7 @@ import { requireConfirmedOn, watchSlotCreation, type SlotWait } from '../../chan
 import type { Position } from '../../model/changes/change.ts';
 import { archiveSlot } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { randomHex } from '../../platform/runtime.ts';
+import { randomHex, wallClockMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
@@ -20,6 +20,7 @@ import { locks } from '../../postgres/locks.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { readShapes } from './shape.pg.ts';
+import { boundedMs } from '../../platform/cluster-clock.ts';
 
 export interface ArchiveRequest extends Omit<SlotWait, 'node'> {
   readonly cluster: string;
@@ -98,10 +99,11 @@ async function describe(
     position,
   }: { readonly slot: string; readonly snapshot: string; readonly position: Position },
 ): Promise<Date> {
+  const fromMs = wallClockMs();
   const { rows } = await client.query<{ at: Date }>(
     `select date_trunc('milliseconds', clock_timestamp()) + interval '1 millisecond' as at`,
   );
-  const { at } = rows[0]!;
+  const at = new Date(boundedMs(rows[0]!.at.getTime(), { fromMs, toMs: wallClockMs() }));
   const { tables, fingerprints } = await transactionWith(
     client,
     { isolation: 'repeatable read' },

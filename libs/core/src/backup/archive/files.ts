@@ -19,7 +19,7 @@ import type { Received } from './received.ts';
 export interface RestorePoint {
   /** The end of the commit in the node's WAL. */
   readonly position: Position;
-  /** The latest commit time up to `position`, by the node's clock. It never decreases along an archive. */
+  /** The time of the commit by the clock of the cluster (timeline.ts). */
   readonly timeMs: number;
 }
 
@@ -39,6 +39,8 @@ export interface ArchiveFile {
   readonly to: Cursor;
   /** The time of the restore point at `to.position`. */
   readonly timeMs: number;
+  /** The time that the WAL has for that commit, in microseconds. It tells two histories of a node apart. */
+  readonly commitUs: number;
 }
 
 export const archiveFolder = (backup: string, node: string): string => `${backup}/changes/${node}`;
@@ -53,18 +55,24 @@ const cursorText = ({ position, rows }: Cursor): string =>
   `${position.toString(16).padStart(16, '0')}.${String(rows).padStart(10, '0')}`;
 
 /** The name of an archive file. Names sort by the position at which the files begin. */
-export const fileName = (folder: string, { from, to, timeMs }: Omit<ArchiveFile, 'name'>): string =>
-  `${folder}/${cursorText(from)}-${cursorText(to)}-${Math.round(timeMs * 1000)}.gz`;
+export const fileName = (folder: string, { from, to, timeMs, commitUs }: Omit<ArchiveFile, 'name'>): string =>
+  `${folder}/${cursorText(from)}-${cursorText(to)}-${Math.round(timeMs * 1000)}-${commitUs}.gz`;
 
 /** Returns null for a file that is not part of an archive. */
 export function parseFileName(name: string): ArchiveFile | null {
-  const parts = /\/([\da-f]{16})\.(\d{10})-([\da-f]{16})\.(\d{10})-(\d+)\.gz$/.exec(name);
+  const parts = /\/([\da-f]{16})\.(\d{10})-([\da-f]{16})\.(\d{10})-(\d+)-(\d+)\.gz$/.exec(name);
   if (parts === null) return null;
   const cursor = (at: number): Cursor => ({
     position: BigInt(`0x${parts[at]}`),
     rows: Number(parts[at + 1]),
   });
-  return { name, from: cursor(1), to: cursor(3), timeMs: Number(parts[5]) / 1000 };
+  return {
+    name,
+    from: cursor(1),
+    to: cursor(3),
+    timeMs: Number(parts[5]) / 1000,
+    commitUs: Number(parts[6]),
+  };
 }
 
 export interface Chain {
@@ -105,8 +113,8 @@ export type ArchiveEntry =
   | {
       readonly kind: 'row';
       /**
-       * `row.table.collection` is a collection, a `versionsLabel`, `conflictsLabel`, or the name of `receivedTable` or
-       * `partsTable`.
+       * `row.table.collection` is a collection, a `versionsLabel`, `conflictsLabel`, `jumpLabel`, or the name of
+       * `receivedTable` or `partsTable`.
        */
       readonly row: RowDelta;
       /** The key that the row had before this write. Values that the WAL left out come from the row with that key. */
@@ -136,6 +144,18 @@ export const receivedOf = ({ row }: ArchiveRow): Received | null =>
   row.table.collection === receivedTable.collection
     ? (JSON.parse(row.values[0]!.toString('utf8', 1)) as Received)
     : null;
+
+export const jumpLabel = 'pgquorum.clock_jump';
+
+/** The entry that says that the clock of the node has jumped before this commit (timeline.ts). */
+export const jumpEntry: ArchiveEntry = {
+  kind: 'row',
+  row: {
+    table: { collection: jumpLabel, columns: [{ name: 'note', type: 'text', isKey: false }] },
+    values: [null],
+  },
+  formerKey: [],
+};
 
 const partsTable: TableImage = {
   collection: 'pgquorum.transaction',

@@ -211,7 +211,9 @@ class KeptArchive {
   async round(archive: Archive, now: Checked & { readonly fingerprints: Fingerprints }): Promise<void> {
     this.#archive = archive;
     const { position, wholeMs, untilMs, reachedMs, ended, isHeld, isScheduled } = archive;
-    const isTakenOver = untilMs !== null && (ended !== null || reachedMs! >= untilMs);
+    // Only a heartbeat proves that a time is reached. Another commit may be dated too late.
+    const provenMs = Math.min(reachedMs!, archive.received?.sentMs || Infinity);
+    const isTakenOver = untilMs !== null && (ended !== null || provenMs >= untilMs);
     if (!isHeld && (position === null || !isScheduled || isTakenOver || this.#isAbandoned))
       return this.#forget();
     if (position === null) return;
@@ -279,6 +281,7 @@ class KeptArchive {
       tables: row.tables,
       snapshot: { position: BigInt(row.first), timeMs: Number(row.firstUs) / 1000 },
       stored: { position: BigInt(row.at), timeMs: Number(row.atUs) / 1000 },
+      received: this.#archive.received,
       frontier: this.#frontier!,
       isWhole: () => this.#archive.wholeMs !== null,
       intervalMs: settings.archiveIntervalMs,

@@ -42,7 +42,7 @@ export interface ArchiveReach {
   readonly gap: string | null;
 }
 
-const snapshotOf = ({ node }: ArchiveSource): RestorePoint => ({
+export const snapshotOf = ({ node }: ArchiveSource): RestorePoint => ({
   position: BigInt(node.position),
   timeMs: Date.parse(node.at),
 });
@@ -100,8 +100,9 @@ export async function archiveReach(source: ArchiveSource): Promise<ArchiveReach>
  */
 export async function pointBefore(source: ArchiveSource, timeMs: number): Promise<RestorePoint> {
   const chain = await readChain(source);
-  const later = chain.files.findIndex((file) => file.timeMs > timeMs);
-  if (later === -1) {
+  // Search from the end, because a wrong clock may have dated earlier commits too late.
+  const later = chain.files.findLastIndex((file) => file.timeMs <= timeMs) + 1;
+  if (later === chain.files.length) {
     if (chain.gap !== null && timeMs > Math.ceil(chain.end.timeMs)) throw missing(chain.gap);
     return chain.end;
   }
@@ -160,20 +161,32 @@ export async function* readAfter(
   }
 }
 
+/** A heartbeat in an archive, with its commit. */
+export type ArchivedBeat = Received & { readonly point: RestorePoint };
+
 /**
  * Returns how far the node had received its peers' writes, according to the last heartbeat up to the restore point.
  * Returns null if there is no such heartbeat.
  */
-export async function receivedBefore(source: ArchiveSource, point: RestorePoint): Promise<Received | null> {
+export async function receivedBefore(
+  source: ArchiveSource,
+  point: RestorePoint,
+): Promise<ArchivedBeat | null> {
   if (point.position === snapshotOf(source).position) return null;
   const { files } = await readChain(source);
   for (const file of files.filter(({ from }) => from.position < point.position).toReversed()) {
-    let found: Received | null = null;
-    let position: bigint = file.from.position;
+    let found: ArchivedBeat | null = null;
+    let open: Received | null = null;
     for await (const entries of readFile(source, file, file.from))
       for (const entry of entries)
-        if (entry.kind === 'commit') position = entry.point.position;
-        else if (position < point.position) found = receivedOf(entry) ?? found;
+        if (entry.kind === 'row') open = receivedOf(entry) ?? open;
+        else if (open !== null && entry.point.position <= point.position) {
+          found = { ...open, point: entry.point };
+          open = null;
+        }
+    // The commit of the heartbeat is in the next file, so the commit before it takes its place.
+    if (open !== null && file.to.rows > 0)
+      return { ...open, point: { position: file.to.position, timeMs: file.timeMs } };
     if (found !== null) return found;
   }
   return null;

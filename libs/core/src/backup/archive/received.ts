@@ -5,7 +5,7 @@
  * archive that has the heartbeat has the writes too. Pure.
  */
 
-/** What a node has received from one origin. Times are in ms since 1970, by the origin's clock. 0 means unknown. */
+/** A node's progress with one origin. Times are in ms since 1970, by the cluster's clock. 0 means unknown. */
 export interface ReceivedFrom {
   readonly origin: string;
   /** The node has read everything that the origin had committed by this time. */
@@ -18,10 +18,23 @@ export interface ReceivedFrom {
   readonly collections: readonly string[] | null;
 }
 
+/** An archive has only the collections of its backup. */
+export interface Coverage {
+  /** The first ten collections that the node has, and the backup does not. */
+  readonly lacks: readonly string[];
+  /** No node had written to a collection outside the backup by this time. */
+  readonly coveredMs: number;
+}
+
 export interface Received {
-  /** By the clock of the archived node. */
   readonly atMs: number;
+  /** The heartbeat was sent at or after this time, whatever the clock of the node shows. 0 means unknown. */
+  readonly sentMs: number;
+  /** How far the clock of the node was ahead, as last measured. */
+  readonly clockErrorMs: number;
   readonly origins: readonly ReceivedFrom[];
+  /** By the id of the backup. Null until an archive knows its collections. */
+  readonly backups: Readonly<Record<string, Coverage>> | null;
 }
 
 /** The archive of `node` has all writes of `origin` up to `completeMs`, and may lack later ones. */
@@ -36,7 +49,7 @@ export interface Scope {
   /** The nodes whose archives are read together. The archive of a node has all writes of that node itself. */
   readonly nodes: readonly string[];
   /** Undefined: all collections. */
-  readonly collections?: readonly string[];
+  readonly collections?: readonly string[] | undefined;
   /**
    * The time of the snapshot if any collection has a replication factor, otherwise null. With a replication factor, a
    * node skips the changes of shards that it does not hold. So if a node without an archive writes after this time, the

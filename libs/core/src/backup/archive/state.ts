@@ -3,7 +3,7 @@ import { msSql } from '../../postgres/expressions.ts';
 import type { Received } from './received.ts';
 
 /**
- * A row of pgquorum.archive, whose SQL comments explain the fields. Times are in ms since 1970, by the node's clock.
+ * A row of pgquorum.archive, whose SQL comments explain the fields. Times are in ms since 1970, by the cluster's clock.
  */
 export interface ArchiveFacts {
   readonly slot: string;
@@ -30,7 +30,8 @@ export const archiveColumnsSql = `a.slot, a.backup, a.place, ${msSql('a.reached_
   ${msSql('a.whole_at')} as "wholeMs", ${msSql('a.until_at')} as "untilMs", a.nodes, a.in_parts as "inParts",
   a.outdated, a.ended, a.error, a.received, coalesce(s.active, false) as "isRead",
   case when not pg_is_in_recovery() then (pg_current_wal_lsn() - s.confirmed_flush_lsn)::float8 end as "walBytes",
-  ${msSql('clock_timestamp()')} as "nowMs"`;
+  ${msSql('clock_timestamp()')} - coalesce((select (h.received -> 'clockErrorMs')::float8 from pgquorum.heartbeat h
+    where h.number = a.number), 0) as "nowMs"`;
 export const archiveTablesSql = 'pgquorum.archive a left join pg_replication_slots s on s.slot_name = a.slot';
 
 export const archiveFactsSql = `select ${archiveColumnsSql} from ${archiveTablesSql}`;
@@ -55,7 +56,7 @@ export interface BackupArchive {
   readonly away: readonly string[];
 }
 
-/** Newest first. */
+/** Newest first. The ids of backups rise, whatever the clocks show. */
 export function backupArchives(nodes: readonly NodeArchives[]): BackupArchive[] {
   const all = nodes.flatMap(({ name, archives }) =>
     (archives ?? []).map((archive) => ({ ...archive, node: name })),

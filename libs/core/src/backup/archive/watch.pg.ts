@@ -12,6 +12,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Sessions } from '../../postgres/sessions.pg.ts';
 import { endArchive, overBudget } from './keeper.pg.ts';
 import { archiveFactsSql, backupArchives, type BackupArchive, type NodeArchives } from './state.ts';
+import { isInFuture } from '../format/backups.ts';
 
 export interface WatchOptions {
   readonly nodes: readonly ClusterNode[];
@@ -44,7 +45,7 @@ const pauseMaxMs = 10 * 60_000;
 
 const surveySql = `select n.joining_since is not null as "isJoining",
   not exists (select from pgquorum.heartbeat h where h.number = n.number
-    and h.at > clock_timestamp() - $1::float8 * interval '1 millisecond') as "isSilent",
+    and abs(extract(epoch from clock_timestamp() - h.at)) * 1000 < $1::float8) as "isSilent",
   exists (select from pgquorum.collection c, pgquorum.topology t
     where c.definition ->> 'writes' = 'leased' and t.transaction_index > 0) as "needsAll",
   (select coalesce(json_agg(found), '[]') from (${archiveFactsSql}) found) as archives from pgquorum.node n`;
@@ -127,7 +128,7 @@ export class ArchiveWatch {
     const at = all.findIndex(({ wholeMs, broken, away }) => wholeMs !== null && !broken && away.length === 0);
     if (at === -1) return;
     for (const { node, slot, untilMs } of all.slice(at + 1).flatMap(({ parts }) => parts))
-      if (untilMs === null)
+      if (untilMs === null || (isInFuture(untilMs) && !isInFuture(all[at]!.wholeMs!)))
         await tryOnNode(this.#options.sessions, node, (client) =>
           client.query('update pgquorum.archive set until_at = $2 where slot = $1', [
             slot,
@@ -180,6 +181,8 @@ export async function tryOnNode<T>(
  */
 function whyStalled(newest: BackupArchive | undefined, nodes: readonly Surveyed[]): string | null {
   if (newest === undefined) return 'no node that answers has an archive';
+  if (newest.parts.some(({ reachedMs }) => isInFuture(reachedMs ?? 0)))
+    return `backup ${newest.backup} is dated in the future, because most clocks were wrong`;
   const archived = [...newest.away, ...newest.parts.map(({ node }) => node)];
   const silent = nodes.find(({ name, isSilent }) => isSilent && archived.includes(name));
   return silent === undefined

@@ -14,7 +14,7 @@ import { SlotStream } from '../../changelog/index.pg.ts';
 import type { Position } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { monotonicMs, timeoutSignal } from '../../platform/runtime.ts';
+import { monotonicMs, timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { manifestName } from '../format/manifest.ts';
 import type { BackupTarget } from '../targets/target.ts';
@@ -24,6 +24,7 @@ import {
   chainOf,
   encodeEntry,
   fileName,
+  jumpEntry,
   reachedName,
   receivedOf,
   type Cursor,
@@ -32,6 +33,7 @@ import {
 import { listArchive } from './read.ts';
 import type { Received } from './received.ts';
 import type { ArchivedTable } from './shape.pg.ts';
+import { Timeline } from './timeline.ts';
 
 /** A moment at which a check found that the table definitions still match the backup. */
 export interface Checked {
@@ -107,6 +109,8 @@ export interface WriterOptions {
    * How far the archive reaches, as stored on the node in pgquorum.archive. The files in the target may reach further.
    */
   readonly stored: RestorePoint;
+  /** The last heartbeat up to `stored`. */
+  readonly received: Received | null;
   readonly frontier: Frontier;
   /** Whether the backup is known to have a manifest. */
   readonly isWhole: () => boolean;
@@ -140,10 +144,13 @@ export class ArchiveWriter {
   readonly #options: WriterOptions;
   readonly #decoder: RowDecoder;
   readonly #stream: SlotStream;
-  /** The last commit that was read. */
+  /** The last commit that was read. It does not move while the commits before `#archived` are skipped. */
   #point: RestorePoint;
   /** The last commit that the target had when this writer began. */
   #archived: RestorePoint;
+  /** See `ArchiveFile.commitUs`. It belongs to `#archived` or `#point`, whichever is later. */
+  #commitUs = 0;
+  #timeline: Timeline;
   /** Where the last written file ends. This may be inside a large transaction. */
   #written: Cursor;
   /** The complete transactions that are in no file yet, and the rows of the transaction that is being read. */
@@ -151,10 +158,12 @@ export class ArchiveWriter {
   #open = new Frames();
   /**
    * The times up to which the node had received its peers' changes, according to its last heartbeat (received.ts).
-   * `#received` counts only complete transactions, and `#openReceived` also counts the transaction that is being read.
+   * `#received` is from a complete transaction, and `#openReceived` from the transaction that is being read.
    */
   #received: Received | null = null;
   #openReceived: Received | null = null;
+  /** Whether the transaction that is being read has a replication origin. Its time may be long before its commit. */
+  #hasOrigin = false;
   #writtenAtMs = monotonicMs();
   #checkedAtMs = monotonicMs();
 
@@ -163,6 +172,7 @@ export class ArchiveWriter {
     this.#options = options;
     this.#decoder = new RowDecoder(client, tables);
     this.#point = this.#archived = stored;
+    this.#timeline = new Timeline(stored.timeMs, options.received);
     this.#written = { position: stored.position, rows: 0 };
     this.#stream = new SlotStream({
       node: node.address,
@@ -182,7 +192,8 @@ export class ArchiveWriter {
    */
   async run(): Promise<void> {
     const { target, signal } = this.#options;
-    const { end, unfinished } = await this.#check();
+    const { end, commitUs, unfinished } = await this.#check();
+    this.#commitUs = commitUs;
     this.#archived = end;
     this.#written = { position: end.position, rows: 0 };
     for (const name of unfinished) await target.remove(name, { signal });
@@ -221,6 +232,8 @@ export class ArchiveWriter {
   }
 
   #take(message: PgoutputMessage): Promise<void> | undefined {
+    if (message.kind === 'begin') this.#hasOrigin = false;
+    if (message.kind === 'origin') this.#hasOrigin = true;
     if (message.kind === 'relation') this.#decoder.describe(message.relation);
     if (message.kind === 'commit') return this.#commit(message.endLsn, message.commitTimeMs);
     if (this.#point.position < this.#archived.position) return undefined;
@@ -233,23 +246,31 @@ export class ArchiveWriter {
 
   #commit(position: Position, commitTimeMs: number): Promise<void> | undefined {
     this.#decoder.commit();
-    const isArchived = this.#point.position < this.#archived.position;
-    const timeMs = Math.max(this.#point.timeMs, Math.round(commitTimeMs * 1000) / 1000);
-    this.#point = { position, timeMs };
-    if (isArchived) return position < this.#archived.position ? undefined : this.#rejoin();
-    this.#received = this.#openReceived;
+    const commitUs = Math.round(commitTimeMs * 1000);
+    const before = this.#point;
+    if (before.position < this.#archived.position)
+      return position < this.#archived.position ? undefined : this.#rejoin(position, commitUs);
+    if (!this.#hasOrigin && this.#timeline.detectJump(commitTimeMs, this.#openReceived))
+      this.#open.add(encodeEntry(jumpEntry));
+    this.#point = { position, timeMs: this.#timeline.date(commitTimeMs, this.#openReceived, wallClockMs()) };
+    this.#commitUs = commitUs;
+    this.#received = this.#openReceived ?? this.#received;
+    this.#openReceived = null;
     for (const frame of this.#open.list) this.#committed.add(frame);
     this.#committed.add(encodeEntry({ kind: 'commit', point: this.#point }));
     this.#open = new Frames();
-    return undefined;
+    // A file ends where the time goes back, so that a restore finds this point by the names of the files.
+    return this.#point.timeMs < before.timeMs ? this.#flush() : undefined;
   }
 
   /**
    * Checks that the last commit in the target is a commit of this node. A restored database may have another history.
    */
-  async #rejoin(): Promise<void> {
-    if (this.#point.position !== this.#archived.position || this.#point.timeMs !== this.#archived.timeMs)
+  async #rejoin(position: Position, commitUs: number): Promise<void> {
+    if (position !== this.#archived.position || commitUs !== this.#commitUs)
       throw this.#otherHistory(this.#archived);
+    this.#point = this.#archived;
+    this.#timeline = new Timeline(this.#point.timeMs, this.#options.received);
     await this.#store();
   }
 
@@ -294,7 +315,7 @@ export class ArchiveWriter {
 
   async #write({ list, bytes }: Frames, to: Cursor, signal: AbortSignal): Promise<void> {
     const { target, backup, node, onFile } = this.#options;
-    const file = { from: this.#written, to, timeMs: this.#point.timeMs };
+    const file = { from: this.#written, to, timeMs: this.#point.timeMs, commitUs: this.#commitUs };
     const content = await compress(Buffer.concat(list, bytes), { level: 1 });
     await target.write(fileName(archiveFolder(backup, node.name), file), content, { signal });
     this.#written = to;
@@ -318,12 +339,12 @@ export class ArchiveWriter {
    * Checks that the target has all files written so far, and the manifest once the backup is complete. `unfinished` are
    * the files of a transaction whose commit is not archived.
    */
-  async #check(): Promise<{ end: RestorePoint; unfinished: string[] }> {
+  async #check(): Promise<{ end: RestorePoint; commitUs: number; unfinished: string[] }> {
     const { target, backup, node, client, snapshot, isWhole, signal } = this.#options;
     if (isWhole() && (await target.readWhole(manifestName(backup), { signal })) === null)
       throw lost(`the manifest of the backup is missing in ${target.place}`);
     const files = await listArchive({ target, backup, node, signal });
-    const { end, afterGap } = chainOf(files, snapshot);
+    const { end, afterGap, files: chained } = chainOf(files, snapshot);
     if (afterGap !== null || end.position < this.#written.position)
       throw lost(
         `a file of the archive is missing in ${target.place}, so the backup reaches only to ` +
@@ -337,6 +358,7 @@ export class ArchiveWriter {
     this.#checkedAtMs = monotonicMs();
     return {
       end,
+      commitUs: chained.at(-1)?.commitUs ?? 0,
       unfinished: files
         .filter(({ to }) => to.position === end.position && to.rows > 0)
         .map(({ name }) => name)

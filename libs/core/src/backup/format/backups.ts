@@ -15,6 +15,7 @@ import {
   type Manifest,
 } from './manifest.ts';
 import { readToc, type Toc } from '../../postgres/dump-toc.ts';
+import { clockToleranceMs } from '../../platform/cluster-clock.ts';
 
 /** The line that ends the rows in a dump of pg_dump. */
 export const endOfRows = Buffer.from('\\.\n');
@@ -53,6 +54,9 @@ export async function readManifest(target: BackupTarget, id?: string): Promise<M
 /** The ids of all folders, newest first. Some may belong to backups that are being made, or were interrupted. */
 export const backupFolders = async (target: BackupTarget): Promise<string[]> =>
   (await target.folders()).filter((name) => backupIdPattern.test(name)).toReversed();
+
+/** Whether a time in a backup cannot be right. This needs a wrong clock on most nodes, then or now. */
+export const isInFuture = (timeMs: number): boolean => timeMs > wallClockMs() + 2 * clockToleranceMs;
 
 export interface BackupList {
   /** Newest first. */

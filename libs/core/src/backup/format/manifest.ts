@@ -13,11 +13,20 @@
 import { z } from 'zod';
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 
-/** A backup id consists of the time at which the backup began, and a random part. Ids sort by time. */
+/** A backup id is the time at which the backup began, and a random part. Later backups have greater ids. */
 export const backupIdPattern = /^\d{8}T\d{9}Z-[0-9a-f]{6}$/;
 
 export const backupId = (at: Date, randomHex: string): string =>
   `${at.toISOString().replaceAll(/[-:.]/g, '')}-${randomHex}`;
+
+export const timeOfId = (id: string): Date =>
+  new Date(id.replace(/^(....)(..)(..)T(..)(..)(..)(...)Z.*$/, '$1-$2-$3T$4:$5:$6.$7Z'));
+
+/** An id that is greater than all `earlier` ones, even if one of them is dated in the future. */
+export function nextBackupId(at: Date, randomHex: string, earlier: readonly string[]): string {
+  const atMs = earlier.reduce((ms, id) => Math.max(ms, timeOfId(id).getTime() + 1 || 0), at.getTime());
+  return backupId(new Date(atMs), randomHex);
+}
 
 export const manifestName = (id: string): string => `${id}/manifest.json`;
 
@@ -111,7 +120,7 @@ const nodeSchema = z.object({
    * the snapshot was taken.
    */
   position: z.string().regex(/^\d+$/),
-  /** The time of the snapshot, by the node's clock. */
+  /** The time of the snapshot, by the clock of the cluster. */
   at: z.iso.datetime(),
   postgres: z.string(),
 });

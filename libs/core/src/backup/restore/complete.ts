@@ -22,6 +22,7 @@ import { readAfter, readArchive, type ArchiveSource } from '../archive/read.ts';
 import type { BackupCollection, BackupNode, Manifest } from '../format/manifest.ts';
 import { hasCode } from '../../platform/errors/error.ts';
 import type { BackupTarget } from '../targets/target.ts';
+import { clockToleranceMs } from '../../platform/cluster-clock.ts';
 
 export interface Cut {
   readonly target: BackupTarget;
@@ -169,21 +170,25 @@ class Completer {
         else
           for (const entry of entries)
             if (entry.kind === 'commit') reader.timeMs = entry.point.timeMs;
-            else this.#note(entry, reader.node);
+            else this.#note(entry, reader.node, reader.timeMs);
       }
     } finally {
       for (const { pieces } of readers) await pieces.return(undefined);
     }
   }
 
-  #note(row: ArchiveRow, node: BackupNode): void {
+  /** `previousMs` is the time of the commit before the row. */
+  #note(row: ArchiveRow, node: BackupNode, previousMs: number): void {
     const part = partOf(row);
     if (part !== null) {
       this.#hasTransactions = true;
       this.#count(part, node);
     } else if (this.#versionLabels.has(row.row.table.collection)) {
       const origin = valueOf(row, 'origin')!.readInt16BE();
-      const timeMs = valueOf(row, 'hlc')!.readIntBE(0, 6);
+      const writtenMs = valueOf(row, 'hlc')!.readIntBE(0, 6);
+      // A write cannot be later than its arrival. A version keeps the time of a clock that was ahead.
+      const pointMs = this.#cut.points.get(node)!.timeMs;
+      const timeMs = writtenMs > pointMs + 2 * clockToleranceMs ? Math.min(previousMs, pointMs) : writtenMs;
       if (origin !== node.number)
         this.#receivedMs.set(origin, Math.max(timeMs, this.#receivedMs.get(origin) ?? 0));
     }

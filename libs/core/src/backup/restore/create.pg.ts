@@ -196,10 +196,16 @@ async function takeEpoch(client: pg.Client, { table, epoch }: Creation, stage: S
   return byShard;
 }
 
-/** The SQL form of `conflictId`, for the collection $1. */
-const conflictIdSql = String.raw`encode(substr(sha256(convert_to($1::text, 'UTF8') || '\x00'::bytea ||
+/** The SQL form of `conflictId`, for the record `c` in the given collection. */
+const conflictIdSql = (collection: string): string =>
+  String.raw`encode(substr(sha256(convert_to(${collection}, 'UTF8') || '\x00'::bytea ||
   convert_to(c.key, 'UTF8') || '\x00'::bytea || convert_to(c.loser_origin || '.' || c.loser_counter, 'UTF8')),
   1, 16), 'hex')::uuid`;
+
+/** SQL: the id of the record `c` in the collection $1. Several records of one version (`lossId`) must stay distinct. */
+const restoredIdSql = `case when c.collection = $1::text then c.id
+  when c.id = ${conflictIdSql('c.collection')} then ${conflictIdSql('$1::text')}
+  else encode(substr(sha256(convert_to($1::text || c.id, 'UTF8')), 1, 16), 'hex')::uuid end`;
 
 /**
  * Copies the collection's conflicts, requests and unfolded keys from the stage into the tables that all collections
@@ -215,7 +221,7 @@ async function keepRecords(
   const columns = conflictColumns.filter((column) => column !== 'id' && column !== 'collection').join(', ');
   const statements = [
     `insert into pgquorum.conflict (id, collection, ${columns}, applied, found_at, lost)
-     select ${conflictIdSql}, $1, ${columns}, true, c.found_at, c.lost from ${stage.conflicts} c`,
+     select ${restoredIdSql}, $1, ${columns}, true, c.found_at, c.lost from ${stage.conflicts} c`,
     `insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock, at)
      select $1, r.key, r.request, r.origin, r.counter, r.hlc, r.clock, r.at from ${stage.requests} r`,
     `insert into pgquorum.unfolded (collection, key) select $1, u.key from ${stage.unfolded} u`,

@@ -11,13 +11,20 @@ import { keyText, type ConflictRecord } from '../../model/changes/change.ts';
 import {
   advancesSql,
   conflictColumns,
-  conflictId,
+  droppedTryRecord,
+  lossId,
   recordToJson,
   decisionOf,
 } from '../../model/changes/conflict-record.ts';
 import { type Clock, join } from '../../model/clocks/clock.ts';
 import { dotText, sameDot } from '../../model/clocks/dot.ts';
-import { conflictKind, mergeStates, type KeyState } from '../../model/versioning/merge.ts';
+import {
+  conflictKind,
+  droppedTries,
+  mergeStates,
+  noRequests,
+  type KeyState,
+} from '../../model/versioning/merge.ts';
 import {
   versionFrom,
   type ShardNumber,
@@ -94,8 +101,8 @@ export async function mergeStage(
     `insert into ${into.rows} (${columns}) overriding system value select ${columns} from ${from.rows}
       where ${isTaken(table)}`,
     `insert into ${into.versions} select * from ${from.versions} where ${isTaken(versions)}`,
-    `update ${into.versions} v set seen = nullif(m.seen, v.clock), crdt = m.crdt from ${merged} m
-      where m.key = ${keyTextSql(versions, 'v.')}`,
+    `update ${into.versions} v set seen = nullif(m.seen, v.clock), crdt = m.crdt, deleted = m.deleted
+      from ${merged} m where m.key = ${keyTextSql(versions, 'v.')}`,
     ...(await mergedRowsSql(client, collection, into)),
     ...(['requests', 'unfolded'] as const).map(
       (part) => `insert into ${into[part]} select * from ${from[part]}`,
@@ -111,19 +118,21 @@ export async function mergeStage(
 const valueColumns = ({ table, dumps }: BackupCollection): string[] =>
   dumps[0]!.rows.columns.filter((column) => !table.key.some(({ name }) => name === column));
 
+/** Replaces rows by their merges. A merge may be a row although the greater version is a tombstone, or the reverse. */
 async function mergedRowsSql(
   client: pg.Client,
   collection: BackupCollection,
   into: Stage,
 ): Promise<string[]> {
-  const names = valueColumns(collection);
-  if (!mergesColumns(collection.definition.conflicts) || names.length === 0) return [];
-  const values = (await describeTable(client, into.rows, ['name', 'type']))
-    .filter(({ name }) => names.includes(name))
-    .map(({ name, type }) => `${quoteName(name)} = (m.row ->> ${quoteText(name)})::${type}`);
+  if (!mergesColumns(collection.definition.conflicts)) return [];
+  const described = await describeTable(client, into.rows, ['name', 'type']);
+  const columns = described.filter(({ name }) => collection.dumps[0]!.rows.columns.includes(name));
+  const values = columns.map(({ name, type }) => `(m.row ->> ${quoteText(name)})::${type}`);
   return [
-    `update ${into.rows} r set ${values.join(', ')} from ${merged} m
-      where m.row is not null and m.key = ${keyTextSql(collection.table, 'r.')}`,
+    `delete from ${into.rows} r using ${merged} m
+      where (m.deleted or m.row is not null) and m.key = ${keyTextSql(collection.table, 'r.')}`,
+    `insert into ${into.rows} (${columns.map(({ name }) => quoteName(name)).join(', ')}) overriding system value
+      select ${values.join(', ')} from ${merged} m where m.row is not null`,
   ];
 }
 
@@ -158,7 +167,9 @@ const stateOf = (side: Side, row: string | null): KeyState<string | null> => ({
  */
 async function mergeConcurrent(client: pg.Client, collection: BackupCollection, sides: Sides): Promise<void> {
   const columns = conflictColumns.join(', ');
-  await client.query(`create table ${merged} (key text collate "C", seen jsonb, crdt jsonb, row jsonb)`);
+  await client.query(
+    `create table ${merged} (key text collate "C", seen jsonb, crdt jsonb, deleted boolean, row jsonb)`,
+  );
   await client.query(`declare restore_concurrent no scroll cursor for ${concurrentSql(collection, sides)}`);
   for (;;) {
     const { rows } = await client.query<Concurrent>(`fetch ${keysAtOnce} from restore_concurrent`);
@@ -199,18 +210,19 @@ function mergeRows(collection: BackupCollection, rules: MergeRules, states: read
     version: asLoser(sides[at]!.version, lost),
   }));
   if (!merge.isNew) return { winner, seen, losers };
-  // If the merge would take its values from a deleted row, return no merged row: the stage gets the row of the greater
-  // version anyway.
-  if (sides[merge.from]!.version.deleted) return { winner, seen, losers: [sides[merge.from]!] };
+  const { deleted } = sides[merge.from]!.version;
+  const dot = dotText(winner.version.dot);
+  const crdt = withColumns(null, { ...merge.state, of: dot, merged: dot });
+  const state = { winner: { ...winner, version: { ...winner.version, deleted, crdt } }, seen, losers };
+  if (deleted) return state;
   const rows = sides.map(({ row }) => JSON.parse(row ?? '{}') as NonNullable<Outcome['row']>);
   const valueOf = (name: string): string | null => {
     const value = rows[sourceIn(merge, name)]![name] ?? null;
     const amount = merge.amounts.get(name);
     return value === null || amount === undefined ? value : addDecimals(value, amount);
   };
-  const crdt = withColumns(null, { ...merge.state, of: dotText(winner.version.dot) });
-  const row = Object.fromEntries(columns.map((name) => [name, valueOf(name)]));
-  return { winner: { ...winner, version: { ...winner.version, crdt } }, seen, losers, row };
+  const values = Object.fromEntries(columns.map((name) => [name, valueOf(name)]));
+  return { ...state, row: { ...rows[merge.from], ...values } };
 }
 
 function mergeKey(backup: BackupCollection, { key, shard, ours, theirs, ourRow, theirRow }: Concurrent) {
@@ -222,11 +234,11 @@ function mergeKey(backup: BackupCollection, { key, shard, ours, theirs, ourRow, 
   const sides = [stateOf(ours, ourRow), stateOf(theirs, theirRow)] as const;
   const { winner, seen, losers, row }: Outcome =
     rules === null ? mergeStates(...sides) : mergeRows(backup, rules, sides);
-  const { dot, hlc, crdt } = winner!.version;
+  const { dot, hlc, crdt, deleted } = winner!.version;
   const records = losers
     .filter(({ version }) => rules !== null || !sameDot(version.dot, dot))
     .map(({ version, row }): ConflictRecord => ({
-      id: conflictId(collection, keyText(key), version.dot),
+      id: lossId(collection, keyText(key), version),
       collection,
       key,
       shard,
@@ -239,5 +251,9 @@ function mergeKey(backup: BackupCollection, { key, shard, ours, theirs, ourRow, 
       stateOrigin: dot.origin,
       ...decisionOf(dot, ownColumns(version)?.lost),
     }));
-  return { state: { key: keyText(key), seen, crdt, row }, records };
+  // A try of a patch keeps the values of earlier writes, which the other try may lack.
+  if (rules === null && ourRow !== theirRow)
+    for (const dropped of droppedTries(...sides, noRequests))
+      records.push(droppedTryRecord({ collection, key, shard }, dropped, winner!.version));
+  return { state: { key: keyText(key), seen, crdt, deleted, row }, records };
 }

@@ -6,17 +6,35 @@
  * The last heartbeat before a restore point says up to which time the node had received all writes of its peers
  * (archive/received.ts). That time is always a little before the moment. So this code reads the archive past the
  * restore point, until a heartbeat shows that the remaining writes have arrived, and checks those writes.
+ *
+ * A restore also lacks the collections that were created after its backup, and commits that a wrong clock has dated
+ * too late.
  */
 import {
   conflictsLabel,
+  jumpLabel,
   receivedOf,
   valueOf,
   versionsLabel,
   type ArchiveRow,
   type RestorePoint,
 } from '../archive/files.ts';
-import { readAfter, receivedBefore, timeText, type ArchiveSource } from '../archive/read.ts';
-import { limitsOf, obstacleText, writesText, type Limit, type Scope } from '../archive/received.ts';
+import {
+  readAfter,
+  receivedBefore,
+  snapshotOf,
+  timeText,
+  type ArchivedBeat,
+  type ArchiveSource,
+} from '../archive/read.ts';
+import {
+  limitsOf,
+  obstacleText,
+  writesText,
+  type Limit,
+  type Received,
+  type Scope,
+} from '../archive/received.ts';
 import type { BackupNode } from '../format/manifest.ts';
 import { hasCode } from '../../platform/errors/error.ts';
 import { readAheadMs, type Cut } from './complete.ts';
@@ -44,32 +62,85 @@ const isBehind = ({ completeMs, obstacle }: Limit, atMs: number): boolean =>
 const warningOf = (limit: Limit, more = ''): string =>
   `${writesText(limit)} may be missing: at that moment, ${obstacleText(limit)}${more}`;
 
-/** `namedMs` is the moment that the caller asked for, or null if that moment is not before the end of the archives. */
-export async function findMissing(cut: Cut, namedMs: number | null): Promise<Missing> {
+interface Wanted {
+  /** The moment that the caller asked for, or null if that moment is not before the end of the archives. */
+  readonly namedMs: number | null;
+  /** Whether the caller asked for all collections of that moment. */
+  readonly isOfAll: boolean;
+}
+
+export async function findMissing(cut: Cut, { namedMs, isOfAll }: Wanted): Promise<Missing> {
   const { target, manifest, collections, points, signal } = cut;
   const isInParts = collections.some(({ definition }) => definition.replicationFactor !== undefined);
+  const names = collections.map(({ name }) => name);
   const scope = {
     nodes: [...points.keys()].map(({ name }) => name),
-    collections: collections.map(({ name }) => name),
+    collections: isOfAll ? undefined : names,
     inPartsSinceMs: isInParts ? Math.max(...manifest.nodes.map(({ at }) => Date.parse(at))) : null,
   };
   const found = { warnings: [] as string[], isAtSnapshot: false, isUndecided: false };
+  const lacking = new Set<string>();
   for (const [node, point] of points) {
     const source = { target, backup: manifest.id, node, signal };
     const received = await receivedBefore(source, point);
     const limits = received && limitsOf(node.name, received, scope);
     found.isAtSnapshot ||= received === null;
+    const { lacks, hasJumped } = await checkHeartbeats(source, received, namedMs);
+    for (const name of lacks) lacking.add(name);
+    if (hasJumped)
+      found.warnings.push(
+        `the clock of ${node.name} jumped near that moment, so earlier writes may be missing, and later ones included`,
+      );
     if (namedMs === null)
       found.warnings.push(
         ...(limits ?? []).filter((limit) => isBehind(limit, point.timeMs)).map((limit) => warningOf(limit)),
       );
     else {
-      const { warnings, isUndecided } = await checkArrivals(source, point, { limits, scope, namedMs });
+      const { warnings, isUndecided } = await checkArrivals(source, point, { limits, scope, names, namedMs });
       found.warnings.push(...warnings);
       found.isUndecided ||= isUndecided;
     }
   }
+  if (isOfAll && lacking.size > 0)
+    found.warnings.push(
+      `backup ${manifest.id} lacks the collections that were created after it, such as ${[...lacking].join(', ')}`,
+    );
   return found;
+}
+
+/**
+ * Reads the archive from the last heartbeat before the moment until the heartbeats say enough about that moment.
+ * `lacks` are collections that may have existed then, and are not in the backup.
+ */
+async function checkHeartbeats(
+  source: ArchiveSource,
+  before: ArchivedBeat | null,
+  namedMs: number | null,
+): Promise<{ lacks: readonly string[]; hasJumped: boolean }> {
+  let coverage = before?.backups?.[source.backup];
+  let hasJumped = false;
+  if (namedMs === null) return { lacks: coverage?.lacks ?? [], hasJumped };
+  const isCoverageKnown = (): boolean =>
+    coverage !== undefined && (coverage.lacks.length > 0 || coverage.coveredMs >= namedMs - inFlightMs);
+  let beat: Received | null = null;
+  let sentMs = 0;
+  try {
+    reading: for await (const entries of readAfter(source, before?.point ?? snapshotOf(source)))
+      for (const entry of entries) {
+        if (entry.kind === 'row') {
+          beat = receivedOf(entry) ?? beat;
+          hasJumped ||= sentMs < namedMs && entry.row.table.collection === jumpLabel;
+        } else if (beat !== null) {
+          sentMs = beat.sentMs;
+          if (!isCoverageKnown()) coverage = beat.backups?.[source.backup];
+          if (sentMs >= namedMs + (isCoverageKnown() ? 0 : readAheadMs)) break reading;
+        }
+      }
+  } catch (cause) {
+    // A damaged file must not prevent a restore to a moment before it.
+    if (!hasCode(cause, 'backup_damaged')) throw cause;
+  }
+  return { lacks: coverage?.lacks ?? [], hasJumped };
 }
 
 /** The time of the write, if the row shows that the node has applied a write of a peer. */
@@ -90,7 +161,12 @@ function arrivalMs(row: ArchiveRow, { number }: BackupNode, collections: readonl
 async function checkArrivals(
   source: ArchiveSource & { readonly node: BackupNode },
   point: RestorePoint,
-  { limits, scope, namedMs }: { limits: Limit[] | null; scope: Required<Scope>; namedMs: number },
+  {
+    limits,
+    scope,
+    names,
+    namedMs,
+  }: { limits: Limit[] | null; scope: Scope; names: string[]; namedMs: number },
 ): Promise<Omit<Missing, 'isAtSnapshot'>> {
   const { node } = source;
   const warnings: string[] = [];
@@ -106,7 +182,7 @@ async function checkArrivals(
     earliestMs < (isBehind(limit, namedMs) ? Infinity : namedMs - inFlightMs);
   const latestOf = (limit: Limit): Limit | undefined => latest.find(({ origin }) => origin === limit.origin);
   const take = (row: ArchiveRow): void => {
-    earliestMs = Math.min(earliestMs, arrivalMs(row, node, scope.collections) ?? Infinity);
+    earliestMs = Math.min(earliestMs, arrivalMs(row, node, names) ?? Infinity);
     const received = receivedOf(row);
     if (received === null) return;
     latest = limitsOf(node.name, received, scope);

@@ -7,7 +7,12 @@
  */
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { tableNameOf } from '../../collections/definition.ts';
+import {
+  embeddedColumns,
+  embeddingColumn,
+  isEmbeddedAlike,
+  tableNameOf,
+} from '../../collections/definition.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
 import { inVersions, isVersionOfSql, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
 import { keyTextSql, shardSql, versionTable } from '../../collections/trigger.ts';
@@ -61,7 +66,10 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
     );
   const existing = (await inspectTable(client, '', tableNameOf(table))).table!;
   const dumped = source.dumps[0]!.rows.columns;
-  const columns = await commonColumns(client, existing, stage);
+  const foreign = columnsOfOtherModels(overwriting).filter((column) => dumped.includes(column));
+  const columns = (await commonColumns(client, existing, stage)).filter(
+    (column) => !foreign.includes(column.name),
+  );
   const keys = `${stage.rows}_keys`;
   await client.query(
     `create table ${keys} as ${differingKeysSql({ ...overwriting, columns })}; analyze ${keys}`,
@@ -85,6 +93,10 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
     ...dropped.map(
       (column) => `${name}: the table no longer has the column ${column}, so it is not restored`,
     ),
+    ...foreign.map(
+      (column) =>
+        `${name}: the column ${column} had another embedder in the backup, so changed texts are embedded again`,
+    ),
     ...columns
       .filter(({ type, stagedType }) => type !== stagedType)
       .map(
@@ -95,8 +107,23 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
   ];
   const staged = [{ name: stage.rows, columns: dumped }];
   const used = counts.inserted > 0 ? await usedNumbers(client, tableNameOf(table), staged) : [];
-  const isReplaceable = added.length === 0 && existing.referencedBy.length === 0;
+  const isReplaceable = added.length + foreign.length === 0 && existing.referencedBy.length === 0;
   return { ...overwriting, keys, counts, columns, isReplaceable, used, warnings };
+}
+
+/**
+ * The columns that an embedder fills now, and that may have vectors of another model in the backup. For example, a
+ * cancelled move and the next move use the same column name. These columns are not restored: a row keeps its embedding
+ * if its text stays, and otherwise waits for a new one.
+ */
+function columnsOfOtherModels({ source: { definition }, live }: Overwriting): string[] {
+  // The vectors that users have stored before there was an embedder must be of its model.
+  const filledByUsers = definition.embedder === undefined ? embeddingColumn(definition) : null;
+  return embeddedColumns(live.definition)
+    .filter(
+      (column) => column.name !== filledByUsers && !isEmbeddedAlike(column, embeddedColumns(definition)),
+    )
+    .map(({ name }) => name);
 }
 
 interface ActingKey {

@@ -15,13 +15,14 @@ import { invalid } from '../../platform/requests/fields.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import type { RestorePoint } from '../archive/files.ts';
 import { archiveReach, pointBefore, timeText } from '../archive/read.ts';
-import { listBackups, readManifest } from '../format/backups.ts';
+import { isInFuture, listBackups, readManifest } from '../format/backups.ts';
 import { idsText } from '../format/ids-text.ts';
 import { isSpread, type BackupCollection, type BackupNode, type Manifest } from '../format/manifest.ts';
 import type { BackupTarget } from '../targets/target.ts';
 import { completeCut, readAheadMs, type Completion } from './complete.ts';
 import { findMissing } from './missing.ts';
 import type { PlannedCollection, RestorePlan, RestoreRequest } from './restore-job.ts';
+import { clockToleranceMs } from '../../platform/cluster-clock.ts';
 
 export interface Planning {
   readonly target: BackupTarget;
@@ -65,13 +66,24 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
   const { lastMs, isOpen } = chosen;
   const missing = await findMissing(
     { ...planning, ...chosen, points: cut.found },
-    wantedMs < lastMs ? wantedMs : null,
+    {
+      namedMs: wantedMs < lastMs ? wantedMs : null,
+      isOfAll: request.collections === undefined && request.as === undefined,
+    },
   );
   const fallsShort = wantedMs !== Infinity && wantedMs > Math.ceil(lastMs);
   const isSplit = completion !== null && !isWhole(completion);
+  // A date in the future does no harm if the caller has chosen the backup, or if it has commits just before the moment.
+  const isAsNamed =
+    wantedMs === Infinity
+      ? request.backup !== undefined
+      : [...cut.found.values()].every(({ timeMs }) => wantedMs - timeMs < clockToleranceMs);
   const lacks = [
     ...(fallsShort
       ? [`backup ${manifest.id} reaches only to ${timeText(lastMs)}, not to ${timeText(wantedMs)}`]
+      : []),
+    ...(isInFuture(lastMs) && !isAsNamed
+      ? [`backup ${manifest.id} is dated in the future, at ${timeText(lastMs)}, so it may lack recent writes`]
       : []),
     ...missing.warnings,
     ...(isSplit ? splitWarnings(completion) : []),
@@ -122,8 +134,9 @@ async function chooseBackup(
   let best: Candidate | undefined;
   for (const manifest of fitting) {
     if (manifest.nodes.some(({ at }) => Date.parse(at) > wantedMs)) continue;
+    if (best !== undefined && !manifest.hasArchive) continue;
     const candidate = await candidateOf(manifest, request, planning);
-    if (best === undefined || Math.min(candidate.lastMs, wantedMs) > Math.min(best.lastMs, wantedMs))
+    if (best === undefined || isCloser(candidate, best, wantedMs))
       best = {
         ...candidate,
         isOpen: candidate.isOpen && manifest === fitting.find((backup) => backup.hasArchive),
@@ -141,6 +154,12 @@ async function chooseBackup(
     `no backup in ${target.place} reaches back to ${request.to}: the earliest moment is ${first}, of ${oldest.id}`,
   );
 }
+
+/** Whether the archive of an older backup comes closer to the moment than a newer backup without an archive. */
+const isCloser = (archived: Candidate, newer: Candidate, wantedMs: number): boolean =>
+  isInFuture(newer.lastMs) || isInFuture(archived.lastMs)
+    ? archived.isOpen
+    : Math.min(archived.lastMs, wantedMs) > Math.min(newer.lastMs, wantedMs);
 
 /** Returns the backups that fit the request, newest first. Throws if there is none. */
 async function backupsWith(
@@ -189,7 +208,7 @@ async function candidateOf(
     const { last } = await archiveReach({ target, backup: manifest.id, node, signal });
     lastMs = Math.min(lastMs, last.timeMs);
   }
-  return { manifest, collections, nodes, lastMs, isOpen: wallClockMs() - lastMs < archiveLagMs };
+  return { manifest, collections, nodes, lastMs, isOpen: Math.abs(wallClockMs() - lastMs) < archiveLagMs };
 }
 
 const isWhole = ({ incomplete, short }: Completion): boolean => incomplete.length + short.length === 0;

@@ -26,7 +26,7 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { classifySqlState, hasCondition, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { begin, dryRun, transactionWith } from '../../postgres/transaction.pg.ts';
 import { awaitBarriers, barriersOf, CopyRefused } from '../../replication/index.ts';
-import { logsOf } from '../../replication/index.pg.ts';
+import { logsOf, prepareTagging } from '../../replication/index.pg.ts';
 import { failedOn, withNodes, type OpenNode } from '../../schema/index.pg.ts';
 import { readArchive, timeText } from '../archive/read.ts';
 import { readManifest } from '../format/backups.ts';
@@ -502,8 +502,9 @@ class Restore {
       open.map((on) =>
         explained(on.name, async () => {
           const source = this.#source(creations.map((creation) => creation.source));
+          const tagging = await prepareTagging(on.client, on.node.address);
           await begin(on.client, { settings: loadSettings });
-          return loadOnNode(on, creations, source);
+          return loadOnNode(on, creations, { ...source, tagging });
         }),
       ),
     );

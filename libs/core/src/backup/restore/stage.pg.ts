@@ -14,6 +14,7 @@ import { copyIn } from '../../postgres/driver/copy-in.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
+import type { Tagging } from '../../replication/index.pg.ts';
 import { runAll } from '../../schema/index.pg.ts';
 import { replayArchive } from '../archive/replay.pg.ts';
 import { readCopied, readDumpToc } from '../format/backups.ts';
@@ -38,6 +39,8 @@ export interface StageSource {
   /** Called with the number of rows and versions that were just loaded. */
   readonly onLoaded: (lines: number) => Promise<void>;
   readonly warn: (warning: string) => void;
+  /** Needed only for permanent tables. */
+  readonly tagging?: Tagging;
 }
 
 /** The permanent tables of a collection that the restore creates. The caller has created them, without indexes. */
@@ -205,7 +208,8 @@ async function loadDump(client: pg.Client, source: StageSource, wanted: Wanted, 
     // rewrite the pages later.
     const freeze = await mayFreeze(client, name);
     const text = `copy ${name} (${copied.columns.map(quoteName).join(', ')}) from stdin (freeze ${freeze})`;
-    await copyIn(client, text, part in sharedTables ? chunks : counted(chunks, onLoaded));
+    const copy = () => copyIn(client, text, part in sharedTables ? chunks : counted(chunks, onLoaded));
+    await (source.tagging?.(copy) ?? copy());
   }
   const keys = [
     `alter table ${stage.rows} add primary key (${keyColumnsSql(table)})`,

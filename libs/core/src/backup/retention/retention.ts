@@ -6,10 +6,10 @@
  * that was made by hand, belongs to another cluster, has an unreadable manifest, or is protected by a hold
  * (targets/hold.ts).
  */
-import { wallClockMs } from '../../platform/runtime.ts';
+import { slowestClockMs } from '../../platform/runtime.ts';
 import type { BackupRetention } from '../../cluster/topology/index.ts';
-import { backupFolders, listBackups } from '../format/backups.ts';
-import { manifestName, type Manifest } from '../format/manifest.ts';
+import { backupFolders, isInFuture, listBackups } from '../format/backups.ts';
+import { manifestName, timeOfId, type Manifest } from '../format/manifest.ts';
 import { isHeld } from '../targets/hold.ts';
 import type { BackupTarget, Cancellable } from '../targets/target.ts';
 
@@ -45,8 +45,12 @@ export function expiredBackups(
   nowMs: number,
 ): string[] {
   const counted = backups.filter(({ isCounted }) => isCounted);
+  // A backup that follows a recent one is recent too, even if a clock that was behind has dated it.
+  const oldestRecent = counted.findLastIndex(
+    ({ fromMs }) => fromMs > nowMs - (ageMs ?? 0) && fromMs <= nowMs,
+  );
   const oldestKept = counted
-    .slice(count - 1)
+    .slice(Math.max(count - 1, oldestRecent))
     .find(({ fromMs }) => ageMs === undefined || fromMs <= nowMs - ageMs);
   if (oldestKept === undefined) return [];
   return backups
@@ -73,7 +77,7 @@ export async function removeExpired(target: BackupTarget, options: RetentionOpti
     backups.push({ id: manifest.id, fromMs: fromMsOf(manifest), isCounted });
   }
   let isComplete = true;
-  for (const id of expiredBackups(backups, keep, wallClockMs()))
+  for (const id of expiredBackups(backups, keep, slowestClockMs()))
     if (!archiving.includes(id) && (await removeUnlessHeld(target, id, signal))) await options.onRemoved(id);
     else isComplete = false;
   return isComplete;
@@ -103,25 +107,26 @@ export async function removeLeftovers(
   target: BackupTarget,
   {
     signal,
-    idleSince = new Date(wallClockMs() - leftoverAfterMs),
+    idleSince = new Date(slowestClockMs() - leftoverAfterMs),
   }: Cancellable & { readonly idleSince?: Date } = {},
 ): Promise<string[]> {
   const removed: string[] = [];
   const isIdle = async (id: string): Promise<boolean> => {
-    for await (const { name, modifiedAt } of target.list(id, { signal }))
+    let hasFiles = false;
+    for await (const { name, modifiedAt } of target.list(id, { signal })) {
       if (modifiedAt >= idleSince || name === manifestName(id)) return false;
-    return true;
+      hasFiles = true;
+    }
+    // The folder of a backup that has just begun may still be empty.
+    const beganAt = timeOfId(id);
+    return beganAt < idleSince || (hasFiles && isInFuture(beganAt.getTime()));
   };
   for (const id of await backupFolders(target)) {
     const isWhole = (await target.readWhole(manifestName(id), { signal })) !== null;
     await target.removeUnfinished(id, idleSince, { signal });
-    // The folder of a backup that has just begun may still be empty.
-    if (isWhole || beganAt(id) >= idleSince || !(await isIdle(id))) continue;
+    if (isWhole || !(await isIdle(id))) continue;
     await target.removeFolder(id, { signal });
     removed.push(id);
   }
   return removed;
 }
-
-const beganAt = (id: string): Date =>
-  new Date(id.replace(/^(....)(..)(..)T(..)(..)(..)(...)Z.*$/, '$1-$2-$3T$4:$5:$6.$7Z'));

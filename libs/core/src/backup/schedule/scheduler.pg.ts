@@ -19,10 +19,10 @@ import {
   beginsAt,
   downNodes,
   failedRunsOf,
+  isRegularDue,
   noBackupRuns,
   nodeNamed,
   noTopology,
-  regularAtMs,
   type BackupRun,
   type BackupRuns,
   type BackupSchedule,
@@ -33,7 +33,7 @@ import type { JobError, JobRequest } from '../../jobs/job.ts';
 import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { randomId, wallClockMs, wallClockText } from '../../platform/runtime.ts';
+import { monotonicMs, randomId, wallClockMs, wallClockText } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
@@ -163,7 +163,7 @@ class Scheduler {
       node: this.#options.node.name,
       target: schedule.target,
       startedAt: wallClockText(),
-      isRegular: !isNeeded || wallClockMs() >= regularAtMs(schedule, this.#runs),
+      isRegular: !isNeeded || isRegularDue(wallClockMs(), schedule, this.#runs),
     };
     await this.#store({ running: run });
     await this.#announce('started', {
@@ -230,7 +230,7 @@ class Scheduler {
     const at = wallClockText();
     const since = this.#runs.failure?.since ?? at;
     const runs = failedRunsOf(schedule, this.#runs);
-    const failure = { step, code, detail, since, at, runs: runs + Number(!goesOn) };
+    const failure = { step, code, detail, since, at, schedule: schedule.since, runs: runs + Number(!goesOn) };
     await this.#store({ running: goesOn ? run : null, failure });
     await this.#announce('failed', { step, job, target, backup, code, detail });
   }
@@ -247,7 +247,7 @@ class Scheduler {
   }
 
   async #retain({ target: place, keep, since }: BackupSchedule, archiving: readonly string[]): Promise<void> {
-    if (since === this.#retention.since && wallClockMs() < this.#retention.atMs) return;
+    if (since === this.#retention.since && monotonicMs() < this.#retention.atMs) return;
     const { cluster, settings, logger } = this.#options;
     const before = this.#runs.retentionFailure;
     const signal = this.#signal;
@@ -266,7 +266,7 @@ class Scheduler {
       detail = cause.detail;
       pauseMs = retentionPauseMs.afterFailure;
     }
-    this.#retention = { atMs: wallClockMs() + pauseMs, since };
+    this.#retention = { atMs: monotonicMs() + pauseMs, since };
     if ((detail === null) !== (before === null))
       await this.#store({
         retentionFailure: detail === null ? null : { detail, since: wallClockText() },

@@ -15,9 +15,9 @@ import { beginArchive } from '../archive/begin.pg.ts';
 import { backupFolders, findManifest, removeBackup } from '../format/backups.ts';
 import { idsText } from '../format/ids-text.ts';
 import {
-  backupId,
   backupView,
   manifestName,
+  nextBackupId,
   type BackupCollection,
   type Manifest,
   type SplitTransaction,
@@ -31,6 +31,7 @@ import { chooseNodes } from './choose-nodes.pg.ts';
 import { DumpWriter, planDumps, rowsToRead, warningsOf, type PlannedCollection } from './dump.pg.ts';
 import { openSnapshot, type NodeSnapshot } from './snapshot.pg.ts';
 import { exportAtOnce, findSplit, hasTransactions } from './transactions.pg.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
 
 export interface BackupNeeds {
   readonly settings: TargetSettings & {
@@ -68,7 +69,8 @@ export const backupWork =
     // are not stored in a checkpoint, because that would count as progress, and a job that fails again and again would
     // never end.
     const ending = job.id.slice(-6);
-    for (const id of await backupFolders(target))
+    const folders = await backupFolders(target);
+    for (const id of folders)
       if (id.endsWith(ending) && (await findManifest(target, id)) === null) await removeBackup(target, id);
     if (job.isRollback) return null;
     // A scheduled backup skips this cleanup, because the schedule runs it separately, without delaying a backup.
@@ -77,7 +79,8 @@ export const backupWork =
         needs.logger.warn({ err }, 'the remains of interrupted backups could not be removed'),
       );
     const startedAt = new Date(wallClockMs());
-    const id = backupId(startedAt, ending);
+    const archived = job.arguments.archive === true ? await archivedBackups(place.nodes) : [];
+    const id = nextBackupId(startedAt, ending, [...folders, ...archived]);
     try {
       return resultOf(await takeBackup({ ...needs, ...place, job, target, id, startedAt }));
     } catch (cause) {
@@ -87,6 +90,17 @@ export const backupWork =
       throw cause;
     }
   };
+
+/** The ids of the backups that have an archive on a node. They may be in another target. */
+async function archivedBackups(nodes: readonly JobNode[]): Promise<string[]> {
+  await using sessions = new Sessions(nodes, { application: 'pgquorum backup', answerWithinMs: 30_000 });
+  const found = await awaitAll(
+    (await sessions.onLive()).map(({ client }) =>
+      client.query<{ backup: string }>('select backup from pgquorum.archive'),
+    ),
+  );
+  return found.flatMap(({ rows }) => rows.map(({ backup }) => backup));
+}
 
 async function hasFiles(target: BackupTarget, { id, files }: Manifest): Promise<boolean> {
   const present = new Set<string>();

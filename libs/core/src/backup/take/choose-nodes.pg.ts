@@ -123,7 +123,7 @@ interface NodeFacts {
 
 const factsSql = `select n.joining_since is not null as "isJoining",
   exists (select from pgquorum.resync) as "isResyncing",
-  coalesce((select ${msSql('clock_timestamp() - h.at')} from pgquorum.heartbeat h
+  coalesce((select abs(${msSql('clock_timestamp() - h.at')}) from pgquorum.heartbeat h
     where h.number = n.number and n.pg_upgrade is null), 'infinity') as "silentMs",
   (select t.transaction_index > 0 from pgquorum.topology t) as "hasTwoPhases",
   array(select r.collection || ' ' || r.shard from pgquorum.shard_role r where r.role = 'replica') as held,
@@ -132,7 +132,8 @@ const factsSql = `select n.joining_since is not null as "isJoining",
   (select jsonb_object_agg(t.collection, t.change) from pgquorum.changed_table t
    where t.change in ('dropped', 'renamed', 'replaced')) as changed,
   array(select p.collection from pgquorum.pause p union select d.collection from pgquorum.dead_letter d
-    union select k.collection from pgquorum.parked k where k.at < clock_timestamp() - interval '1 second') as waiting
+    union select k.collection from pgquorum.parked k where abs(${msSql('clock_timestamp() - k.at')}) > 1000)
+    as waiting
   from pgquorum.node n`;
 
 async function survey(

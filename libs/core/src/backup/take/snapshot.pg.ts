@@ -26,6 +26,8 @@ import type { BackupNode } from '../format/manifest.ts';
 import { readToc, type Toc } from '../../postgres/dump-toc.ts';
 import { prepareReading } from './copy-table.pg.ts';
 import { findProgram, runProgram } from '../../postgres/programs.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
+import { boundedMs } from '../../platform/cluster-clock.ts';
 
 export interface Exported {
   readonly snapshot: string;
@@ -115,12 +117,17 @@ export async function openSnapshot(options: SnapshotOptions): Promise<NodeSnapsh
 
 export async function exportFrom(client: pg.Client): Promise<Exported> {
   await begin(client, snapshotOptions);
+  const fromMs = wallClockMs();
   const { rows } = await client.query<{ snapshot: string; position: string; atMs: number }>(
     `select pg_export_snapshot() as snapshot, (pg_current_wal_insert_lsn() - '0/0')::text as position,
       ${msSql('clock_timestamp()')} as "atMs"`,
   );
   const { snapshot, position, atMs } = rows[0]!;
-  return { snapshot, position: BigInt(position), at: new Date(atMs) };
+  return {
+    snapshot,
+    position: BigInt(position),
+    at: new Date(boundedMs(atMs, { fromMs, toMs: wallClockMs() })),
+  };
 }
 
 const tablesOf = (collections: readonly CollectionRow[]): string[] =>

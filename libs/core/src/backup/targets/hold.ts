@@ -7,7 +7,7 @@
  * holds again. So once a reader has read the manifest, no file of the backup is removed.
  */
 import { hasCode } from '../../platform/errors/error.ts';
-import { pause, wallClockMs, wallClockText } from '../../platform/runtime.ts';
+import { machineClockMs, pause, slowestClockMs, wallClockText } from '../../platform/runtime.ts';
 import type { BackupTarget, Cancellable } from './target.ts';
 
 const renewEveryMs = 60_000;
@@ -59,6 +59,6 @@ export async function holdBackup(target: BackupTarget, id: string, holder: strin
 
 export async function isHeld(target: BackupTarget, id: string, options: Cancellable = {}): Promise<boolean> {
   for await (const { modifiedAt } of target.list(holdsFolder(id), options))
-    if (modifiedAt.getTime() > wallClockMs() - holdLastsMs) return true;
+    if (modifiedAt.getTime() > Math.min(slowestClockMs(), machineClockMs()) - holdLastsMs) return true;
   return false;
 }
