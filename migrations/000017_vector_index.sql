@@ -1,65 +1,56 @@
--- The asynchronous vector index (docs/internals/vector-index.md).
+-- The index async (docs/internals/vector-index.md), and searches in SQL.
 --
--- Each node has its own. An edition of it has two tables of keys and codes, index_tail_<number> and
--- index_graph_<number>, and three functions. The replicator makes them (libs/core/src/collections/vector-index.ts).
+-- Each node has its own index. An edition of it has a table of keys and codes, index_log_<number>, a function and a
+-- view. The replicator makes them (libs/core/src/collections/vector-index.ts).
 
 create sequence pgquorum.index_number as integer;
 comment on sequence pgquorum.index_number is 'The numbers of the editions of vector indexes.';
 
 create table pgquorum.index_edition (
   number integer not null,
+  id uuid not null default gen_random_uuid(),
   collection text collate "C",
   relation regclass not null,
   vectors jsonb not null,
   source text collate "C" not null,
-  quantization text collate "C" not null,
-  candidates integer not null,
-  measured_rows bigint not null,
+  noise double precision not null,
+  measured_at bigint not null,
   state text collate "C" not null default 'filling',
   filled_to jsonb,
   rows bigint not null,
   entries bigint not null default 0,
+  removed bigint not null default 0,
   writes bigint not null,
+  has_plain_searches boolean not null default false,
+  centre real[],
   constraint index_edition_pkey primary key (number),
   constraint index_edition_collection foreign key (collection) references pgquorum.collection (name)
     on delete set null,
-  constraint index_edition_state check (state in ('filling', 'building', 'ready', 'abandoned'))
+  constraint index_edition_state check (state in ('filling', 'filled', 'ready'))
 );
 comment on table pgquorum.index_edition is
-  'The editions of the asynchronous vector indexes of this node. The triggers of a collection write to each of its'
-  ' editions.';
+  'The editions of the indexes async of this node. The triggers of a collection write to each of its editions.';
+comment on column pgquorum.index_edition.id is 'Unlike the number, it is not used again after a restore.';
 comment on column pgquorum.index_edition.collection is
-  'Null if the edition is retired. Its tables are dropped when no older transaction can write to them.';
+  'Null if the edition is retired. Its log is dropped when no older transaction can write to it.';
 comment on column pgquorum.index_edition.vectors is 'The result of indexed_vectors when the edition began.';
 comment on column pgquorum.index_edition.source is 'The result of index_source when the edition began.';
-comment on column pgquorum.index_edition.candidates is
-  'How many binary codes a search for ten rows needs. It was measured when the table had measured_rows vectors.';
+comment on column pgquorum.index_edition.centre is
+  'A code has the signs of its vector minus this mean of the vectors. Null if the codes are whole vectors.';
+comment on column pgquorum.index_edition.noise is
+  'The standard deviation of an estimate, for an entry of scale 1 and a centred question of length 1.';
+comment on column pgquorum.index_edition.measured_at is
+  'The last number in the log when the noise was measured, plus the marks of updates that were deleted since.';
 comment on column pgquorum.index_edition.state is
-  'filling: older rows still lack an entry. building: every row has one, but there is no graph yet.'
-  ' abandoned: see abandon_if_outdated.';
+  'filling: older rows still lack an entry. filled: every row has one. ready: it has replaced the earlier editions.';
 comment on column pgquorum.index_edition.filled_to is 'The last key that filling has reached, as texts.';
 comment on column pgquorum.index_edition.rows is 'The vectors in the table at the last count.';
 comment on column pgquorum.index_edition.entries is 'The entries at the last count, with the outdated ones.';
+comment on column pgquorum.index_edition.removed is
+  'How many outdated entries were deleted so far. Gateways read the log again when this has grown by much.';
 comment on column pgquorum.index_edition.writes is 'The result of table_activity at the last count.';
-
--- A new row replaces the last one. So readers find it first, however many old rows a long snapshot keeps.
-create table pgquorum.index_progress (
-  edition integer not null,
-  round bigint not null,
-  watermark bigint not null,
-  linked bigint not null,
-  waiting_max bigint not null,
-  constraint index_progress_pkey primary key (edition, round),
-  constraint index_progress_edition foreign key (edition) references pgquorum.index_edition (number)
-    on delete cascade
-);
-comment on table pgquorum.index_progress is
-  'How far the entries of an edition have moved from its tail to its graph.';
-comment on column pgquorum.index_progress.watermark is
-  'The tail has no entry up to this number, and no running transaction can add one.';
-comment on column pgquorum.index_progress.linked is 'How many of the numbers drawn so far are not in the tail.';
-comment on column pgquorum.index_progress.waiting_max is
-  'While the tail has this many entries, the triggers insert into the graph, and writers wait for that.';
+comment on column pgquorum.index_edition.has_plain_searches is
+  'Applications have lately read the whole table to order it by distance. Health reports this.';
 
 create function pgquorum.indexed_vectors(definition jsonb) returns jsonb
   language sql immutable
@@ -114,200 +105,289 @@ end;
 comment on function pgquorum.table_activity(pgquorum.collection) is
   'From the statistics of a collection''s table: a number that changes with each write, and its rows. Takes no lock.';
 
-create function pgquorum.abandon_if_outdated(edition integer) returns boolean
-  language plpgsql set search_path = pg_catalog, pg_temp as $$
-declare
-  found_state text;
-  rows_max bigint;
-  in_graph bigint := pg_stat_get_live_tuples(to_regclass('pgquorum.index_graph_' || edition));
-begin
-  select g.state, g.rows into found_state, rows_max from pgquorum.index_edition g where g.number = edition;
-  if found_state = 'abandoned' or (in_graph > 10 * rows_max + 1000) is not true then
-    return found_state is not distinct from 'abandoned';
-  end if;
-  begin
-    -- Writers must not wait for each other here. Until this commits, the others go on adding entries.
-    update pgquorum.index_edition u set state = 'abandoned' where u.number = (
-      select g.number from pgquorum.index_edition g join pgquorum.collection c on c.name = g.collection
-      where g.number = edition and in_graph > 10 * (select a.rows from pgquorum.table_activity(c) a) + 1000
-      for no key update of g skip locked);
-    return found;
-  exception when serialization_failure then
-    return false;
-  end;
-end
-$$;
-comment on function pgquorum.abandon_if_outdated(integer) is
-  'For a trigger that would insert into a graph. With ten entries for each row, the edition is abandoned: it gets no'
-  ' more entries, and searches compare all rows until a replicator has replaced it. Returns whether it is abandoned.';
-
-create function pgquorum.clamped(value real[]) returns real[]
-  language sql immutable strict parallel safe
-  return array(select least(greatest(v.x, -65504), 65504)::real from unnest(value) with ordinality v(x, place)
-    order by v.place);
-comment on function pgquorum.clamped(real[]) is 'Limits the elements to what half precision can hold.';
-
-create function pgquorum.largest_elements(sparse anyelement, count integer) returns anyelement
-  language plpgsql immutable strict parallel safe set search_path = pg_catalog, pg_temp set extra_float_digits = 1 as $$
-declare
-  parts text[] := string_to_array(sparse::text, '/');
-begin
-  return '{' || array_to_string(array(select e from unnest(string_to_array(btrim(parts[1], '{}'), ',')) e
-    order by abs(split_part(e, ':', 2)::float8) desc, e collate "C" limit count), ',') || '}/' || parts[2];
-end
-$$;
-comment on function pgquorum.largest_elements(anyelement, integer) is
-  'Keeps only as many elements of a sparse vector as an HNSW index accepts.';
-
-create view pgquorum.index_state as
-select g.*, p.round, p.watermark, p.linked, p.waiting_max,
-  coalesce(pg_sequence_last_value(to_regclass('pgquorum.index_tail_' || g.number || '_number')), 0) as appended,
-  b.phase, b.blocks_done::float8 / nullif(b.blocks_total, 0) as phase_progress
-from pgquorum.index_edition g
-cross join lateral (
-  select * from pgquorum.index_progress p where p.edition = g.number order by p.round desc limit 1
-) p
-left join lateral (
-  select * from pg_stat_progress_create_index b where g.state = 'building' and b.datname = current_database()
-    and b.relid = to_regclass('pgquorum.index_graph_' || g.number) limit 1
-) b on true
-where g.collection is not null;
-comment on view pgquorum.index_state is 'The editions that are not retired, with their tails and their builds.';
-
 create function pgquorum.serving_edition(of_collection text) returns setof pgquorum.index_edition
   language sql stable
 begin atomic
   select g.* from pgquorum.index_edition g join pgquorum.collection c on c.name = g.collection
-  where g.collection = of_collection and g.state in ('building', 'ready')
+  where g.collection = of_collection and g.state <> 'filling'
     and g.vectors = pgquorum.indexed_vectors(c.definition) and pgquorum.has_vectors(c.relation, g.vectors)
   order by g.state = 'ready' desc limit 1;
 end;
 comment on function pgquorum.serving_edition(text) is 'The edition that searches read. No row if there is none.';
 
 create view pgquorum.vector_index as
-select c.name as collection, s.quantization,
-  case when s.number is null then greatest(a.rows, n.rows)
-    else greatest(0, s.appended - s.linked) + case s.state when 'ready' then 0 else s.entries end end as waiting,
-  case s.state when 'ready' then s.waiting_max end as waiting_max,
-  case when n.state = 'filling' then 0.1 * least(1, n.entries::float8 / greatest(n.rows, 1))
-    when n.phase like 'building%' then 0.1 + 0.85 * coalesce(n.phase_progress, 0)
-    when n.phase like '%validation%' or n.phase = 'waiting for old snapshots' then 0.95
-    when n.state = 'building' then 0.1 end as build_progress,
-  coalesce(n.phase like 'waiting%', false) as build_waits,
-  coalesce(c.index_problem, (select 'most of its entries are outdated, so searches compare all rows'
-    from pgquorum.index_edition g where g.collection = c.name and g.state = 'abandoned' limit 1)) as problem
+select c.name as collection,
+  case when s.centre is not null then 'binary' when s.number is not null then 'none' end as quantization,
+  coalesce(s.rows, a.rows) as rows,
+  case when n.number is not null then least(1, n.entries::float8 / greatest(n.rows, 1)) end as build_progress,
+  c.index_problem as problem
 from pgquorum.collection c cross join lateral pgquorum.table_activity(c) a
-left join pgquorum.index_state s on s.number = (select g.number from pgquorum.serving_edition(c.name) g)
-left join pgquorum.index_state n on n.collection = c.name and n.state in ('filling', 'building')
+left join lateral pgquorum.serving_edition(c.name) s on true
+left join pgquorum.index_edition n on n.collection = c.name and n.state <> 'ready'
 where c.definition #>> '{index,type}' = 'async';
-comment on view pgquorum.vector_index is 'The asynchronous vector index of each collection that has one, on this node.';
+comment on view pgquorum.vector_index is 'The index async of each collection that has one, on this node.';
 comment on column pgquorum.vector_index.quantization is
   'What the index holds of each vector. Null while searches compare all rows, as they do in a small collection.';
-comment on column pgquorum.vector_index.waiting is
-  'About how many rows are not in the graph yet. Searches find them too, but have to read them all.';
-comment on column pgquorum.vector_index.waiting_max is
-  'While this many rows wait, writers insert into the graph themselves, which slows them down.';
-comment on column pgquorum.vector_index.build_progress is 'From 0 to 1 while a new graph is built, otherwise null.';
-comment on column pgquorum.vector_index.build_waits is 'The build waits for older transactions, such as pg_dump.';
+comment on column pgquorum.vector_index.rows is 'About how many vectors the table has.';
+comment on column pgquorum.vector_index.build_progress is 'From 0 to 1 while new codes are made, otherwise null.';
 
 -- Searching in SQL
+--
+-- The arithmetic is that of the gateway (libs/core/src/data/search/codes/question.ts), which explains it.
 -- ---------------------------------------------------------------------------------------------------------------------
 
-create function pgquorum.search_near(collection text, near text, k integer)
-  returns table (id text, distance double precision)
-  language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off set enable_sort = off
-  set enable_memoize = off set datestyle = 'ISO, YMD' set timezone = 'UTC' set bytea_output = hex
-  set extra_float_digits = 1 as $$
+create function pgquorum.index_question(
+  near real[], centre real[], metric text, noise double precision,
+  out plane0 varbit, out plane1 varbit, out plane2 varbit, out plane3 varbit, out step double precision,
+  out shift double precision, out weight double precision, out square double precision, out spread double precision
+) language plpgsql immutable set search_path = pg_catalog, pg_temp as $$
+begin
+  weight := 1;
+  if metric = 'inner-product' then
+    select -sum(n * c), greatest(1e-6, sum(n * c) / nullif(sum(c * c), 0)) into shift, weight
+      from unnest(near::float8[], centre::float8[]) v(n, c);
+  end if;
+  select max(abs(n - weight * c)) / 8, sum((n - weight * c) ^ 2) into step, square from unnest(near, centre) v(n, c);
+  shift := coalesce(shift, square / 2);
+  spread := sqrt(noise ^ 2 * square + cardinality(near) * step ^ 2 / 12);
+  select string_agg((level >> 3)::text, ''), string_agg((level >> 2 & 1)::text, ''),
+      string_agg((level >> 1 & 1)::text, ''), string_agg((level & 1)::text, '') into plane0, plane1, plane2, plane3
+    from (select least(15, floor((n - weight * c) / nullif(step, 0))::integer + 8) as level
+      from unnest(near, centre) v(n, c) offset 0) l;
+end
+$$;
+comment on function pgquorum.index_question(real[], real[], text, double precision) is
+  'Prepares a vector for the comparison with binary codes. Each plane has one of four bits of every element.';
+
+create function pgquorum.index_cutoff(costs double precision[], deviation double precision, recall double precision)
+  returns double precision language sql immutable
+  return (select case when deviation = 0 or abs(l.last) = 'Infinity' then l.last else l.last + deviation / 2
+      * greatest(0, ln((select avg(exp(greatest(-50, 2 * (c - l.last) / deviation))) from unnest(costs) c)
+        / (1 - recall))) end
+    from (select costs[cardinality(costs)] as last) l);
+comment on function pgquorum.index_cutoff(double precision[], double precision, double precision) is
+  'The estimate up to which entries must be ranked, so that rows with these sorted costs are found with this recall.';
+
+create function pgquorum.key_part_text(part anyelement) returns text
+  language sql stable set datestyle = 'ISO, YMD' set timezone = 'UTC' set bytea_output = hex set extra_float_digits = 1
+  as 'select part::pg_catalog.text';
+comment on function pgquorum.key_part_text(anyelement) is 'The text of a key column, whatever the session has set.';
+
+create type pgquorum.search_plan as (
+  relation regclass, rows text, vector text, type text, metric text, operator text, keys text, id text, has_key text,
+  dimension integer, edition integer, entries bigint, indexed text, candidates_per_row integer
+);
+comment on type pgquorum.search_plan is
+  'The pieces of SQL for a search in the table t. has_key compares with the text e.key. indexed is the order of an'
+  ' index of pgvector, as a format for the vector and the question. All names are qualified.';
+
+create function pgquorum.plan_search(collection text) returns pgquorum.search_plan
+  language plpgsql stable security definer set search_path = pg_catalog, pg_temp as $$
 declare
   c pgquorum.collection;
-  g pgquorum.index_edition;
   vectors jsonb;
-  rows text;
-  target text;
-  shown text;
-  has_key text;
-  has_no_direction boolean;
-  candidates integer;
-  times integer;
-  ids text[];
-  distances double precision[];
-  settings text[] := '{hnsw.ef_search, hnsw.iterative_scan, hnsw.max_scan_tuples, hnsw.scan_mem_multiplier}';
-  before text[];
+  plan pgquorum.search_plan;
 begin
-  select * into c from pgquorum.collection l where l.name = search_near.collection;
+  select * into c from pgquorum.collection l where l.name = plan_search.collection;
   if not found then
-    raise exception 'there is no collection %', left(search_near.collection, 80) using errcode = 'PQ001';
+    raise exception 'there is no collection %', left(plan_search.collection, 80) using errcode = 'PQ001';
   end if;
-  perform pgquorum.require_rights(c, false);
   if c.definition ? 'replicationFactor' then
     perform pgquorum.refuse_part(c.name, 'a search');
   end if;
   vectors := pgquorum.indexed_vectors(c.definition);
   if vectors -> 'dimension' = '0' then
     raise exception 'collection % has no vector column of a fixed dimension', c.name using errcode = '0A000';
-  elsif near is null or (k between 1 and 10000) is not true then
-    raise exception 'near must be a vector, and k must be from 1 to 10000' using errcode = '22023';
   end if;
-  rows := format('%I.%I', c.table_schema, c.table_name);
-  target := format(case vectors ->> 'vectorType' when 'bit' then '%L::pg_catalog.%I' else '%L::public.%I' end,
-    near, vectors ->> 'vectorType');
-  if vectors ->> 'metric' = 'cosine' then
-    execute format('select %1$s operator(public.<=>) %1$s = ''NaN''', target) into has_no_direction;
-    if has_no_direction then
-      raise exception 'near must not be a zero vector, because the metric of collection % is cosine', c.name
-        using errcode = '22023';
-    end if;
+  plan.relation := c.relation;
+  select format('%s.%I', r.relnamespace::regnamespace, r.relname) into plan.rows from pg_class r
+    where r.oid = c.relation;
+  if not found then
+    raise exception 'the table of collection % was dropped', c.name using errcode = '42P01';
   end if;
-  select format('pgquorum.key_text(%s) as id, t.%I operator(public.%s) %s as distance',
-      string_agg(format(case pgquorum.base_type(a.atttypid)::regtype::text when 'numeric' then 'trim_scale(t.%I)::text'
-        when 'real' then '(t.%I + 0::real)::text' when 'double precision' then '(t.%I + 0::real)::text'
-        else 't.%I::text' end, n.name), ', ' order by n.place), vectors ->> 'column',
-      '{"cosine": "<=>", "l2": "<->", "inner-product": "<#>", "l1": "<+>", "hamming": "<~>", "jaccard": "<%>"}'::jsonb
-        ->> (vectors ->> 'metric'), target),
-    string_agg(format('t.%I = e.key%s', n.name, n.place - 1), ' and ')
-    into shown, has_key from unnest(c.key_columns) with ordinality n(name, place)
-    join pg_attribute a on a.attrelid = c.relation and a.attname = n.name;
+  plan.vector := format('t.%I', vectors ->> 'column');
+  plan.type := format(case vectors ->> 'vectorType' when 'bit' then 'pg_catalog.%I' else 'public.%I' end,
+    vectors ->> 'vectorType');
+  plan.dimension := vectors ->> 'dimension';
+  plan.metric := vectors ->> 'metric';
+  plan.operator := '{"cosine": "<=>", "l2": "<->", "inner-product": "<#>", "l1": "<+>", "hamming": "<~>",
+    "jaccard": "<%>"}'::jsonb ->> plan.metric;
+  select string_agg(format('t.%I', n.name), ', ' order by n.place),
+      format('pgquorum.key_text(%s)', string_agg(format('pgquorum.key_part_text(%s)', format(
+        case when t.typname = 'numeric' then 'pg_catalog.trim_scale(t.%I)'
+          when t.typname in ('float4', 'float8') then 't.%I + 0::real' else 't.%I' end, n.name)),
+        ', ' order by n.place)),
+      string_agg(format('t.%I operator(pg_catalog.=) (%s)::%s.%I', n.name, case cardinality(c.key_columns)
+          when 1 then 'e.key' else format('e.key::pg_catalog.jsonb operator(pg_catalog.->>) %s', n.place - 1) end,
+        t.typnamespace::regnamespace, t.typname), ' and ')
+    into plan.keys, plan.id, plan.has_key from unnest(c.key_columns) with ordinality n(name, place)
+    join pg_attribute a on a.attrelid = c.relation and a.attname = n.name::name
+    join pg_type t on t.oid = pgquorum.key_type(pgquorum.base_type(a.atttypid));
   -- An old snapshot may name an edition that was retired since. That lacks the caller's own rows, or is dropped.
-  select * into g from pgquorum.serving_edition(c.name) s
+  select s.number, s.entries into plan.edition, plan.entries from pgquorum.serving_edition(c.name) s
     where strpos(pg_get_functiondef(to_regproc(format('pgquorum.%I', 'bump_insert_' || c.name))),
-      format('index_graph_%s ', s.number)) > 0;
-  if found then
-    -- The gateway searches in the same way (libs/core/src/data/search/entries.ts).
-    candidates := case g.quantization when 'binary' then ceil(g.candidates * (greatest(k, 10) / 10.0) ^ 0.75) end;
-    candidates := greatest(candidates, ceil(1.2 * k) + 4);
-    -- This also loads pgvector, whose settings are unknown before.
-    execute 'select ' || target;
-    before := array(select current_setting(s, true) from unnest(settings) s);
-    perform set_config(s, value, true) from unnest(settings,
-      array[least(1000, greatest(candidates, 128))::text, 'relaxed_order', '200000', '12']) v(s, value);
-    foreach times in array '{1, 4}'::integer[] loop
-      execute format('select array_agg(f.id), array_agg(f.distance) from (select distinct * from (
-          select %1$s from pgquorum.index_nearest_%2$s(%3$s, %4$s) e,
-            lateral (select * from %5$s t where %6$s offset 0) t
-          where pgquorum.index_code_%2$s(t.%7$I) operator(%8$I.=) e.code limit %9$s) f) f',
-        shown, g.number, target, 8 * times * candidates, rows, has_key, vectors ->> 'column',
-        case when g.quantization = 'binary' or vectors ->> 'vectorType' = 'bit' then 'pg_catalog' else 'public' end,
-        times * candidates) into ids, distances;
-      exit when cardinality(ids) >= greatest(k, 0.7 * candidates);
-      ids := null;
-    end loop;
-    perform set_config(s, value, true) from unnest(settings, before) v(s, value);
-  end if;
-  if ids is not null then
-    return query select f.id, f.distance from unnest(ids, distances) f(id, distance) where f.distance <> 'NaN'
-      order by f.distance, f.id collate "C" limit k;
-  else
-    -- The sum keeps an index of pgvector out, which might return fewer rows.
-    return query execute format('select * from (select f.id, f.distance + 0 from (select %s from %s t) f
-      order by 2, f.id collate "C" limit %s) f (id, distance) where f.distance <> ''NaN''', shown, rows, k);
-  end if;
+      format('index_log_%s ', s.number)) > 0;
+  if found then return plan; end if;
+  select format(f.expression, '%1$s', plan.dimension) || ' operator(public.' || replace(f.operator, '%', '%%')
+      || ') ' || format(f.expression, '%2$s', plan.dimension), f.candidates
+    into plan.indexed, plan.candidates_per_row
+    from pg_index i join pg_opclass o on o.oid = i.indclass[0]
+    join pg_amop m on m.amopfamily = o.opcfamily and m.amoppurpose = 'o' join pg_operator p on p.oid = m.amopopr
+    join (values (null, '%s', plan.operator, 1), ('halfvec', '%s::public.halfvec(%s)', plan.operator, 2),
+      ('bit', 'public.binary_quantize(%s)::bit(%s)', '<~>', 20)) f(type, expression, operator, candidates)
+      on p.oprname = f.operator and coalesce(o.opcname ^@ f.type, true) and (f.type is null) = (i.indexprs is null)
+    where i.indrelid = c.relation and i.indisvalid and i.indpred is null and exists (
+      select from pg_depend d join pg_attribute a on a.attrelid = d.refobjid and a.attnum = d.refobjsubid
+      where d.classid = 'pg_class'::regclass and d.objid = i.indexrelid and a.attname = vectors ->> 'column')
+    order by f.candidates limit 1;
+  return plan;
 end
 $$;
-comment on function pgquorum.search_near(text, text, integer) is 'Does the work of search, as pgquorum''s own role.';
+comment on function pgquorum.plan_search(text) is 'How to search a collection. It tells nothing of the rows.';
 
--- The cast runs with the rights of the caller, who may have written it.
-create function pgquorum.search(collection text, near anycompatible, k integer default 10)
-  returns table (id text, distance double precision)
-  language sql stable as 'select * from pgquorum.search_near(collection, near::pg_catalog.text, k)';
-comment on function pgquorum.search(text, anycompatible, integer) is
-  'The k rows of this node that are nearest to a vector, by the metric of the collection. Uses its asynchronous index.';
+-- The functions below run as their caller, with the caller's search_path, which filters and policies may need. This one
+-- is given keys that the caller must not learn, so each name in it is qualified. It also sends no messages, because
+-- debug_print_plan would show the key.
+create function pgquorum.sees_row(plan pgquorum.search_plan, key text, digest bigint, digest_sql text) returns boolean
+  language plpgsql stable strict set client_min_messages = error as $$
+declare
+  is_seen boolean;
+begin
+  execute pg_catalog.format('select %s operator(pg_catalog.=) $2 from (select $1 as key) e, %s t where %s',
+    digest_sql, plan.rows, plan.has_key) into is_seen using key, digest;
+  return is_seen is true;
+end
+$$;
+comment on function pgquorum.sees_row(pgquorum.search_plan, text, bigint, text) is
+  'Whether the caller may read the row of an entry, and the row still has the vector of the entry. An earlier vector'
+  ' may have been hidden from the caller.';
+
+create function pgquorum.rank_rows(
+  plan pgquorum.search_plan, target text, k integer, rows text, keys text[],
+  out ids text[], out distances double precision[]
+) language plpgsql stable as $$
+begin
+  -- The sum keeps an index of pgvector out, which might return fewer rows.
+  execute format('select coalesce(array_agg(%s), ''{}''), array_agg(t.__distance) from (
+      select %s, (%s operator(public.%s) %s) + 0 as __distance from (%s) t order by __distance, %2$s limit %7$s) t
+    where t.__distance <> ''NaN''', plan.id, plan.keys, plan.vector, plan.operator, target, rows, k)
+    into ids, distances using keys;
+end
+$$;
+comment on function pgquorum.rank_rows(pgquorum.search_plan, text, integer, text, text[]) is
+  'The k nearest of the rows that a query returns. The query gets the keys as $1.';
+
+create function pgquorum.search_codes(
+  plan pgquorum.search_plan, target text, k integer, passing text, recall double precision,
+  out ids text[], out distances double precision[]
+) language plpgsql stable set work_mem = '64MB' as $$
+declare
+  by_key constant text := format(
+    'select t.* from (select distinct unnest($1) as key) e, lateral (%s and %s offset 0) t', passing, plan.has_key);
+  entry record;
+  keys text[] := '{}';
+  ranked integer := 0;
+  squares double precision := 0;
+  cutoff double precision;
+begin
+  for entry in execute format('select * from pgquorum.index_nearest_%s', plan.edition) loop
+    if entry.estimate > cutoff or cardinality(keys) >= greatest(4 * k, ranked) then
+      select * into ids, distances from pgquorum.rank_rows(plan, target, k, by_key, ids || keys);
+      ranked := ranked + cardinality(keys);
+      keys := '{}';
+      if cardinality(ids) = k then
+        cutoff := pgquorum.index_cutoff(
+          array(select case plan.metric when 'l2' then d * d / 2 else d end from unnest(distances) d),
+          sqrt(squares / ranked), recall);
+        if entry.estimate >= cutoff then return; end if;
+      end if;
+      if ranked > 2000 + plan.entries / 4 then
+        ids := null;
+        return;
+      end if;
+    end if;
+    keys := keys || entry.key;
+    squares := squares + entry.deviation ^ 2;
+  end loop;
+  select * into ids, distances from pgquorum.rank_rows(plan, target, k, by_key, ids || keys);
+exception when undefined_table then
+  -- The edition was dropped after the search was planned.
+  ids := null;
+end
+$$;
+comment on function pgquorum.search_codes(pgquorum.search_plan, text, integer, text, double precision) is
+  'Ranks rows in the order of their codes until the recall is reached. Returns no ids if all rows must be compared.';
+
+create function pgquorum.search_index(
+  plan pgquorum.search_plan, target text, k integer, passing text, effort double precision,
+  out ids text[], out distances double precision[]
+) language plpgsql stable set enable_sort = off as $$
+declare
+  candidates constant integer := greatest(k, ceil(plan.candidates_per_row * greatest(k, 10) * effort));
+  settings constant text[] := '{hnsw.ef_search, hnsw.iterative_scan, hnsw.max_scan_tuples, hnsw.scan_mem_multiplier,
+    ivfflat.probes, ivfflat.iterative_scan}';
+  before constant text[] := array(select current_setting(s, true) from unnest(settings) s);
+begin
+  perform set_config(s, value, true) from unnest(settings, array[
+    least(1000, greatest(candidates, ceil(128 * effort)))::text, 'relaxed_order', '200000', '12',
+    least(32768, ceil(10 * effort))::text, 'relaxed_order']) v(s, value);
+  select * into ids, distances from pgquorum.rank_rows(plan, target, k,
+    format('%s order by %s limit %s', passing, format(plan.indexed, plan.vector, target), candidates), null);
+  perform set_config(s, value, true) from unnest(settings, before) v(s, value);
+end
+$$;
+comment on function pgquorum.search_index(pgquorum.search_plan, text, integer, text, double precision) is
+  'Ranks the rows that an index of pgvector finds. An effort of 1 gives the defaults of the gateway.';
+
+create function pgquorum.search(
+  collection text, near anycompatible, k integer default 10, filter text default null,
+  recall double precision default 0.99
+) returns table (id text, distance double precision)
+  language plpgsql stable set jit = off set enable_memoize = off as $$
+declare
+  plan constant pgquorum.search_plan := pgquorum.plan_search(collection);
+  target constant text := format('%L::%s', near::text, plan.type);
+  has_filter constant boolean := coalesce(filter ~ '\S', false);
+  is_filtered constant boolean := has_filter or row_security_active(plan.relation);
+  passing constant text := format(E'select %s, %s from %s t where (%s\n)', plan.keys, plan.vector, plan.rows,
+    case when has_filter then filter else 'true' end);
+  has_no_direction boolean;
+  uses_index boolean := recall < 1 and (plan.edition is not null or plan.indexed is not null);
+  ids text[];
+  distances double precision[];
+begin
+  if near is null or (k between 1 and 10000) is not true then
+    raise exception 'near must be a vector, and k must be from 1 to 10000' using errcode = '22023';
+  elsif (recall between 0.5 and 1) is not true then
+    raise exception 'recall must be from 0.5 to 1' using errcode = '22023';
+  elsif filter ~ '^\s*\{' then
+    raise exception 'filter must be an SQL condition, not JSON' using errcode = '22023',
+      hint = $hint$For example: filter => format('metadata @> %L', '{"lang": "en"}').$hint$;
+  end if;
+  -- This also checks the dimension, and loads pgvector, whose settings are unknown before.
+  execute format('select %1$s(%3$s) operator(public.%2$s) %1$s = ''NaN''', target, plan.operator, plan.dimension)
+    into has_no_direction;
+  if has_no_direction then
+    raise exception 'near must not be a zero vector, because the metric of collection % is cosine', collection
+      using errcode = '22023';
+  end if;
+  if uses_index and is_filtered then
+    -- If few rows pass, comparing them all is faster than reading the codes of all others.
+    execute format('select exists (%s offset %s)', passing, greatest(1000, plan.entries / 20)) into uses_index;
+  end if;
+  if uses_index and plan.edition is not null then
+    perform set_config('pgquorum.near', near::text, true);
+    select * into ids, distances from pgquorum.search_codes(plan, target, k, passing, recall);
+  elsif uses_index then
+    select * into ids, distances from pgquorum.search_index(plan, target, k, passing,
+      least(10, sqrt(0.01 / (1 - recall))) * case when is_filtered then 3 else 1 end);
+  end if;
+  if cardinality(ids) is distinct from k then
+    select * into ids, distances from pgquorum.rank_rows(plan, target, k, passing, null);
+  end if;
+  return query select * from unnest(ids, distances);
+end
+$$;
+comment on function pgquorum.search(text, anycompatible, integer, text, double precision) is
+  'The k rows of this node that are nearest to a vector, among those that the caller may read and that pass the filter.'
+  ' The filter is an SQL condition on the columns of the table: quote the values in it with format and %L.';

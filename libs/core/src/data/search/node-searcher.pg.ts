@@ -3,6 +3,7 @@
  * is no longer needed is aborted, which also ends its statement on the server.
  */
 import type pg from 'pg';
+import { isToasted } from '../../collections/vector-index.ts';
 import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { firstAnswer, Hedging, type Attempt, type OnSecondRead } from '../../cluster/nodes/index.ts';
@@ -11,7 +12,6 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { coverShards } from '../../model/shards/cover.ts';
-import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
@@ -22,12 +22,19 @@ import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
 import { isReached } from '../../replica/postgres/token-reached.pg.ts';
 import { notYetVisible, type Token } from '../../replica/token.ts';
+import { CodeSearch } from './code-search.pg.ts';
+import type { KeyList, UsedFilter } from './codes/key-lists.ts';
+import type { SearchMemory } from './codes/memory.pg.ts';
 import { FilterSamples, type TimedSample } from './filter-samples.pg.ts';
 import { isServedByIndex } from './filter-sql.ts';
 import {
+  planFilteredCodes,
   planFilteredSearch,
   planLikeSimilar,
+  planWithList,
   readsVectorIndex,
+  unfilteredCodes,
+  type CodePlan,
   type Explanation,
   type SearchPlan,
 } from './plan.ts';
@@ -39,23 +46,19 @@ import {
   NodeIndexes,
   parseIndex,
   quantizationOf,
+  type Entries,
   type NodeIndex,
 } from './quantized.ts';
-import { searchStatement, type Search, type SearchStatement, type Wanted } from './statement.ts';
+import type { SearchRequest } from './request.ts';
+import type { Row } from './result.ts';
+import {
+  filterIdentity,
+  searchStatement,
+  type Search,
+  type SearchStatement,
+  type Wanted,
+} from './statement.ts';
 import { splitTenant } from './tenant-filter.ts';
-
-export interface Row extends Partial<VersionColumns> {
-  readonly id: string;
-  readonly distance: number | null;
-  /** The values of the field of `groupBy`, as a JSON array. */
-  readonly group?: string | null;
-  /** How well the row matches the text. Only in a search by text. */
-  readonly relevance?: number;
-  readonly embedding?: string;
-  readonly columns?: string | null;
-  readonly metadata?: string | null;
-  readonly crdt?: unknown;
-}
 
 export interface FoundRows {
   /** The rows of each search. */
@@ -74,14 +77,16 @@ interface Asked {
 
 export class NodeSearcher {
   readonly #nodes: Nodes;
+  readonly #memory: SearchMemory;
   readonly #onSecondRead: OnSecondRead | undefined;
   readonly #hedging = new Hedging();
   readonly #foreignShards = new ForeignShardFilter();
   readonly #samples = new FilterSamples();
   readonly #indexes = new NodeIndexes();
 
-  constructor(nodes: Nodes, onSecondRead?: OnSecondRead) {
+  constructor(nodes: Nodes, memory: SearchMemory, onSecondRead?: OnSecondRead) {
     this.#nodes = nodes;
+    this.#memory = memory;
     this.#onSecondRead = onSecondRead;
   }
 
@@ -121,7 +126,12 @@ export class NodeSearcher {
     const near = this.#nodes.lateNear(late, collection.name);
     const others = [
       ...(near === undefined ? [] : [near]),
-      ...this.#nodes.anyOrder(collection.name).filter((node) => node !== late && node.isUp && !node.isLate),
+      ...this.#nodes
+        .anyOrder(collection.name)
+        .filter(
+          (node) =>
+            node !== late && node.isUp && !node.isLate && !this.#memory.isLoading(node, collection.name),
+        ),
     ];
     const asked = shards === null ? others.slice(0, 1).map((node) => [node, null] as const) : replicasOf();
     if (asked.length === 0) return null;
@@ -171,6 +181,7 @@ export class NodeSearcher {
           { collection, searches, shards: of },
           {
             node: node.name,
+            codes: { node, memory: this.#memory },
             samples: this.#samples,
             indexes: this.#indexes,
             deadline,
@@ -215,6 +226,7 @@ async function checkReached(
 interface Finding {
   /** The node's name. */
   readonly node: string;
+  readonly codes: { readonly node: Node; readonly memory: SearchMemory };
   readonly samples: FilterSamples;
   readonly indexes: NodeIndexes;
   readonly deadline: Deadline;
@@ -238,6 +250,8 @@ interface Planned {
   /** The fallback plan, which compares all rows that pass the filter. */
   readonly all: SearchPlan;
   readonly sample: TimedSample | null;
+  /** Set if the gateway may keep a list of the keys that pass. */
+  readonly filter?: UsedFilter | null;
 }
 
 /** Runs the searches. Starts again if their statements were built for an index that the node no longer has. */
@@ -269,55 +283,86 @@ async function findWith(
   const { index } = finding;
   const expected = describeIndex(index);
   let ofNode = expected;
+  const planning = { ...finding, client, collection, shards };
   const run = async (batch: readonly Planned[]): Promise<Row[][]> => {
-    const found = await runSearches(
-      client,
-      await mapInSlices(batch, ({ search, way }) =>
-        searchStatement(collection, search, { shards, way, index }),
-      ),
-      finding,
-    );
+    const found = await runPlanned(batch, planning);
     ofNode = found.findLast((result) => (result.index ?? expected) !== expected)?.index ?? ofNode;
     const asksForIndex = batch.some(({ search, way }) => search.request.explain && way.kind === 'nearest');
     const { node, samples, deadline } = finding;
     const isIndexed =
       !asksForIndex ||
-      typeof index !== 'string' ||
       (await samples.tableOf(client, { node, collection }, timeoutOf(deadline))).hasVectorIndex;
     return batch.map(({ search, way, sample }, at) => {
-      const { rows, ms } = found[at]!;
-      const used = quantizationOf(indexOf(way, index));
+      const { rows, ms, codes, candidates } = found[at]!;
+      const used = quantizationOf(way.kind === 'codes' ? index : indexOf(way, index));
+      const kind = way.kind !== 'codes' ? way.kind : search.request.filter === null ? 'nearest' : 'index';
       if (search.request.explain)
         finding.explain(search, {
-          way: way.kind === 'nearest' && !isIndexed ? 'all' : way.kind,
+          way: way.kind === 'nearest' && !isIndexed ? 'all' : kind,
           rowsMatching: sample === null ? null : Math.round(sample.passing / sample.share),
           ...(used === 'none' ? {} : { quantization: used }),
+          ...(codes && { codes, candidates }),
           ms: (sample?.ms ?? 0) + ms,
         });
       return rows;
     });
   };
-  const planning = { ...finding, client, collection, shards };
   const first = await awaitAll(searches.map((search) => plan(search, planning)));
   const [planned, found] = await againIfLarge([first, await run(first)], { planning, run });
-  const againIfShort = async (wayOf: (one: Planned) => SearchPlan | null): Promise<void> => {
-    const short = planned.flatMap((plannedSearch, at) => {
-      const way =
-        readsVectorIndex(plannedSearch.way) && found[at]!.length < plannedSearch.search.request.k
-          ? wayOf(plannedSearch)
-          : null;
-      return way === null ? [] : [{ ...plannedSearch, way, at }];
-    });
-    if (short.length === 0 || ofNode !== expected) return;
+  const short = planned.flatMap((plannedSearch, at) => {
+    const { way, search, all } = plannedSearch;
+    const isShort = (way.kind === 'codes' || readsVectorIndex(way)) && found[at]!.length < search.request.k;
+    return isShort ? [{ ...plannedSearch, way: all, at }] : [];
+  });
+  if (short.length > 0 && ofNode === expected)
     for (const [place, rows] of (await run(short)).entries()) found[short[place]!.at] = rows;
-  };
-  // If the asynchronous index gave too few rows, first retry with more candidates. Many index entries may be outdated
-  // or duplicates until the next edition of the index is ready.
-  await againIfShort(({ way }) =>
-    way.kind === 'nearest' && typeof indexOf(way, index) !== 'string' ? { ...way, times: 4 } : null,
-  );
-  await againIfShort(({ all }) => all);
   return ofNode === expected ? found : { other: parseIndex(ofNode) };
+}
+
+interface Outcome extends Pick<Explanation, 'ms' | 'codes' | 'candidates'> {
+  readonly rows: Row[];
+  /** The description of the node's index, if the search has learned it. */
+  readonly index?: string;
+}
+
+/** Runs all searches at the same time, so that they share their round trips. */
+async function runPlanned(batch: readonly Planned[], planning: Planning): Promise<Outcome[]> {
+  const { client, collection, shards, index } = planning;
+  const plain = batch.filter(({ way }) => way.kind !== 'codes');
+  const statements = await mapInSlices(plain, ({ search, way }) =>
+    searchStatement(collection, search, { shards, way, index: typeof index === 'string' ? index : 'none' }),
+  );
+  const answers = runSearches(client, statements, planning);
+  return awaitAll(
+    batch.map(async (planned) =>
+      planned.way.kind === 'codes'
+        ? runByCodes(planned, planned.way, planning)
+        : (await answers)[plain.indexOf(planned)]!,
+    ),
+  );
+}
+
+async function runByCodes(
+  { search, filter = null }: Planned,
+  plan: CodePlan,
+  planning: Planning,
+): Promise<Outcome> {
+  const { client, collection, shards, index, codes } = planning;
+  const retired = { rows: [], ms: 0, index: 'none' };
+  const log = await codes.memory.open(
+    client,
+    { node: codes.node, collection: collection.name },
+    index as Entries,
+  );
+  if (log === null) return retired;
+  const send = async <R extends pg.QueryResultRow>(sent: SearchStatement) =>
+    (await runSearches<R>(client, [sent], planning))[0]!;
+  const byCodes = new CodeSearch(search, { ...codes, client, collection, shards, log, plan, filter, send });
+  const rows = await byCodes.run();
+  if (rows === 'retired') return retired;
+  const { explained } = byCodes;
+  codes.memory.onSearch?.(collection.name, explained.codes!);
+  return { rows, ...explained };
 }
 
 interface Planning extends Finding, Pick<Wanted, 'shards'> {
@@ -390,23 +435,74 @@ async function plan(search: Search, planning: Planning): Promise<Planned> {
   const { request } = search;
   const planned = { search, sample: null, all: { kind: 'all' } } as const;
   if (request.by === 'text') return { ...planned, way: { kind: 'text' } };
-  if (request.filter === null) return { ...planned, way: request.exact ? planned.all : { kind: 'nearest' } };
+  const nearest = typeof index === 'string' ? ({ kind: 'nearest' } as const) : unfilteredCodes;
+  if (request.filter === null) return { ...planned, way: request.exact ? planned.all : nearest };
   const { tenant } = splitTenant(request.filter);
   const ofTenant = tenant === null ? null : await planTenant(search, tenant, planning);
   if (ofTenant !== null) return ofTenant;
-  const similar = planning.measures
-    ? null
-    : await samples.ofSimilar(client, { ...planning, request }, timeoutOf(deadline));
-  const guess = similar && planLikeSimilar(request.k, similar);
-  if (guess !== null && isServedByIndex(collection, request.filter, similar!.indexes))
-    return { ...planned, way: guess };
-  const sample = await samples.of(client, { ...planning, request }, timeoutOf(deadline));
+  const filter = useFilter(request, planning);
+  const similar =
+    planning.measures || filter?.list
+      ? null
+      : await samples.ofSimilar(client, { ...planning, request }, timeoutOf(deadline));
+  const codes = {
+    k: request.k,
+    isBinary: quantizationOf(index) === 'binary',
+    isToasted: isToasted(collection.definition),
+    uses: filter?.uses ?? 1,
+  };
+  if (similar !== null && isServedByIndex(collection, request.filter, similar.indexes)) {
+    const found = { ...planned.all, indexes: similar.indexes };
+    const byCodes =
+      typeof index === 'string' || request.exact ? null : planFilteredCodes(codes, similar, found);
+    // A search by codes corrects a wrong estimate by itself. If that cannot cost much, it needs no sample of its own.
+    if (byCodes?.kind === 'codes' && byCodes.candidatesMax === 0)
+      return { ...planned, all: found, way: byCodes, filter };
+    const guess = planLikeSimilar(request.k, similar);
+    if (guess !== null) return { ...planned, way: guess };
+  }
+  const sample = filter?.list
+    ? await sampleOfList(filter.list, planning)
+    : await samples.of(client, { ...planning, request }, timeoutOf(deadline));
   const isFilterIndexed = isServedByIndex(collection, request.filter, sample.indexes);
-  const all: SearchPlan = isFilterIndexed ? { kind: 'all', indexes: sample.indexes } : planned.all;
-  const way: SearchPlan = request.exact
-    ? all
-    : planFilteredSearch(candidatesOf(request, index, sample.passing / sample.rows), sample, isFilterIndexed);
-  return { search, sample, all, way };
+  const all = isFilterIndexed ? { ...planned.all, indexes: sample.indexes } : planned.all;
+  if (request.exact) return { search, sample, all, way: all };
+  if (filter?.list) return { search, sample, all, filter, way: planWithList(codes, sample, all) };
+  const way =
+    typeof index === 'string'
+      ? planFilteredSearch(candidatesOf(request, index), sample, isFilterIndexed)
+      : planFilteredCodes(codes, sample, all);
+  const mayHaveCodes =
+    typeof index === 'string' && collection.definition.index.type === 'async' && sample.isVectorIndexed;
+  return {
+    search,
+    sample,
+    all,
+    filter,
+    way: mayHaveCodes && way.kind === 'all' ? { ...way, checksIndex: true } : way,
+  };
+}
+
+/** A list says how many rows pass, so its filter needs no sample. */
+async function sampleOfList({ hashes, rows }: KeyList, planning: Planning): Promise<TimedSample> {
+  const table = await planning.samples.tableOf(planning.client, planning, timeoutOf(planning.deadline));
+  return {
+    ...table,
+    rows: Math.max(rows, hashes.length),
+    passing: hashes.length,
+    found: null,
+    share: 1,
+    ms: 0,
+  };
+}
+
+function useFilter(
+  request: SearchRequest,
+  { node, collection, shards, index, codes }: Planning,
+): UsedFilter | null {
+  const mayKeepList = typeof index !== 'string' && !request.exact && shards === null;
+  const identity = mayKeepList ? filterIdentity(collection, request) : null;
+  return identity === null ? null : codes.memory.useFilter(node, collection.name, identity);
 }
 
 const timeoutOf = (deadline: Deadline): number => Math.max(1, Math.ceil(remainingMs(deadline)));
@@ -414,12 +510,24 @@ const timeoutOf = (deadline: Deadline): number => Math.max(1, Math.ceil(remainin
 /** The server's clock. Read before and after a search. */
 const clockStatement = statement('select extract(epoch from clock_timestamp())::float8 * 1000 as ms');
 
+/** The texts of searches with filters that each connection has prepared. */
+const preparedTexts = new WeakMap<pg.PoolClient, Set<string>>();
+const preparedMax = { texts: 20, characters: 6000 };
+
+/** The server keeps a prepared statement until the connection ends, and filters can have any number of forms. */
+function mayPrepare(client: pg.PoolClient, text: string): boolean {
+  const texts = preparedTexts.get(client) ?? new Set();
+  if (texts.size < preparedMax.texts && text.length <= preparedMax.characters)
+    preparedTexts.set(client, texts.add(text));
+  return texts.has(text);
+}
+
 /** Sends all searches before the first is answered. Each has its own transaction, so an error ends only one of them. */
-async function runSearches(
+async function runSearches<R extends pg.QueryResultRow = Row>(
   client: pg.PoolClient,
   statements: readonly SearchStatement[],
   { deadline, held }: Finding,
-): Promise<{ readonly rows: Row[]; readonly ms: number; readonly index: string | undefined }[]> {
+): Promise<{ readonly rows: R[]; readonly ms: number; readonly index: string | undefined }[]> {
   const timeout = String(timeoutOf(deadline));
   const clock = (isWanted: boolean) =>
     isWanted ? runPrepared<{ ms: number }>(client, { ...clockStatement, values: [] }) : undefined;
@@ -436,9 +544,9 @@ async function runSearches(
       awaitAll([
         runPrepared<{ [indexSetting]?: string }>(client, { ...setting, values: bound }),
         clock(isTimed),
-        isCommon
-          ? runPrepared<Row>(client, { ...statement(text), values: [...values] })
-          : client.query<Row>(text, [...values]),
+        isCommon || mayPrepare(client, text)
+          ? runPrepared<R>(client, { ...statement(text), values: [...values] })
+          : client.query<R>(text, [...values]),
         clock(isTimed),
         at === statements.length - 1 ? held() : undefined,
       ]),

@@ -18,16 +18,22 @@ import {
 } from '../../collections/definition.ts';
 import { indexName, nextIndexName, opclassOf } from '../../collections/indexes.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { entryCandidates, type Entries } from './entries.ts';
 import type { Bind } from './filter.ts';
 import { readsVectorIndex, type SearchPlan } from './plan.ts';
-import type { SearchRequest } from './request.ts';
+import { effortOf, type SearchRequest } from './request.ts';
 
 /** The default number of candidates is `k` times `perMatch`, plus `more`. See bench/quantization.bench.ts. */
 const candidatesDefault = {
   halfvec: { perMatch: 1.1, more: 5 },
   binary: { perMatch: 5, more: 150 },
 } as const;
+
+/** The edition of the index `async` that serves the searches of a node. */
+export interface Entries {
+  readonly number: number;
+  readonly id: string;
+  readonly quantization: Quantization;
+}
 
 /**
  * The vector index that a search reads: the quantization of pgvector's index on the table, or an edition of the
@@ -36,19 +42,18 @@ const candidatesDefault = {
 export type NodeIndex = Quantization | Entries;
 
 /** The index that a search reads. `ofNode` is the node's index on the whole table. */
-export const indexOf = (way: SearchPlan, ofNode: NodeIndex): NodeIndex =>
+export const indexOf = <Index extends NodeIndex>(way: SearchPlan, ofNode: Index): Index | Quantization =>
   readsVectorIndex(way) ? (way.quantization ?? ofNode) : 'none';
 
 export const quantizationOf = (index: NodeIndex): Quantization =>
   typeof index === 'string' ? index : index.quantization;
 
-/** How many rows the index must find. `share` is the fraction of the rows that pass the filter. */
-export function candidatesOf(request: SearchRequest, index: NodeIndex, share = 1): number {
-  if (typeof index !== 'string') return entryCandidates(request, index, share);
+/** How many rows an index of pgvector must find. */
+export function candidatesOf(request: SearchRequest, index: Quantization): number {
   const { k, candidates } = request;
   if (index === 'none') return k;
   const { perMatch, more } = candidatesDefault[index];
-  return Math.max(k, candidates ?? Math.round(k * perMatch) + more);
+  return Math.max(k, candidates ?? Math.round((k * perMatch + more) * effortOf(request)));
 }
 
 /**
@@ -69,30 +74,23 @@ export function bestCandidatesSql(
 export const indexSetting = 'pgquorum.index';
 
 export const describeIndex = (index: NodeIndex): string =>
-  typeof index === 'string' ? index : `${index.quantization} ${index.edition} ${index.candidates}`;
+  typeof index === 'string' ? index : `${index.quantization} ${index.number} ${index.id}`;
 
 export function parseIndex(text: string): NodeIndex {
-  const [quantization, edition, candidates] = text.split(' ') as [Quantization, string?, string?];
-  if (edition === undefined) return quantization;
-  return { quantization, edition: Number(edition), candidates: Number(candidates) };
+  const [quantization, number, id] = text.split(' ') as [Quantization, string?, string?];
+  if (id === undefined) return quantization;
+  return { quantization, number: Number(number), id };
 }
 
 /**
- * SQL: describes the node's index. An edition of the asynchronous index that has no graph yet is used only if there
- * is no other index. A search that expects an edition does not check the indexes of the table, because even an unused
- * subquery takes time. The edition must be for the expected vector column: at a switch to another model, the node
- * and the gateway may use different columns for a moment.
+ * SQL: describes the node's index. An edition must be for the expected vector column: at a switch to another model, the
+ * node and the gateway may use different columns for a moment.
  */
-export function indexOfNodeSql(
-  table: CollectionTable,
-  definition: CollectionDefinition,
-  expected: NodeIndex,
-): string {
-  const ofTable = typeof expected === 'string' ? quantizationOfTableSql(table, definition) : 'null';
-  return `(select case g.state when 'ready' then d.text else coalesce(${ofTable}, d.text, 'none') end
-    from (select) one left join pgquorum.serving_edition(${quoteText(table.collection)}) g
-        on g.vectors ->> 'column' = ${quoteText(embeddingColumn(table) ?? '')},
-      lateral (select g.quantization || ' ' || g.number || ' ' || g.candidates as text) d)`;
+export function indexOfNodeSql(table: CollectionTable, definition: CollectionDefinition): string {
+  return `coalesce((select concat_ws(' ', case when g.centre is null then 'none' else 'binary' end, g.number, g.id)
+      from pgquorum.serving_edition(${quoteText(table.collection)}) g
+      where g.vectors ->> 'column' = ${quoteText(embeddingColumn(table) ?? '')}),
+    ${quantizationOfTableSql(table, definition)}, 'none')`;
 }
 
 /**
@@ -125,13 +123,10 @@ function quantizationOfTableSql(table: CollectionTable, definition: CollectionDe
 
 /**
  * SQL: false if the node's vector index is not the `index` that the statement was built for. Postgres checks this
- * before it reads a row. An edition of the asynchronous index needs no such check: once it is retired, a search sees
- * none of its entries.
+ * before it reads a row.
  */
-export const isIndexOfNodeSql = (index: NodeIndex): string =>
-  typeof index === 'string'
-    ? `coalesce(current_setting('${indexSetting}', true), '') in ('', '${index}')`
-    : 'true';
+export const isIndexOfNodeSql = (index: Quantization): string =>
+  `coalesce(current_setting('${indexSetting}', true), '') in ('', '${index}')`;
 
 type Named = Pick<CollectionRow, 'name' | 'definition' | 'epoch'>;
 

@@ -24,6 +24,8 @@ import type { Token } from '../../replica/token.ts';
 import { parseFields } from './fields.ts';
 
 export const kMax = 10_000;
+export const recallMin = 0.5;
+const recallDefault = 0.99;
 export const candidatesMax = 100_000;
 /** pgvector's own limit for hnsw.ef_search. */
 export const efSearchMax = 1000;
@@ -55,6 +57,9 @@ export interface SearchRequest {
   readonly filter: unknown;
   /** Search all rows, even if there is an index. Rows with the same distance are then ordered by id. */
   readonly exact: boolean;
+  /** The share of the nearest rows that an index should find, on average. */
+  readonly recall: number;
+  /** This field and the next two are for the indexes of pgvector, and take the place of `recall` there. */
   readonly efSearch: number | null;
   readonly probes: number | null;
   /** How many rows a quantized index finds, to be ranked by their unquantized vectors. */
@@ -87,6 +92,7 @@ export const searchFields = [
   'groupBy',
   'filter',
   'exact',
+  'recall',
   'efSearch',
   'probes',
   'candidates',
@@ -115,11 +121,13 @@ export function parseSearch(body: unknown, definition: CollectionDefinition): Se
   if (maxDistance !== undefined && (typeof maxDistance !== 'number' || !Number.isFinite(maxDistance)))
     throw invalid('maxDistance: must be a finite number');
   const near = parseNear(body, definition);
+  const recall = parseRecall(body['recall']);
   return {
     near,
     ...parsePage(body),
     filter: body['filter'] ?? null,
-    exact: exact ?? false,
+    exact: exact === true || recall === 1,
+    recall,
     efSearch: parseEfSearch(body['efSearch'], definition),
     probes: parseProbes(body['probes'], definition),
     // `candidates` is accepted even without quantization, so that the index can be changed while applications search.
@@ -239,6 +247,17 @@ export function checkDirection(
     );
 }
 
+function parseRecall(value: unknown = recallDefault): number {
+  const recall = isRawNumber(value) ? rawNumber(value) : value;
+  if (typeof recall !== 'number' || !(recall >= recallMin && recall <= 1))
+    throw invalid(`recall: must be a number from ${recallMin} to 1, such as ${recallDefault}`);
+  return recall;
+}
+
+/** For the indexes of pgvector: by how much the requested recall multiplies the default work of a search. */
+export const effortOf = ({ recall }: Pick<SearchRequest, 'recall'>): number =>
+  Math.min(10, Math.sqrt((1 - recallDefault) / (1 - recall)));
+
 function parseEfSearch(value: unknown, { index }: CollectionDefinition): number | null {
   if (value === undefined) return null;
   if (index.type === 'none') throw notSupported('efSearch', 'the collection has no hnsw index');
@@ -248,7 +267,8 @@ function parseEfSearch(value: unknown, { index }: CollectionDefinition): number 
 /** The definition does not name a user's IVFFlat index. So any collection without an HNSW index may have one. */
 function parseProbes(value: unknown, { index }: CollectionDefinition): number | null {
   if (value === undefined) return null;
-  if (index.type !== 'none') throw notSupported('probes', 'the collection has an hnsw index; use efSearch');
+  if (index.type !== 'none')
+    throw notSupported('probes', `the collection has the index ${index.type}; use recall`);
   return integerIn('probes', value, { min: 1, max: listsMax });
 }
 

@@ -1,9 +1,23 @@
 /** The results of searches. Pure. */
 import type { PgquorumError } from '../../platform/errors/error.ts';
 import type { JsonText } from '../../platform/requests/json-text.ts';
-import type { VersionView } from '../../model/versioning/version-view.ts';
+import type { VersionColumns, VersionView } from '../../model/versioning/version-view.ts';
 import type { EmbeddingView } from '../writes/embedding.ts';
 import type { Explanation } from './plan.ts';
+
+/** A row as a node returns it. */
+export interface Row extends Partial<VersionColumns> {
+  readonly id: string;
+  readonly distance: number | null;
+  /** The values of the field of `groupBy`, as a JSON array. */
+  readonly group?: string | null;
+  /** How well the row matches the text. Only in a search by text. */
+  readonly relevance?: number;
+  readonly embedding?: string;
+  readonly columns?: string | null;
+  readonly metadata?: string | null;
+  readonly crdt?: unknown;
+}
 
 export interface Match {
   readonly id: string;

@@ -19,12 +19,13 @@ import { versionView } from '../../model/versioning/version-view.ts';
 import { jsonOfEmbedding, textOfEmbedding } from '../writes/embedding.ts';
 import { checkTokenOf } from '../../replica/token.ts';
 import { attempt, connectionsMax, partsOf } from './batch.ts';
-import type { FoundRows, Row } from './node-searcher.pg.ts';
+import type { SearchMemory } from './codes/memory.pg.ts';
+import type { FoundRows } from './node-searcher.pg.ts';
 import { checkDirection, scoreOf, type SearchRequest } from './request.ts';
 import { groupsSql } from './filter-sql.ts';
 import { fuse, sidesOf } from './fusion.ts';
 import { pageOf } from './page.ts';
-import { byDistance, type Match, type SearchOutcome, type SearchResult } from './result.ts';
+import { byDistance, type Match, type Row, type SearchOutcome, type SearchResult } from './result.ts';
 import { ShardSearcher, type SearchedShards } from './shard-searcher.pg.ts';
 import { checkFilter, type Search } from './statement.ts';
 import { chosenColumnsSql } from './fields.ts';
@@ -37,11 +38,12 @@ export class Searcher {
   constructor(options: {
     readonly router: ReplicaRouter;
     readonly reader: Reader;
+    readonly memory: SearchMemory;
     readonly onSecondRead?: OnSecondRead;
   }) {
     this.#nodes = options.router.nodes;
     this.#reader = options.reader;
-    this.#shardSearcher = new ShardSearcher(options.router, options.onSecondRead);
+    this.#shardSearcher = new ShardSearcher(options.router, options.memory, options.onSecondRead);
   }
 
   async search(collection: CollectionRow, request: SearchRequest, deadline: Deadline): Promise<SearchResult> {

@@ -19,6 +19,7 @@ import type { Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { Assignment, Routed, RouteState } from '../routing/router.ts';
+import type { SearchMemory } from './codes/memory.pg.ts';
 import { NodeSearcher, type FoundRows } from './node-searcher.pg.ts';
 import type { Search } from './statement.ts';
 
@@ -32,11 +33,13 @@ const wholeCollection: readonly Routed[] = [{ shard: 0 as ShardNumber }];
 
 export class ShardSearcher {
   readonly #router: ReplicaRouter;
+  readonly #memory: SearchMemory;
   readonly #nodeSearcher: NodeSearcher;
 
-  constructor(router: ReplicaRouter, onSecondRead?: OnSecondRead) {
+  constructor(router: ReplicaRouter, memory: SearchMemory, onSecondRead?: OnSecondRead) {
     this.#router = router;
-    this.#nodeSearcher = new NodeSearcher(router.nodes, onSecondRead);
+    this.#memory = memory;
+    this.#nodeSearcher = new NodeSearcher(router.nodes, memory, onSecondRead);
   }
 
   /** For a collection without a shard map. All searches of `part` must have the same read token. */
@@ -53,7 +56,7 @@ export class ShardSearcher {
       order: (_item, { tried }) => {
         // Each call of `anyOrder` rotates the nodes. If a failover did so too, every search could begin with the node
         // that fails.
-        if (tried.size === 0) order = this.#router.nodes.anyOrder(collection.name);
+        if (tried.size === 0) order = this.#nodesFor(collection);
         return order;
       },
       work: async (node) => {
@@ -115,13 +118,31 @@ export class ShardSearcher {
     return { answers: answers.toSorted((a, b) => a.firstShard - b.firstShard), shardsSearched };
   }
 
+  /** While the gateway loads the codes of the first node, it prefers an equally good node whose codes it has. */
+  #nodesFor({ name }: CollectionRow): Node[] {
+    const { nodes } = this.#router;
+    const order = nodes.anyOrder(name);
+    const [first] = order;
+    if (first === undefined || !this.#memory.isLoading(first, name)) return order;
+    const ready = order.find(
+      (node) =>
+        node.zone === first.zone &&
+        node.isUp &&
+        !node.isLate &&
+        !node.isAside &&
+        !nodes.isBehind(node) &&
+        !this.#memory.isLoading(node, name),
+    );
+    return ready === undefined ? order : [ready, ...order.filter((node) => node !== ready)];
+  }
+
   /**
    * Assigns the shards to as few nodes as possible. Nodes that are late or locked, or that have not caught up after
    * being down, are only asked for shards that no other node has.
    */
   #assignShards(items: readonly Routed[], { collection, tried }: RouteState<Node>): Assignment<Routed, Node> {
     const { nodes } = this.#router;
-    const candidates = nodes.anyOrder(collection.name).filter((node) => node.isUp && !tried.has(node));
+    const candidates = this.#nodesFor(collection).filter((node) => node.isUp && !tried.has(node));
     const avoided = candidates.filter(
       (node) => node.isLate || nodes.isBehind(node) || node.locks.stopsWrites(collection.name),
     );

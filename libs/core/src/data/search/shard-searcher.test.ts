@@ -2,9 +2,11 @@ import { expect, test } from '@jest/globals';
 import type { Node } from '../../cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { createLogger } from '../../platform/observability/logger.ts';
 import { deadlineIn } from '../../postgres/deadline.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { Router, type RouterParts } from '../routing/router.ts';
+import { SearchMemory } from './codes/memory.pg.ts';
 import { ShardSearcher } from './shard-searcher.pg.ts';
 import type { Search } from './statement.ts';
 
@@ -31,7 +33,8 @@ async function search(collection: CollectionRow, error: Error, newer = collectio
     directory: { newerThan: () => Promise.resolve(newer) },
   } as unknown as RouterParts<Node>);
   const part = [{ request: { allowPartial: false } } as Search];
-  const outcome = await new ShardSearcher(router as ReplicaRouter)
+  using memory = new SearchMemory(0, createLogger({ app: 'test', level: 'silent' }));
+  const outcome = await new ShardSearcher(router as ReplicaRouter, memory)
     .searchSharded(collection, part, deadlineIn(60_000))
     .catch((cause: unknown) => cause);
   return { asked, outcome };

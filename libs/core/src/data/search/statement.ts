@@ -12,16 +12,15 @@ import {
 import { indexedAs, quantizedSql } from '../../collections/indexes.ts';
 import { inVersions, isVersionOfSql, keyEqualsSql } from '../../collections/key-sql.ts';
 import { rangeIndexName } from '../../collections/range-index.ts';
-import { idSql } from '../../collections/row-address.ts';
+import { hasAnyIdSql, hasIdSql, idSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { candidatesSql, readPerCandidate, type Entries, type EntryScan } from './entries.ts';
 import { foundByIndexSql, groupsSql, rowFilterSql, type Filtered, type FilterIndexes } from './filter-sql.ts';
 import type { Bind } from './filter.ts';
-import { efSearchMax, type SearchRequest } from './request.ts';
-import { readsVectorIndex, type SearchPlan } from './plan.ts';
+import { effortOf, efSearchMax, type SearchRequest } from './request.ts';
+import { listedMax, readsVectorIndex, type SearchPlan } from './plan.ts';
 import {
   bestCandidatesSql,
   candidatesOf,
@@ -29,7 +28,6 @@ import {
   indexOfNodeSql,
   indexSetting,
   isIndexOfNodeSql,
-  type NodeIndex,
 } from './quantized.ts';
 import { isRow, rankedSql } from './words.ts';
 import { splitTenant } from './tenant-filter.ts';
@@ -92,8 +90,8 @@ export interface Wanted {
   /** Null: all rows of the node are searched. */
   readonly shards: readonly ShardNumber[] | null;
   readonly way: SearchPlan;
-  /** The node's vector index. Default: pgvector's, with the quantization of the definition. */
-  readonly index?: NodeIndex;
+  /** The quantization of pgvector's index on the node. Default: that of the definition. */
+  readonly index?: Quantization;
 }
 
 export function searchStatement(
@@ -104,12 +102,9 @@ export function searchStatement(
   const { table, definition } = collection;
   const index = indexOf(way, ofNode);
   const k = candidatesOf(search.request, index);
-  const isCommon = splitTenant(search.request.filter).rest === null && search.request.groupBy === null;
-  const hasEntries = typeof index !== 'string';
   return {
     settings: [
-      ...indexSettings({ ...withinIndex(search.request, way), k }, shards !== null || hasEntries),
-      ...(hasEntries ? entrySettings(isCommon) : []),
+      ...indexSettings({ ...withinIndex(search.request, way), k }, shards !== null),
       // Postgres underestimates the cost of computing distances. In a table of some thousand rows it would compute and
       // sort all of them instead of using the index.
       ...(way.kind === 'index' || 'isTenantIndexed' in way || index !== 'none'
@@ -119,15 +114,18 @@ export function searchStatement(
       ...(way.kind === 'all' && way.indexes !== undefined ? [{ name: 'enable_seqscan', value: 'off' }] : []),
       ...(way.kind === 'text' ? textSettings : []),
       ...('ifSmallTenant' in way ? smallTenantSettings(search.request.filter) : []),
-      ...(readsVectorIndex(way) && !('isTenantIndexed' in way)
-        ? [{ name: indexSetting, sql: indexOfNodeSql(table, definition, index) }]
+      ...((readsVectorIndex(way) && !('isTenantIndexed' in way)) || 'checksIndex' in way
+        ? [{ name: indexSetting, sql: indexOfNodeSql(table, definition) }]
         : []),
     ],
     ...searchSql(collection, search, { shards, way, index }),
-    isCommon,
+    isCommon: isCommon(search.request),
     isTimed: search.request.explain,
   };
 }
+
+const isCommon = ({ filter, groupBy }: SearchRequest): boolean =>
+  splitTenant(filter).rest === null && groupBy === null;
 
 const textSettings: readonly SearchSetting[] = [
   // A sequential scan would parse the text of every row, once for each word of the search.
@@ -138,30 +136,18 @@ const textSettings: readonly SearchSetting[] = [
   { name: 'jit', value: 'off' },
 ];
 
-/**
- * The settings for a search through the asynchronous index. Its statement allows only one plan, whatever the values and
- * sizes are. Planning is slow, so the plan is reused.
- */
-const entrySettings = (isCommon: boolean): SearchSetting[] => [
-  { name: 'enable_seqscan', value: 'off' },
-  { name: 'enable_bitmapscan', value: 'off' },
-  { name: 'enable_memoize', value: 'off' },
-  { name: 'jit', value: 'off' },
-  { name: 'max_parallel_workers_per_gather', value: 0 },
-  ...(isCommon ? [{ name: 'plan_cache_mode', value: 'force_generic_plan' }] : []),
-];
-
 /** Removes the tenant from the filter if the search uses the tenant's index, since all rows in that index pass. */
 const withinIndex = (request: SearchRequest, way: SearchPlan): SearchRequest =>
   'isTenantIndexed' in way ? { ...request, filter: splitTenant(request.filter).rest } : request;
 
 /** The table may have a user's own index, of either type. So options of both types are set. */
 function indexSettings(
-  { efSearch: asked, probes, k, filter }: SearchRequest,
+  { efSearch: asked, probes, k, filter, recall }: SearchRequest,
   skipsRows: boolean,
 ): SearchSetting[] {
+  const effort = effortOf({ recall });
   const usual = filter === null ? Math.max(efSearchLeast, Math.ceil(k * efSearchPerMatch)) : efSearchFiltered;
-  const efSearch = Math.min(efSearchMax, Math.max(asked ?? usual, k));
+  const efSearch = Math.min(efSearchMax, Math.max(asked ?? Math.round(usual * effort), k));
   const settings: SearchSetting[] = [
     // Plan each search anew. A plan that was cached for a small table would still scan the whole table after it has
     // grown.
@@ -172,7 +158,7 @@ function indexSettings(
     // pass the filter. The outer query sorts the rows. `strict_order` would drop rows that are found out of order.
     { name: 'hnsw.iterative_scan', value: 'relaxed_order' },
     { name: 'ivfflat.iterative_scan', value: 'relaxed_order' },
-    { name: 'ivfflat.probes', value: probes ?? probesDefault },
+    { name: 'ivfflat.probes', value: probes ?? Math.ceil(probesDefault * effort) },
   ];
   if (filter !== null || skipsRows || k > efSearch)
     settings.push(
@@ -213,23 +199,19 @@ const distanceColumn = quoteName('distance of pgquorum');
 function searchSql(
   collection: Collection,
   { request, near }: Search,
-  { shards, way, index = 'none' }: Wanted,
+  { shards, way, index: quantization = 'none' }: Wanted,
 ): Pick<SearchStatement, 'text' | 'values'> {
   const { table, definition } = collection;
   const values: unknown[] = [];
   const bind = (value: unknown): string => `$${values.push(value)}`;
   const embedding = embeddingColumn(table);
   const column = embedding === null ? 'null::text' : `t.${quoteName(embedding)}`;
-  const { vectorType } = definition;
-  const target = near === null ? null : castSql(`${bind(near)}::${typeSql[sentAs[vectorType]]}`, vectorType);
-  const quantization = typeof index === 'string' ? index : 'none';
+  const target = targetSql(definition, near, bind);
   const { distance, indexed } = distancesSql(definition, quantization, column, target);
-  const candidates = candidatesOf(request, index);
+  const candidates = candidatesOf(request, quantization);
   const hasEmbedding = `${column} is not null`;
   const conditions = conditionsOf(collection, request, { shards, way, bind });
   const keyNames = table.key.map(({ name }) => `t.${quoteName(name)}`);
-  // Key columns get new names, because a user's column may have the same name as one of ours.
-  const key = table.key.map((part, at) => ({ ...part, name: `key${at}` }));
   const taken = takenSql(table, column);
   const limit = (rows: number): string => `limit ${bind(rows)}::int`;
   let nearest: string;
@@ -238,12 +220,6 @@ function searchSql(
     nearest = `select ${taken}, nullif(${distance}, 'NaN') as distance, r.relevance
       from (${rankedSql(collection, { request, conditions, bind })}) r join ${tableSql(table)} t on ${isRow(table, 'r')}
       order by relevance desc, distance, ${keyNames.join(', ')} ${limit(request.k)}`;
-  } else if (typeof index !== 'string') {
-    const distanceOf = (vector: string): string =>
-      distancesSql(definition, 'none', vector, `(select ${target})`).distance;
-    const scan = { entries: index, target: target!, taken, conditions, distanceOf, bind };
-    const found = candidatesSql(collection, { ...scan, ...extentOf(request, way, index) });
-    nearest = `select * from (${found}) c order by distance ${limit(request.k)}`;
   } else if (way.kind === 'index') {
     // The inner query reads the index in order. The outer one stops it as soon as enough rows pass.
     const ofIndex = way.isTenantIndexed ? tenantIndexSql(collection, request.filter, bind) : 'true';
@@ -260,30 +236,106 @@ function searchSql(
       where ${[hasEmbedding, ...conditions].join(' and ')} order by ${order} ${limit(candidates)}`;
   }
   if (quantization !== 'none') nearest = bestCandidatesSql(nearest, { k: request.k, candidates, way, bind });
-  const isForNode = readsVectorIndex(way) ? isIndexOfNodeSql(index) : 'true';
+  const isForNode = readsVectorIndex(way) ? isIndexOfNodeSql(quantization) : 'true';
   const first = way.kind === 'text' ? 'n.relevance desc, n.distance' : 'n.distance';
-  const order = [first, ...key.map(({ name }) => `n.${name}`)].join(', ');
+  const order = [first, ...table.key.map((_, at) => `n.key${at}`)].join(', ');
   return {
-    text: `select ${shownColumns(collection, request, { id: idSql({ ...table, key }, 'n'), way, bind }).join(', ')}
+    text: `select ${shownColumns(collection, request, { way, bind }).join(', ')}
       from (${nearest}) n${versionsSql(table, request)} where ${isForNode} order by ${order} ${limit(request.k)}`,
     values,
   };
 }
 
+const targetSql = (
+  { vectorType }: Collection['definition'],
+  near: Search['near'],
+  bind: Bind,
+): string | null =>
+  near === null ? null : castSql(`${bind(near)}::${typeSql[sentAs[vectorType]]}`, vectorType);
+
+/** The parts of `rankStatement` that know the index. The last two may use `v.verdict`. */
+interface RankSql {
+  readonly verdict: string;
+  readonly ranksIf: string;
+  /** An array of the texts of keys. */
+  readonly keys: string;
+}
+
+/** A generic plan would not hash a long list of values. */
+const isShort = (filter: unknown): boolean => JSON.stringify(filter).length <= 300;
+
 /**
- * How many entries of the asynchronous index a search reads. Some may be duplicates, so slightly fewer rows than wanted
- * are enough.
+ * Ranks the rows with the given keys. It returns at least one row, with the verdict, and with nulls if there is no
+ * match. The statement allows only one plan, for all values and sizes. Planning is slow, so the plan is reused.
  */
-function extentOf(
-  request: SearchRequest,
-  way: SearchPlan,
-  entries: Entries,
-): Pick<EntryScan, 'read' | 'wanted' | 'least'> {
-  const leastOf = (wanted: number): number => Math.max(request.k, Math.floor(0.7 * wanted));
-  if (way.kind === 'index') return { read: way.read, wanted: way.wanted, least: leastOf(way.wanted) };
-  const usual = candidatesOf(request, entries);
-  const wanted = usual * ((way.kind === 'nearest' && way.times) || 1);
-  return { read: readPerCandidate * wanted, wanted, least: leastOf(usual) };
+export function rankStatement(
+  collection: Collection,
+  { request, near }: Search,
+  { shards, sql }: Pick<Wanted, 'shards'> & { readonly sql: (bind: Bind) => RankSql },
+): SearchStatement {
+  const { table, definition } = collection;
+  const values: unknown[] = [];
+  const bind = (value: unknown): string => `$${values.push(value)}`;
+  const { verdict, ranksIf, keys } = sql(bind);
+  const column = `t.${quoteName(embeddingColumn(table)!)}`;
+  const { distance } = distancesSql(
+    definition,
+    'none',
+    column,
+    `(select ${targetSql(definition, near, bind)})`,
+  );
+  // `offset 0` makes Postgres find the rows by their keys, and not by an index for the filter or for the vectors.
+  const rows =
+    table.key.length === 1
+      ? `(select * from ${tableSql(table)} t where ${hasAnyIdSql(table, 't', `(select ${keys})`)} offset 0) t`
+      : `(select distinct unnest(${keys}) as key) e,
+        lateral (select * from ${tableSql(table)} t where ${hasIdSql(table, 't', 'e.key')} offset 0) t`;
+  const order = ['distance', ...table.key.map((_, at) => `key${at}`)];
+  const nearest = `select ${takenSql(table, column)}, ${distance} as distance from ${rows}
+    where ${[ranksIf, ...conditionsOf(collection, request, { shards, bind })].join(' and ')}
+    order by ${order.join(', ')} limit ${bind(request.k)}::int`;
+  return {
+    settings: [
+      {
+        name: 'plan_cache_mode',
+        value: isShort(request.filter) ? 'force_generic_plan' : 'force_custom_plan',
+      },
+      { name: 'enable_bitmapscan', value: 'off' },
+      { name: 'max_parallel_workers_per_gather', value: 0 },
+    ],
+    text: `select v.verdict, r.* from (select ${verdict} as verdict offset 0) v left join lateral (
+      select ${shownColumns(collection, request, { way: { kind: 'codes' }, bind }).join(', ')}
+      from (${nearest}) n${versionsSql(table, request)}
+      order by ${order.map((name) => `n.${name}`).join(', ')}) r on true`,
+    values,
+    isCommon: isCommon(request),
+    isTimed: request.explain,
+  };
+}
+
+/** Returns the keys of the rows that pass, each followed by a zero byte. Null if there are none, or too many. */
+export function listStatement(
+  collection: Collection,
+  { request }: Search,
+  { shards, way, stampSql }: Wanted & { readonly stampSql: string },
+): SearchStatement {
+  const { table } = collection;
+  const values: unknown[] = [];
+  const bind = (value: unknown): string => `$${values.push(value)}`;
+  const most = 2 * listedMax;
+  return {
+    settings: [
+      { name: 'plan_cache_mode', value: 'force_custom_plan' },
+      { name: 'enable_seqscan', value: 'indexes' in way ? 'off' : 'on' },
+    ],
+    text: `select ${stampSql} as stamp, case when count(*) < ${most} and sum(octet_length(key)) < ${2 ** 24}
+        then string_agg(textsend(key), '\\x00'::bytea) || '\\x00'::bytea end as keys
+      from (select ${idSql(table, 't')} as key from ${tableSql(table)} t
+        where ${conditionsOf(collection, request, { shards, way, bind }).join(' and ')} limit ${most}) t`,
+    values,
+    isCommon: false,
+    isTimed: request.explain,
+  };
 }
 
 /** The select list of the inner query `n`, which finds the nearest rows. */
@@ -323,10 +375,12 @@ function distancesSql(
 function shownColumns(
   collection: Collection,
   { include, groupBy, fields }: SearchRequest,
-  { id, way, bind }: { readonly id: string; readonly way: SearchPlan; readonly bind: Bind },
+  { way, bind }: { readonly way: Pick<SearchPlan, 'kind'>; readonly bind: Bind },
 ): string[] {
   const { table, definition } = collection;
-  const columns = [`${id} as id`, 'n.distance'];
+  // Key columns have new names, because a user's column may have the same name as one of ours.
+  const key = table.key.map((part, at) => ({ ...part, name: `key${at}` }));
+  const columns = [`${idSql({ ...table, key }, 'n')} as id`, 'n.distance'];
   if (groupBy !== null)
     columns.push(`(select (${groupsSql(collection, groupBy.field, bind)})::text from ${tableSql(table)} t
       where ${isRow(table, 'n')}) as "group"`);
@@ -350,6 +404,18 @@ function shownColumns(
       `pgquorum.crdt_values(v.crdt, ${bind(JSON.stringify(definition.conflicts.crdt))}::jsonb) as crdt`,
     );
   return columns;
+}
+
+/**
+ * A text that identifies the filter. Null if its result can change without an update of the row: CRDT fields are in
+ * another table, and a column that is read as JSON depends on the names in its type.
+ */
+export function filterIdentity(collection: Collection, { filter }: SearchRequest): string | null {
+  const values: unknown[] = [];
+  const text = rowFilterSql(collection, filter, { bind: (value) => `$${values.push(value)}` });
+  return text.includes(versionTable(collection.table)) || text.includes('to_jsonb(')
+    ? null
+    : JSON.stringify([text, values]);
 }
 
 /** Throws if the filter is invalid. */

@@ -2,19 +2,17 @@
  * The loop `indexer` of a replicator. It maintains the asynchronous vector indexes of one node
  * (collections/vector-index.ts).
  *
- * An edition is one build of an index: an HNSW graph, and a tail of new entries that are not yet in the graph. It
- * goes through the steps below. Each step is short and is stored, so the collections take turns, and a crash loses
- * little. Only the build of a graph is long. The build has a connection of its own, and only one build runs at a time.
+ * An edition goes through these steps. Each step is stored, so the collections take turns, and a crash loses little.
  * 1. The edition is created, and the triggers begin to write to it.
- * 2. When the writers that knew only the old triggers have ended, the rows are copied into its table.
- * 3. Its graph is built. Then it serves searches, and the previous edition is retired.
- * 4. Entries move from its tail into its graph, until a new edition is cheaper (tail-plan.ts).
+ * 2. When the writers that knew only the old triggers have ended, the older rows get their entries.
+ * 3. It serves searches, and the previous edition is retired.
+ * 4. After many writes, its outdated entries are deleted, and its codes are measured again.
  * 5. It is retired. When the writers whose triggers still wrote to it have ended, it is dropped.
  */
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
-import { codeBytes, dropEditionSql, tailTable } from '../../collections/vector-index.ts';
+import { dropEditionSql, indexedRowsMin, whyNoCodes } from '../../collections/vector-index.ts';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every, until, type Schedule } from '../../platform/loops.ts';
@@ -25,40 +23,34 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { listLockHolders } from '../../postgres/lock-holders.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { hasCondition } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import {
   beginEdition,
-  buildGraph,
   fillBatch,
   hasIndexWorkSql,
   checkLarge,
-  linkBatch,
   listIndexed,
   listRetired,
-  readTail,
   recount,
   remeasure,
   retireEditions,
-  saveProgress,
+  sweep,
   type Indexed,
   type State,
 } from './editions.pg.ts';
-import { indexedRowsMin, planTail, type Tail } from './tail-plan.ts';
 
 /** The lock timeout is short, because users queue behind a waiting lock request. It is also below deadlock_timeout. */
 const lockWithinMs = 100;
-/**
- * How long one collection may copy rows, or move entries into its graph, before the indexer moves on to the next one.
- */
+/** How long one collection may fill its log before the indexer moves on to the next one. */
 const turn = { everyMs: 0, withinMs: 500 };
-const searchedForMs = 60_000;
+/** The log is swept when it has this many entries for each row. */
+const entriesPerRowMax = 1.1;
 const afterFailures = { firstMs: 10_000, maxMs: 1_800_000 };
 
 export interface IndexerOptions {
   readonly node: NodeAddress;
   readonly logger: Logger;
-  /** Called when a new graph begins to serve searches. */
+  /** Called when a new edition begins to serve searches. */
   readonly onBuilt?: (collection: string) => void;
 }
 
@@ -68,7 +60,7 @@ export function runIndexer(options: IndexerOptions, schedule: Schedule): Promise
   const { signal, everyMs } = schedule;
   return NodeLock.hold(node, 'indexer', schedule, async (lock) => {
     await using checks = WorkChecks.on(node);
-    await using indexer = new Indexer(options, lock);
+    const indexer = new Indexer(options);
     const hasWork = async (): Promise<boolean> => indexer.hasWork || checks.isAny(hasIndexWorkSql);
     const whileThereIsWork = async (client: pg.Client): Promise<void> => {
       await lock.join(client);
@@ -91,37 +83,17 @@ export function runIndexer(options: IndexerOptions, schedule: Schedule): Promise
   });
 }
 
-/** How an edition is written and searched, computed from two readings of its counters. */
-interface Use {
-  readonly atMs: number;
-  readonly appended: number;
-  readonly searches: number;
-  readonly rowsPerS: number;
-  readonly searchedAtMs: number;
-}
-
-interface Build {
-  readonly number: number;
-  readonly cancel: AbortController;
-  readonly ended: Promise<void>;
-  outcome?: { readonly failure: unknown } | 'built';
-}
-
-class Indexer implements AsyncDisposable {
+class Indexer {
   readonly #options: IndexerOptions;
-  readonly #lock: NodeLock;
-  readonly #uses = new Map<number, Use>();
-  /** `<step> <edition>` -> the writers that the step waits for, and the last entry number drawn before the wait. */
-  readonly #awaited = new Map<string, { readonly writers: readonly string[]; readonly appended: number }>();
-  /** Collection -> how often it has failed since its last new graph, and when it may begin an edition again. */
+  /** `<step> <edition>` -> the writers that the step waits for. */
+  readonly #awaited = new Map<string, readonly string[]>();
+  /** Collection -> how often it has failed since its last new edition, and when it may begin an edition again. */
   readonly #failures = new Map<
     string,
     { readonly count: number; readonly retryAtMs: number; readonly source: string }
   >();
   /** Retired editions that could not be dropped. The failure is logged only once for each. */
   readonly #undropped = new Set<number>();
-  readonly #ended = new AbortController();
-  #build: Build | null = null;
   #client!: pg.Client;
   /**
    * True until one round has ended without a lock conflict. Until then, `#isLarge` also reads the tables, because a
@@ -130,28 +102,19 @@ class Indexer implements AsyncDisposable {
   #isFirst = true;
   #metLock = false;
 
-  constructor(options: IndexerOptions, lock: NodeLock) {
+  constructor(options: IndexerOptions) {
     this.#options = options;
-    this.#lock = lock;
   }
 
   /** Whether the indexer has work that `hasIndexWorkSql` cannot see in the database. */
   get hasWork(): boolean {
-    return this.#isFirst || this.#build !== null;
+    return this.#isFirst;
   }
 
   /** Does one step for each collection. Returns true if a collection has more work that can be done without a pause. */
   async round(client: pg.Client): Promise<boolean> {
     this.#client = client;
     const all = await listIndexed(client);
-    const build = this.#build;
-    if (
-      build !== null &&
-      !all.some(({ editions }) => editions.some((edition) => edition.number === build.number))
-    ) {
-      build.cancel.abort();
-      if (build.outcome !== undefined) this.#build = null;
-    }
     // Drop retired editions first, because that frees disk space.
     await this.#dropRetired();
     let goesOn = false;
@@ -167,7 +130,6 @@ class Indexer implements AsyncDisposable {
       (edition) =>
         isReplaced ||
         !hasVectors ||
-        edition.state === 'abandoned' ||
         (!isWanted && edition.state !== 'ready') ||
         !isFor(edition, edition.state === 'ready' ? vectors : wanted),
     );
@@ -183,23 +145,24 @@ class Indexer implements AsyncDisposable {
     }
     const serving = editions.find(({ state }) => state === 'ready');
     const next = editions.find(({ state }) => state !== 'ready');
-    const tended =
-      serving === undefined
-        ? { goesOn: false, rebuilds: false }
-        : await this.#guarded(indexed, [serving], () => this.#maintain(indexed, serving, next));
+    const maintained =
+      serving && (await this.#guarded(indexed, [serving], () => this.#maintain(indexed, serving)));
     const hasMoved = await this.#guarded(indexed, [], async () => {
       if (next !== undefined)
-        return next.state === 'filling' ? this.#fill(indexed, next) : this.#finishBuild(indexed, next);
+        return next.state === 'filling' ? this.#fill(indexed, next) : this.#serve(indexed, next);
       if (!isWanted || !this.#mayBegin(indexed)) return false;
-      const isDue =
-        serving === undefined
-          ? await this.#isLarge(indexed)
-          : tended?.rebuilds === true || serving.source !== indexed.source;
+      const isDue = serving === undefined ? await this.#isLarge(indexed) : serving.source !== indexed.source;
+      // A migration may have changed the column of an attached table since the index was chosen.
+      const unserved = whyNoCodes(wanted);
+      if (unserved !== null) {
+        await this.#setProblem(indexed, `async does not serve ${unserved}; change the index to none`);
+        return false;
+      }
       if (isDue) return beginEdition(this.#client, indexed);
-      if (problem !== null && tended !== null) await this.#setProblem(indexed, null);
+      if (problem !== null && maintained !== null) await this.#setProblem(indexed, null);
       return false;
     });
-    return hasMoved === true || tended?.goesOn === true;
+    return hasMoved === true;
   }
 
   /**
@@ -253,29 +216,21 @@ class Indexer implements AsyncDisposable {
     return estimatedRows >= indexedRowsMin || (this.#isFirst && checkLarge(this.#client, name));
   }
 
-  /**
-   * Polls for the end of the transactions that were writing to the table at the first call for `step`. Returns null
-   * while one of them runs. Then returns the `appended` of that first call, and the next call starts a new wait.
-   */
-  async #afterWriters(step: string, table: string, appended = 0): Promise<number | null> {
-    const awaited = this.#awaited.get(step);
-    const writers = await listLockHolders(this.#client, {
-      table,
-      mode: 'RowExclusiveLock',
-      among: awaited?.writers ?? null,
-    });
-    const before = awaited?.appended ?? appended;
-    if (writers.length > 0) this.#awaited.set(step, { writers, appended: before });
+  /** Whether one of the transactions still runs that were writing to the table at the first call for `step`. */
+  async #hasOlderWriters(step: string, table: string): Promise<boolean> {
+    const among = this.#awaited.get(step) ?? null;
+    const writers = await listLockHolders(this.#client, { table, mode: 'RowExclusiveLock', among });
+    if (writers.length > 0) this.#awaited.set(step, writers);
     else this.#awaited.delete(step);
-    return writers.length > 0 ? null : before;
+    return writers.length > 0;
   }
 
   async #fill({ name }: Indexed, initial: State): Promise<boolean> {
     const table = (await readCollection(this.#client, name))?.table;
     if (table === undefined) return false;
-    const hasOlderWriters = async (): Promise<boolean> =>
-      (await this.#afterWriters(`fill ${initial.number}`, quoteTable(tableNameOf(table)))) === null;
-    if (initial.filledTo === null && (await hasOlderWriters())) return false;
+    const rows = quoteTable(tableNameOf(table));
+    if (initial.filledTo === null && (await this.#hasOlderWriters(`fill ${initial.number}`, rows)))
+      return false;
     let edition = initial;
     await until(
       async () => (edition = await fillBatch(this.#client, table, edition)).state !== 'filling',
@@ -284,142 +239,42 @@ class Indexer implements AsyncDisposable {
     return true;
   }
 
-  /** Starts the build, and lets the edition serve searches when the build has ended. */
-  async #finishBuild(indexed: Indexed, edition: State): Promise<boolean> {
-    const { name, editions } = indexed;
-    const { number, quantization, rows } = edition;
-    if (edition.hasGraph && !isFor(edition, indexed.vectors)) {
-      // This edition serves only after the switch to its embedding model. Until then, other collections may build.
-      if (this.#build?.number === number && this.#build.outcome !== undefined) this.#build = null;
-      return false;
-    }
-    this.#build ??= this.#startBuild(indexed, edition);
-    const { outcome } = this.#build;
-    if (this.#build.number !== number || outcome === undefined) return false;
-    if (outcome !== 'built') {
-      this.#build = null;
-      if (!hasCondition(outcome.failure, 'query_canceled')) throw outcome.failure;
-      this.#options.logger.warn(
-        { collection: name },
-        'the build of a vector index gave way to a statement that waited for it, and begins again',
-      );
-      return false;
-    }
-    if (!isFor(edition, indexed.vectors)) return true;
+  /** Lets a filled edition serve searches. One for the next embedding model waits for the switch to that model. */
+  async #serve({ name, editions, vectors }: Indexed, edition: State): Promise<boolean> {
     const older = editions.filter((candidate) => candidate !== edition);
-    if (!(await retireEditions(this.#client, name, older, edition))) return false;
-    this.#build = null;
+    if (!isFor(edition, vectors) || !(await retireEditions(this.#client, name, older, edition))) return false;
     this.#failures.delete(name);
-    this.#options.logger.info({ collection: name, rows, quantization }, 'built a vector index');
+    this.#options.logger.info({ collection: name, rows: edition.rows }, 'built a vector index');
     this.#options.onBuilt?.(name);
     return true;
   }
 
-  #startBuild({ definition }: Indexed, edition: State): Build {
-    const { node } = this.#options;
-    const cancel = new AbortController();
-    const connection = { application: 'pgquorum index build', signal: this.#ended.signal };
-    const ended = withConnection(node, connection, async (client) => {
-      await this.#lock.join(client);
-      await buildGraph(client, definition, edition, { node, cancelIfBlocking: cancel.signal });
-    }).then(
-      () => void (build.outcome = 'built'),
-      (failure: unknown) => void (build.outcome = { failure }),
-    );
-    const build: Build = { number: edition.number, cancel, ended };
-    return build;
-  }
-
-  /**
-   * Moves waiting entries from the tail into the graph, advances the watermark, and finds out whether a new edition
-   * is due.
-   */
-  async #maintain(
-    indexed: Indexed,
-    stored: State,
-    next: State | undefined,
-  ): Promise<{ readonly goesOn: boolean; readonly rebuilds: boolean }> {
+  async #maintain(indexed: Indexed, stored: State): Promise<void> {
     const client = this.#client;
-    const edition = stored.needsCount ? await recount(client, indexed, stored) : stored;
-    const { number, appended, watermark, rows, measuredRows } = edition;
-    const waiting = appended > watermark ? (await readTail(client, edition)).waiting : 0;
-    const { links, rebuilds, isLoading, waitingMax } = planTail({
-      ...this.#describe(indexed, edition, next),
-      waiting,
-    });
-    const goesOn = links && !(await until(() => linkBatch(client, indexed, edition), turn));
-    if (appended > watermark || waitingMax !== edition.waitingMax) {
-      // Check the writers before reading the tail. A writer locks the tail before it draws an entry number, and unlocks
-      // it after its commit. So when the writers have ended, all their entries are visible.
-      const ended = (await this.#afterWriters(`link ${number}`, tailTable(number), appended)) ?? watermark;
-      const tail = await readTail(client, edition);
-      await saveProgress(client, edition, {
-        watermark: Math.max(watermark, Math.min(ended, tail.first - 1)),
-        linked: tail.appended - tail.waiting,
-        waitingMax,
-      });
-    }
-    const hasDoubled = rows >= 2 * Math.max(measuredRows, indexedRowsMin);
-    const measures = hasDoubled && next === undefined && !isLoading && !rebuilds;
-    return { goesOn, rebuilds: measures ? await remeasure(client, indexed, edition) : rebuilds };
-  }
-
-  #describe(indexed: Indexed, edition: State, next: State | undefined): Omit<Tail, 'waiting'> {
-    const { definition, buildBytes, isWanted } = indexed;
-    const { rowsPerS, searchedAtMs } = this.#useOf(edition);
-    const bytes = codeBytes(edition.vectors, edition.quantization);
-    const links = 'm' in definition.index ? definition.index.m : 16;
-    const isStalled = next === undefined ? !isWanted || !this.#mayBegin(indexed) : this.#isStalled(next);
-    return {
-      rows: edition.rows,
-      entries: edition.entries,
-      codeBytes: bytes,
-      buildEntriesMax: buildBytes / (bytes + 200 + 32 * links),
-      rowsPerS,
-      isSearched: monotonicMs() - searchedAtMs < searchedForMs,
-      next: isStalled ? 'stalled' : next === undefined ? 'none' : 'working',
-    };
-  }
-
-  /**
-   * Measures how fast entries are appended, and when the graph was last searched. The first call has no earlier sample,
-   * so it assumes an infinite rate if entries wait in the tail.
-   */
-  #useOf({ number, appended, linked, searches }: State): Use {
-    const before = this.#uses.get(number);
-    const atMs = monotonicMs();
-    if (before !== undefined && atMs - before.atMs < 900) return before;
-    const first = appended > linked ? Infinity : 0;
-    const rowsPerS =
-      before === undefined ? first : (1000 * (appended - before.appended)) / (atMs - before.atMs);
-    const searchedAtMs = searches === (before?.searches ?? 0) ? (before?.searchedAtMs ?? -Infinity) : atMs;
-    const use = { atMs, appended, searches, rowsPerS, searchedAtMs };
-    this.#uses.set(number, use);
-    return use;
-  }
-
-  #isStalled({ number, state, buildWaits }: State): boolean {
-    if (state === 'filling') return this.#awaited.has(`fill ${number}`);
-    return buildWaits || (this.#build !== null && this.#build.number !== number);
+    const collection = stored.needsCount ? await readCollection(client, indexed.name) : null;
+    if (collection === null) return;
+    const edition = await recount(client, collection.table, stored);
+    const { rows, entries, unmeasured } = edition;
+    if (entries > entriesPerRowMax * rows) await sweep(client, collection.table, edition);
+    if (rows >= indexedRowsMin && unmeasured >= rows / 2) await remeasure(client, collection, edition);
+    // This comes last, so that work which a lock or a crash has interrupted is repeated.
+    await client.query('update pgquorum.index_edition set writes = $2 where number = $1', [
+      edition.number,
+      indexed.writes,
+    ]);
   }
 
   async #dropRetired(): Promise<void> {
     for (const { number, relation } of await listRetired(this.#client)) {
-      if ((await this.#afterWriters(`drop ${number}`, relation)) === null) continue;
+      if (await this.#hasOlderWriters(`drop ${number}`, relation)) continue;
       await this.#client.query(dropEditionSql(number)).catch((cause: unknown) => {
         unlessRefused(cause);
         if (isLockConflict(cause) || this.#undropped.has(number)) return;
         this.#undropped.add(number);
         this.#options.logger.warn({ err: cause, edition: number }, 'an old vector index cannot be dropped');
       });
-      this.#uses.delete(number);
-      for (const step of ['fill', 'link']) this.#awaited.delete(`${step} ${number}`);
+      this.#awaited.delete(`fill ${number}`);
     }
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    this.#ended.abort();
-    await this.#build?.ended;
   }
 }
 

@@ -1,0 +1,209 @@
+/**
+ * Finds the records with the lowest estimates. Each thread has one scanner. A scanner only reads the shared memory,
+ * except for a scratch area of its own.
+ *
+ * This file imports only types, because each thread would need the memory for a copy of any other module.
+ */
+import type { Kernel, KernelModule, Layout, SharedMemory } from './kernels.ts';
+
+declare const WebAssembly: {
+  readonly Instance: new (module: KernelModule, imports: object) => { readonly exports: Kernel };
+};
+
+export const kernelName = ({ kind, bytes }: Layout): string => `${kind} ${bytes}`;
+
+/** The first half holds the question, and the second what a kernel returns for one page. */
+export const scratchBytes = 32_768;
+
+/** A kernel gets so many scattered records at once. They fit into the processor's fastest cache. */
+const scatteredAtOnce = 64;
+
+/** Records of one codebook: whole pages, or single `records` by their addresses. */
+export type ScanPart = { readonly layout: Layout; readonly question: Uint8Array } & (
+  Pages | { readonly records: Uint32Array }
+);
+
+export interface Pages {
+  /** Pairs of an address and a number of records, the most promising first. */
+  readonly runs: Uint32Array;
+  /** The positions in `runs` at which the stages end. */
+  readonly stages: readonly number[];
+}
+
+export interface ScanGoal {
+  /** How many records to return at most. */
+  readonly count: number;
+  /** A scan leaves out the further stages when one has found at most `gainMax` of the `best` records so far. */
+  readonly enough: { readonly best: number; readonly gainMax: number } | null;
+}
+
+export interface ScanTask extends ScanGoal {
+  readonly parts: readonly ScanPart[];
+  readonly sources: number;
+}
+
+/** The records that were found, the lowest estimate first. */
+export interface Scanned {
+  readonly addresses: Uint32Array;
+  readonly estimates: Float32Array;
+  /** The scan has left out some stages. */
+  readonly isPartial: boolean;
+}
+
+export class Scanner {
+  readonly #memory: SharedMemory;
+  readonly #bytes: Uint8Array;
+  readonly #words: Uint32Array;
+  readonly #floats: Float32Array;
+  readonly #question: number;
+  readonly #out: number;
+  readonly #moduleOf: (layout: Layout) => KernelModule;
+  readonly #kernels = new Map<string, Kernel>();
+
+  constructor(memory: SharedMemory, scratch: number, moduleOf: (layout: Layout) => KernelModule) {
+    this.#moduleOf = moduleOf;
+    this.#memory = memory;
+    this.#bytes = new Uint8Array(memory.buffer);
+    this.#words = new Uint32Array(memory.buffer);
+    this.#floats = new Float32Array(memory.buffer);
+    this.#question = scratch;
+    this.#out = scratch + scratchBytes / 2;
+  }
+
+  scan({ parts, sources, count, enough }: ScanTask): Scanned {
+    const best = new Best(count);
+    const out = this.#out;
+    let stage = 0;
+    let isPartial = false;
+    const collect = (written: number): void => {
+      for (let at = out >> 2; at < written >> 2; at += 2)
+        best.add(this.#words[at]!, this.#floats[at + 1]!, stage);
+    };
+    for (const part of parts) {
+      const kernel = this.#kernel(part.layout);
+      this.#bytes.set(part.question, this.#question);
+      if ('records' in part) {
+        const list = out + 8 * scatteredAtOnce;
+        for (let at = 0; at < part.records.length; at += scatteredAtOnce) {
+          const records = part.records.subarray(at, at + scatteredAtOnce);
+          this.#words.set(records, list >> 2);
+          collect(kernel.scanListed(this.#question, list, records.length, sources, best.limit, out));
+        }
+        continue;
+      }
+      const { runs, stages } = part;
+      let run = 0;
+      for (const end of stages) {
+        stage += 1;
+        for (; run < end; run += 2)
+          collect(kernel.scan(this.#question, runs[run]!, runs[run + 1]!, sources, best.limit, out));
+        const mayStop = enough !== null && end !== stages[0] && end !== runs.length;
+        if (mayStop && best.gainOf(stage, enough.best) <= enough.gainMax) break;
+      }
+      isPartial ||= run < runs.length;
+    }
+    return { ...best.sorted(), isPartial };
+  }
+
+  /** Returns the address of the record in `runs` whose code is nearest to that of `record`. */
+  nearest(layout: Layout, record: Uint8Array, runs: Uint32Array): number {
+    const kernel = this.#kernel(layout);
+    this.#bytes.set(record, this.#question);
+    let nearest = runs[0]!;
+    let least = Infinity;
+    for (let run = 0; run < runs.length; run += 2) {
+      const address = kernel.nearest(this.#question, runs[run]!, runs[run + 1]!, this.#out) >>> 0;
+      const distance = this.#floats[this.#out >> 2]!;
+      if (distance >= least) continue;
+      nearest = address;
+      least = distance;
+    }
+    return nearest;
+  }
+
+  #kernel(layout: Layout): Kernel {
+    const name = kernelName(layout);
+    let kernel = this.#kernels.get(name);
+    if (kernel === undefined) {
+      kernel = new WebAssembly.Instance(this.#moduleOf(layout), { arena: { memory: this.#memory } }).exports;
+      this.#kernels.set(name, kernel);
+    }
+    return kernel;
+  }
+}
+
+/** The records with the lowest estimates so far, as a heap with the worst of them at the top. */
+class Best {
+  /** A record with a higher estimate cannot be among the best. */
+  limit = Infinity;
+  readonly #addresses: Uint32Array;
+  readonly #estimates: Float32Array;
+  readonly #stages: Uint16Array;
+  #size = 0;
+
+  constructor(count: number) {
+    this.#addresses = new Uint32Array(count);
+    this.#estimates = new Float32Array(count);
+    this.#stages = new Uint16Array(count);
+  }
+
+  add(address: number, estimate: number, stage: number): void {
+    const estimates = this.#estimates;
+    const isFull = this.#size === estimates.length;
+    if (isFull && estimate >= estimates[0]!) return;
+    this.#set(isFull ? this.#sink(estimate) : this.#rise(estimate), address, estimate, stage);
+    if (this.#size === estimates.length) this.limit = estimates[0]!;
+  }
+
+  /** How many of the `best` records this stage has found. Infinite while more records are wanted. */
+  gainOf(stage: number, best: number): number {
+    if (this.#size < this.#estimates.length) return Infinity;
+    const limit = this.#estimates.toSorted()[Math.min(best, this.#size) - 1]!;
+    return this.#stages.filter((foundIn, at) => foundIn === stage && this.#estimates[at]! <= limit).length;
+  }
+
+  /** Sorts in place, which ends the use of the heap. */
+  sorted(): Omit<Scanned, 'isPartial'> {
+    const addresses = this.#addresses.subarray(0, this.#size);
+    const estimates = this.#estimates.subarray(0, this.#size);
+    while (this.#size > 1) {
+      const last = --this.#size;
+      const address = addresses[last]!;
+      const estimate = estimates[last]!;
+      this.#move(0, last);
+      this.#set(this.#sink(estimate), address, estimate, 0);
+    }
+    return { addresses, estimates };
+  }
+
+  /** Makes room for one more record, and returns its place. */
+  #rise(estimate: number): number {
+    let place = this.#size++;
+    for (; place > 0 && this.#estimates[(place - 1) >> 1]! < estimate; place = (place - 1) >> 1)
+      this.#move((place - 1) >> 1, place);
+    return place;
+  }
+
+  /** Drops the worst record, and returns the place for a new one. */
+  #sink(estimate: number): number {
+    const estimates = this.#estimates;
+    let place = 0;
+    for (let child = 1; child < this.#size; child = 2 * place + 1) {
+      if (child + 1 < this.#size && estimates[child + 1]! > estimates[child]!) child += 1;
+      if (estimates[child]! <= estimate) break;
+      this.#move(child, place);
+      place = child;
+    }
+    return place;
+  }
+
+  #move(from: number, to: number): void {
+    this.#set(to, this.#addresses[from]!, this.#estimates[from]!, this.#stages[from]!);
+  }
+
+  #set(place: number, address: number, estimate: number, stage: number): void {
+    this.#addresses[place] = address;
+    this.#estimates[place] = estimate;
+    this.#stages[place] = stage;
+  }
+}
