@@ -19,6 +19,7 @@ import {
   type WriteGroup,
   type BasedPatch,
   type WrittenKey,
+  type WrittenPatch,
 } from '#core/replica/writes.ts';
 import { eventually } from '#testing/wait.ts';
 
@@ -330,5 +331,65 @@ export function replicaContract(subject: () => Subject): void {
     await replicate();
     expect(await areMet()).toEqual([true, true]);
     await eventually('the log counts again, and has brought the write', arrives);
+  });
+
+  test('a patch takes the generation of a locking claim, which outvotes no other locking patch', async () => {
+    const id = 'claimed';
+    const untilMs = Date.now() + 3_600_000;
+    const ours = { writer: on(0).node.number, leads: false, untilMs, yieldsTo: [] };
+    const claim = { ...ours, writer: on(1).node.number, isClaim: true, isLocking: true, generation: 7 };
+    await upsert(0, id);
+    await on(0).reserve(keysOf(id), { ...claim, untilMs: 0 });
+    await on(1).reserve(keysOf(id), claim);
+    const [grant] = await on(0).reserve(keysOf(id), ours);
+    const { notBeforeMs, generation: reserved } = grant!;
+    const patchIn = (generation: number) =>
+      patch(0, id, { metadata: '{}', reservation: { ...ours, generation } }, { ...plain(), notBeforeMs });
+    expect(await patchIn(0)).toMatchObject({ error: { miss: { generation: 7 } } });
+    const { version } = (await patchIn(reserved)) as WrittenPatch;
+    expect(await on(0).reserve(keysOf(id), ours)).toMatchObject([{ generation: 0, notBeforeMs: 0 }]);
+    expect(await on(0).reserve(keysOf(id), { ...ours, includesEnded: true })).toMatchObject([
+      { notBeforeMs },
+    ]);
+
+    await copy(0, 1, id);
+    const votes = (isLocking: boolean) => {
+      const patches = [{ id, dot: dotOf(version), hlc: version.hlc, isLocking }];
+      return on(1).readVotes(keysOf(id), { request: plain().id, patches, waitMs: 0 });
+    };
+    expect([await votes(false), await votes(true)]).toEqual([['against'], ['for']]);
+  });
+
+  test('a reservation bounds its patch, and outvotes earlier patches of other nodes that it has not seen', async () => {
+    const id = 'reserved';
+    const untilMs = Date.now() + 3_600_000;
+    const ours = { writer: on(0).node.number, leads: true, untilMs };
+    const theirs = { writer: on(1).node.number, leads: true, untilMs, yieldsTo: [] };
+    const patchUntil = (endMs: number, request = plain()) =>
+      patch(0, id, { metadata: '{}', reservation: { ...ours, untilMs: endMs } }, request);
+    const request = keyed();
+    await upsert(0, id);
+    expect(await patchUntil(1)).toMatchObject({ error: { miss: { notBeforeMs: 0 } } });
+    const seen = (await patchUntil(untilMs, request)) as WrittenPatch;
+    await copy(0, 1, id);
+    const unseen = (await patchUntil(untilMs)) as WrittenPatch;
+    const patches = [
+      { id, dot: dotOf(seen.version), hlc: null },
+      { id, dot: dotOf(unseen.version), hlc: unseen.version.hlc },
+    ];
+    const votes = () => on(1).readVotes(keysOf(id), { request: request.id, patches, waitMs: 5 });
+
+    expect(await on(1).reserve(keysOf(id), theirs)).toEqual([
+      { id, leader: null, claimant: null, seen: seen.version.clock, notBeforeMs: 0, untilMs, generation: 0 },
+    ]);
+    expect(await votes()).toEqual(['for', 'absent']);
+    await copy(0, 1, id);
+    expect(await votes()).toEqual(['for', 'against']);
+
+    const [grant] = await on(0).reserve(keysOf(id), theirs);
+    const notBeforeMs = grant!.untilMs;
+    expect(grant!.notBeforeMs).toBe(untilMs);
+    expect(await patchUntil(2 * untilMs)).toMatchObject({ error: { miss: { notBeforeMs } } });
+    expect(await patchUntil(2 * untilMs, { ...plain(), notBeforeMs })).toMatchObject({ kind: 'written' });
   });
 }

@@ -86,7 +86,7 @@ const reasonOf = (call: Promise<unknown>): Promise<unknown> =>
 /** Tests that need replication to be stopped, and no Raft member to run. */
 export function transactionContract(subject: () => TransactionSubject): void {
   const { node, itemOf, begin, upsert, on, decisions, writing, hasRow } = stepsOn(subject);
-  const block = (uuid: string) => on(0).block({ uuid, ageMs: 0, asked: ['n1', 'n2'] }, soon());
+  const block = (uuid: string) => on(0).block({ uuid, notBeforeMs: Date.now(), asked: ['n1', 'n2'] }, soon());
 
   test('only a transaction sees its writes, until it commits them with its marker', async () => {
     const { transaction, uuid } = await writing('own');
@@ -159,15 +159,17 @@ export function transactionContract(subject: () => TransactionSubject): void {
   test('the states of a part have its epoch, and a redo brings them to another node', async () => {
     const { docs, transactions } = subject();
     const { transaction, uuid: id, origin } = await writing('redone');
-    await transaction.mark(markerOf(id, { epochs: [{ collection: docs, ids: ['redone'], epoch: 7n }] }));
+    await transaction.mark(markerOf(id, { epochs: [{ collection: docs, ids: ['redone'], generation: 7 }] }));
     const states = [...(await transaction.readStates(docs, ['redone'], soon()))!.values()];
     expect(states).toMatchObject([{ version: { epoch: 7n } }]);
     const share = { collection: docs.name, shards: [itemOf('redone').shard], epochs: null };
     const part: DecidedPart = { id, node: 'n1', origin, isFinished: false, collections: [share] };
     await using redoer = transactions.decisions.openRedoer();
     for (let times = 0; times < 2; times++)
-      await redoer.redo(node(1), { part, states, request: null, bodyHash: null }, [share]);
-    expect([await hasRow('redone', 1), await on(1).readMarkers(id, soon())]).toEqual([true, [null]]);
+      await redoer.redo(node(1), { part, states, request: null, bodyHash: null, redoAnswer: 'patches' }, [
+        share,
+      ]);
+    expect([await hasRow('redone', 1), await on(1).readMarkers(id, soon())]).toEqual([true, ['patches']]);
     expect((await decisions(1).readHoldings([id], soon())).traceOf(part)).toBe('redone');
   });
 
@@ -200,7 +202,7 @@ export function decisionContract(subject: () => TransactionSubject): void {
     const { isCommitted } = await decide(0, command);
     expect(await decide(1, { kind: 'abort-transaction', id, reason: 'late' })).toMatchObject({ isCommitted });
     await transaction.endPrepared(id, isCommitted ? 'commit' : 'rollback');
-    const wanted = { afterIndex: 0, finishedForMs: 0, reached: ['n1', 'n2'], gone: [] };
+    const wanted = { afterIndex: 0, expiredIndex: Number.MAX_SAFE_INTEGER, reached: ['n1', 'n2'], gone: [] };
     const decided = (await decisions(1).readDecisions(wanted, soon())).find(
       (decision) => decision.id === id,
     )!;

@@ -7,6 +7,8 @@ import { identify, type WriteContext } from '#core/data/writes/request.ts';
 import { deleting } from '#core/data/writes/row-writes.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
+import { derivedAfter } from '#core/model/versioning/derived.ts';
+import { compareVersions } from '#core/model/versioning/version.ts';
 import { sleep, randomId } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { MemoryStore } from '#core/replica/memory-store.testing.ts';
@@ -19,10 +21,10 @@ import { MemoryCluster } from './requests/cluster.ts';
  * Sets up three nodes whose replication is stalled, one key, and a gateway in the zone of n3. The gateway receives all
  * attempts of one request.
  */
-function stage() {
+function stage(definition: Parameters<MemoryCluster['create']>[1] = {}) {
   const cluster = new MemoryCluster(3);
   const [n1, n2, n3] = cluster.stores as [MemoryStore, MemoryStore, MemoryStore];
-  const collection = cluster.create('docs');
+  const collection = cluster.create('docs', definition);
   const gateway = cluster.gateway('g', 'n3');
   const item = { id: 'k', shard: shardOf('k', collection.table) };
   const contextOf = (isRetry: boolean): WriteContext => ({
@@ -89,6 +91,18 @@ const play = (schedule: (scene: ReturnType<typeof stage>) => Promise<void>) => (
 function loseAnswer(): never {
   throw Object.assign(new Error('the answer was lost'), { code: 'ECONNRESET' });
 }
+
+test(
+  'a write that was acknowledged is not done again after a concurrent write has won',
+  play(async ({ n1, n2, n3, request, write, copy, upsert, writesOfRequest }) => {
+    write(n3, 0, request.id);
+    copy(n3, n1);
+    write(n2, 5);
+    copy(n2, n1, n3);
+    expect(await upsert(true)).not.toHaveProperty('error');
+    expect(writesOfRequest()).toBe(1);
+  }),
+);
 
 test(
   'a write that a later one has carried past a concurrent write is not done again when that one has lost too',
@@ -183,3 +197,44 @@ test(
     ]);
   }),
 );
+
+test('a hidden try with a later time undoes no write after the acknowledgement', async () => {
+  for (const { aheadMs, isDown, isRefused } of [
+    { aheadMs: 30_000, isDown: false, isRefused: false },
+    { aheadMs: 3000, isDown: true, isRefused: false },
+    { aheadMs: 30_000, isDown: true, isRefused: true },
+  ])
+    await play(async ({ n1, n2, n3, cluster, request, write, copy, after, upsert, winnerOn }) => {
+      n1.skewMs = aheadMs;
+      await sleep(5000);
+      write(n3, 0, request.id);
+      write(n1, 0, request.id);
+      if (isDown) cluster.down.add('n1');
+      else after(n1, 'recallWrites', loseAnswer);
+      if (isRefused) {
+        expect(await upsert(true)).toMatchObject({ error: { code: 'write_outcome_unknown' } });
+        cluster.down.clear();
+        await sleep(5000);
+      }
+      expect(await upsert(true)).not.toHaveProperty('error');
+      copy(n2, n3);
+      const later = write(n3, 0);
+      copy(n1, n3);
+      expect(winnerOn(n3)).toBe(later);
+    })();
+});
+
+test('the embedding of an earlier write does not undo a delete, although their timestamps would be equal', () =>
+  onVirtualClock(new Prng(1), 60_000, async () => {
+    const embedder = { endpoint: 'test', model: 'test', field: 'text' };
+    const { n1, n2, n3, gateway, item, contextOf, write, copy } = stage({ embedder });
+    const versionOn = (store: MemoryStore) => store.key('docs', 'k').winner!.version;
+    write(n1, 10);
+    copy(n1, n2, n3);
+    write(n1, 0);
+    copy(n1, n2);
+    const source = versionOn(n1);
+    const embedding = derivedAfter(source, { ...source.dot, counter: source.dot.counter + 1 });
+    await gateway.writer.write(contextOf(false), [{ ok: true, item }], deleting);
+    expect(compareVersions(versionOn(n3), embedding)).toBeGreaterThan(0);
+  }));

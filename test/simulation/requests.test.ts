@@ -7,10 +7,13 @@
  *   PGQUORUM_TEST_RUNS=<number>  how many histories
  */
 import { expect, test } from '@jest/globals';
-import { askedRuns, isLong, seedOr } from '#testing/variables.ts';
+import { askedDraw, askedRuns, histories, isLong, seedOr } from '#testing/variables.ts';
+import { draw, parseConfiguration, printConfiguration, shrink, type Configuration } from '../harness/draw.ts';
 import { Bank } from './requests/bank.ts';
+import { Fields } from './requests/fields.ts';
 import { playHistory, type WorkloadClass } from './requests/history.ts';
 import { Rows } from './requests/rows.ts';
+import { ruleOf } from './shrink.ts';
 
 const firstSeed = seedOr(1);
 
@@ -35,6 +38,7 @@ test('under partitions, crashes, lost answers and wrong clocks, requests keep th
     'consistency_not_met',
     'replicas_unavailable',
     'version_mismatch',
+    'degraded',
   ]);
 }, 36_000_000);
 
@@ -47,6 +51,36 @@ test('under the same faults, transactions are atomic, lose no update, and commit
     'commit on several nodes',
     'repeated commit',
   ]);
+}, 36_000_000);
+
+/** Another configuration changes the timing of a history, so it gets several seeds to break the same rule. */
+async function breaksAgain(
+  workload: WorkloadClass,
+  violation: string,
+  seed: number,
+  smaller: Configuration,
+): Promise<boolean> {
+  for (let attempt = 0; attempt < 30; attempt++) {
+    const { violations } = await playHistory(workload, seed + attempt, smaller);
+    if (violations.some((found) => ruleOf(found) === ruleOf(violation))) return true;
+  }
+  return false;
+}
+
+test('with drawn features, writers and faults, no acknowledged field is lost in silence', async () => {
+  const runs = askedRuns ?? (isLong ? 10_000 : histories(200));
+  for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
+    const drawn = askedDraw ? parseConfiguration(askedDraw) : draw(seed);
+    // The other workloads take ten times as long. They use only the drawn faults.
+    const longer = drawn.writers.includes('transactions') ? Bank : Rows;
+    const workload = seed % 20 === 0 ? longer : Fields;
+    const { violations, trace } = await playHistory(workload, seed, drawn);
+    if (violations.length > 0) {
+      const needed = await shrink(drawn, (smaller) => breaksAgain(workload, violations[0]!, seed, smaller));
+      process.stderr.write(`${trace.join('\n')}\nneeds ${printConfiguration(needed)}\n`);
+    }
+    expect({ seed, violations }).toEqual({ seed, violations: [] });
+  }
 }, 36_000_000);
 
 test('the same seed gives the same history', async () => {

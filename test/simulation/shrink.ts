@@ -4,13 +4,16 @@
  */
 import type { History, Step } from './history.ts';
 
-export function shrink(history: History, fails: (history: History) => boolean): History {
-  let best = history;
-  for (let size = Math.ceil(best.steps.length / 2); size >= 1; size = size === 1 ? 0 : Math.ceil(size / 2)) {
+/** A violation is `<rule>: <what happened>`. A shorter history must break the same rule. */
+export const ruleOf = (violation: string): string => violation.split(':')[0]!;
+
+export function fewerSteps<S>(steps: readonly S[], fails: (steps: readonly S[]) => boolean): readonly S[] {
+  let best = steps;
+  for (let size = Math.ceil(best.length / 2); size >= 1; size = size === 1 ? 0 : Math.ceil(size / 2)) {
     for (let again = true; again;) {
       again = false;
-      for (let at = 0; at < best.steps.length;) {
-        const shorter = { ...best, steps: best.steps.toSpliced(at, size) };
+      for (let at = 0; at < best.length;) {
+        const shorter = best.toSpliced(at, size);
         if (fails(shorter)) {
           best = shorter;
           again = true;
@@ -18,6 +21,11 @@ export function shrink(history: History, fails: (history: History) => boolean): 
       }
     }
   }
+  return best;
+}
+
+export function shrink(history: History, fails: (history: History) => boolean): History {
+  let best = { ...history, steps: fewerSteps(history.steps, (steps) => fails({ ...history, steps })) };
   for (let at = 0; at < best.steps.length; at += 1) {
     for (const simpler of simplerSteps(best.steps[at]!)) {
       const changed = { ...best, steps: best.steps.with(at, simpler) };

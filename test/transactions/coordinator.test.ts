@@ -105,6 +105,26 @@ describe('on one node', () => {
     expect(await stored('counted', a)).toEqual(Array(3).fill([{}]));
   });
 
+  test('a plain patch follows the patch of a transaction to its node, and waits for it', async () => {
+    const a = newKey();
+    const patch = (metadata: object) =>
+      cluster.gateway.send('PATCH', `/v1/collections/docs/vectors/${a}?consistency=all`, {
+        body: { metadata },
+      });
+    await coordinator.run([upsert('docs', [a])], all);
+    expect(await patch({ before: 1 })).toMatchObject({
+      body: { coordinator: expect.stringMatching(/n[23]/) },
+    });
+    const { id } = coordinator.begin(all);
+    await coordinator.execute(id, { op: 'patch', collection: 'docs', id: a, metadata: { inside: 1 } }, me);
+    const waiting = patch({ after: 1 });
+    // This is longer than the claim, and than the wait for a locked table.
+    await sql(0, 'select pg_sleep(2.5)');
+    await coordinator.commit(id, me);
+    expect(await waiting).toMatchObject({ status: 200, body: { coordinator: 'n1' } });
+    expect(await stored('docs', a)).toEqual(Array(3).fill([{ before: 1, inside: 1, after: 1 }]));
+  });
+
   test('a failed operation rolls back the earlier ones, and the commit says so', async () => {
     const a = newKey();
     const { id } = coordinator.begin(me);
@@ -295,6 +315,12 @@ describe('on one node', () => {
 });
 
 describe('with two phases', () => {
+  test('the rows of a transaction have one timestamp on all its nodes', async () => {
+    const { results } = await coordinator.run([upsert('parts', [keyOn(0), keyOn(1), keyOn(2)])], me);
+    const times = results![0]!.written!.map(({ version }) => version.hlc);
+    expect(times).toEqual(Array(3).fill(times[0]));
+  });
+
   test('all parts commit, the log has the decision, and another process repeats the commit', async () => {
     const a = keyOn(1);
     const b = keyOn(2);
@@ -364,8 +390,8 @@ describe('with two phases', () => {
     await sql(
       1,
       `create function refuse() returns trigger language plpgsql as $$ begin raise exception 'no'; end $$;
-       create constraint trigger refuse after insert on parts deferrable initially deferred
-         for each row when (new.id = '${b}') execute function refuse()`,
+       create constraint trigger refuse after insert on pgquorum.transaction_marker deferrable initially deferred
+         for each row execute function refuse()`,
     );
     await expect(coordinator.run([upsert('parts', [a, b])], me)).rejects.toMatchObject({
       code: 'constraint_violated',

@@ -152,12 +152,13 @@ const commitsAgain = () =>
     return uuidOf((await other.transactions.run([operation], { principal: 'me' })).id);
   });
 
-/** Sets `finished_at` of all finished decisions to now plus `interval`. */
-const finishedIn = (interval: string) =>
-  cluster.everywhere(
-    'update pgquorum.transaction_decision set finished_at = now() + $1::interval where is_finished',
-    [interval],
-  );
+/** The log never reaches this index, so a decision that is finished at it is kept. */
+const never = Number.MAX_SAFE_INTEGER;
+
+const setFinishedIndex = (index: number) =>
+  cluster.everywhere('update pgquorum.transaction_decision set finished_index = $1 where is_finished', [
+    index,
+  ]);
 
 async function prepareByHand(place: number, id: string, [table, key]: Row): Promise<void> {
   await withUserSession(cluster.servers[place]!, (client) =>
@@ -273,7 +274,7 @@ test('a promoted standby gets the parts that it lacks, and its old prepared part
     other.transactions.run(alone, { principal: 'anonymous' }),
   );
   await nothingInDoubt();
-  await finishedIn('1 hour');
+  await setFinishedIndex(never);
 
   ids.push(await commitFirstPart([rowOn(0), decided]));
   await third.kill9();
@@ -298,10 +299,10 @@ test('a promoted standby gets the parts that it lacks, and its old prepared part
 
 test('a new Raft group keeps the decisions', async () => {
   await nothingInDoubt();
-  await finishedIn('1 hour');
+  await setFinishedIndex(never);
   await replicator.stop();
   const kept = `select d.id, d.is_committed, p.node, md5(p.states::text) from pgquorum.transaction_decision d
-    left join pgquorum.transaction_part p using (id) where d.finished_at > now() order by 1, 3, 4`;
+    left join pgquorum.transaction_part p using (id) where d.finished_index = ${never} order by 1, 3, 4`;
   const before = await cluster.everywhere(kept);
   expect(before[0]).not.toEqual([]);
   await using store = new TopologyStore(cluster.addresses());
@@ -361,29 +362,31 @@ test('when the leader is killed too, the other replicators settle all nodes', as
 test('a decision is forgotten early while the write sets are large', async () => {
   const id = await commitsAgain();
   await nothingInDoubt();
-  await finishedIn('1 hour');
+  await setFinishedIndex(never);
   await cluster.everywhere(
     `update pgquorum.transaction_part set states = array[repeat('x', 11 << 20)] where id = $1`,
     [id],
   );
-  const age = `update pgquorum.transaction_decision set finished_at = now() - interval '10 s'
-    where id = $1 returning 1`;
+  const age = 'update pgquorum.transaction_decision set finished_index = index where id = $1 returning 1';
+  const beganMs = performance.now();
   await eventually('it is forgotten', async () => (await cluster.everywhere(age, [id])).flat().length === 0);
+  // Otherwise a decision is kept for a minute.
+  expect(performance.now() - beganMs).toBeLessThan(45_000);
 });
 
 test('nothing is left behind, and markers outlive their decisions', async () => {
   await nothingInDoubt();
-  await finishedIn('1 hour');
+  await setFinishedIndex(never);
   const prune = () => Promise.all(cluster.servers.map((server) => withUserSession(server, pruneMarkers)));
   const needed = `select m.id from pgquorum.transaction_marker m join pgquorum.transaction_decision d using (id)
-    where d.finished_at > now() order by 1`;
+    where d.finished_index = ${never} order by 1`;
   const before = await cluster.everywhere(needed);
   expect(before[0]).not.toEqual([]);
   await cluster.everywhere(`update pgquorum.transaction_marker set expires_at = now() - interval '1 s'`);
   await prune();
   expect(await cluster.everywhere(needed)).toEqual(before);
   await eventually('all is forgotten', async () => {
-    await finishedIn('-1 hour');
+    await setFinishedIndex(0);
     await prune();
     const left = await cluster.everywhere(`select id::text from pgquorum.transaction_decision
       union all select id::text from pgquorum.transaction_part

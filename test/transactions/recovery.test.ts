@@ -48,8 +48,8 @@ const isFinished = async (id: string) => (await sql(0, `${decision} and is_finis
 /** Backdates the finished decision, and waits until it is deleted. */
 const untilForgotten = (id: string) =>
   eventually('the decision is forgotten', async () => {
-    const age = `update pgquorum.transaction_decision set finished_at = case when is_finished
-      then now() - interval '1 hour' end where id = $1 returning 1`;
+    const age = `update pgquorum.transaction_decision set finished_index = case when is_finished then 0 end
+      where id = $1 returning 1`;
     return [...(await sql(0, age, [id])), ...(await sql(1, age, [id]))].length === 0;
   });
 
@@ -69,6 +69,7 @@ test('a transaction is finished only when the replicas have its rows', async () 
   const key = keyOn(0);
   const user = cluster.clients[1]!;
   await user.query(`begin; insert into pairs (id, embedding) values ('${key}', '[0,0,1]')`);
+  await using laterUser = await cluster.session(1);
   let id: string;
   try {
     id = await commit([['pairs', key]]);
@@ -80,6 +81,12 @@ test('a transaction is finished only when the replicas have its rows', async () 
     // When a later transaction is finished, the replicator must have checked the first one too.
     await untilFinished(await commit([]));
     expect(await isFinished(id)).toBe(false);
+    // A later change that stays parked must not hold up the transaction.
+    const later = keyOn(0);
+    await laterUser.query(`begin; insert into pairs (id) values ('${later}')`);
+    await sql(0, 'insert into pairs (id) values ($1)', [later]);
+    const parked = 'select from pgquorum.parked where key = $1';
+    await eventually('it is parked', async () => (await sql(1, parked, [later])).length === 1);
   } finally {
     await user.query('rollback');
   }
@@ -113,4 +120,29 @@ test('rows of a lost part that a constraint refuses are parked, and written when
   await sql(1, 'drop index one_name');
   const arrived = `select from more where id = $1 union all select from pgquorum.dead_letter where key = $1`;
   await eventually('the row is written', async () => (await sql(1, arrived, [key])).length === 1);
+});
+
+test('a lost part is redone with the rows that its triggers have written', async () => {
+  const key = keyOn(1);
+  const other = keyOn(1);
+  await sql(
+    1,
+    `create function copy_row() returns trigger language plpgsql as $$ begin
+       insert into public.more values (new.id); insert into public.parts values ('${other}'); return null; end $$;
+     create constraint trigger copy_row after insert on parts initially deferred
+       for each row when (new.id = '${key}') execute function copy_row()`,
+  );
+  const id = await commit([['parts', key]]);
+  await lose(
+    id,
+    [
+      ['parts', key],
+      ['parts', other],
+      ['more', key],
+    ],
+    'drop function copy_row cascade',
+  );
+  await untilForgotten(id);
+  const written = 'select from parts where id in ($1, $2) union all select from more where id = $1';
+  expect(await sql(1, written, [key, other])).toHaveLength(3);
 });

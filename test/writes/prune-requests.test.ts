@@ -2,6 +2,8 @@
 import { expect, test } from '@jest/globals';
 import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
 import { startCluster } from '../harness/cluster.ts';
+import { ClusterClock } from '#core/platform/cluster-clock.ts';
+import { followClock } from '#core/platform/runtime.ts';
 
 const dayMs = 86_400_000;
 
@@ -23,6 +25,14 @@ test('requests are forgotten after their time, and only those are read', async (
     );
     return rows[0]!.read;
   };
+  {
+    // The clock of this node is ahead of the cluster.
+    const clock = new ClusterClock();
+    const peer = { offsetMs: -2 * dayMs, roundTripMs: 0 };
+    clock.note(new Map([['n2', peer]]), peer, 0);
+    using _ = followClock(clock);
+    expect(await pruneRequests(client, dayMs)).toBe(0);
+  }
   const before = await read();
   expect(await pruneRequests(client, dayMs)).toBe(10);
   expect(await pruneRequests(client, dayMs)).toBe(0);
@@ -45,6 +55,14 @@ test('requests without an idempotency key are forgotten when every log is applie
      select s.origin, s.log, 1, clock_timestamp() - interval '12 minutes' from pgquorum.source s
      on conflict (origin, log) do update set commit_time = excluded.commit_time`,
   );
+  // A parked change may be a repeat. A copied state has no commit time, so it may repeat any request.
+  await client.query(
+    `insert into pgquorum.parked (origin, collection, key, payload) values (2, 'docs', 'k', '')`,
+  );
+  expect(await pruneRequests(client, dayMs)).toBe(0);
+  await client.query(`update pgquorum.parked set commit_time = now() - interval '32 minutes'`);
+  expect(await pruneRequests(client, dayMs)).toBe(2);
+  await client.query('update pgquorum.parked set commit_time = now()');
   // Deletes the requests that are older than 22 minutes: 12 of replication lag, and 10 in which a repeat may come.
-  expect(await pruneRequests(client, dayMs)).toBe(6);
+  expect(await pruneRequests(client, dayMs)).toBe(4);
 });

@@ -11,7 +11,7 @@ let cluster: Cluster;
 let keys = 0;
 
 beforeAll(async () => {
-  cluster = await startCluster({ replicators: 'each', collections: { docs: {} } });
+  cluster = await startCluster({ replicators: 'each', collections: { docs: {}, wide: { dimension: 768 } } });
   await cluster.ready();
 });
 afterAll(() => cluster?.[Symbol.asyncDispose]());
@@ -87,12 +87,11 @@ test('a call fails while the replicator of its node is stopped, and one that wai
   await waiting;
 });
 
-test('a node that has refused the row does not count, although it has read past it', async () => {
+test('a node that keeps the row as a dead letter counts for a commit, but not for a token', async () => {
   await cluster.query(2, `alter table docs add constraint refuses check (id <> 'refused')`);
   await write('refused');
   const token = await tokenNow();
-  await awaitReplicas('quorum');
-  await expectFailure('all', /^Node n3 has (a dead letter in|parked changes of) collection docs\.$/);
+  await awaitReplicas('all');
   await expect(cluster.query(2, 'call pgquorum.await_token($1, 300)', [token])).rejects.toMatchObject({
     code: 'PQ071',
   });
@@ -103,6 +102,28 @@ test('a node that has refused the row does not count, although it has read past 
     return has(2, 'refused');
   });
   await awaitReplicas('all');
+});
+
+test('a node that has refused a delta counts only when it has fetched the missing values', async () => {
+  await cluster.query(0, `insert into wide values ('k', array_fill(1, array[768]))`);
+  await awaitReplicas('all');
+  await cluster.query(2, `alter table wide add check (not metadata ? 'refused')`);
+  {
+    // The table locks block the fetch of the row, but not the reading of the change log.
+    await using first = await cluster.session(0);
+    await using second = await cluster.session(1);
+    await whileStopped(2, async () => {
+      await first.query(`update wide set metadata = '{"refused": true}'`);
+      await awaitReplicas('quorum');
+      for (const session of [first, second]) await session.query('begin; lock table wide');
+    });
+    await expectFailure(
+      'all',
+      /^Node n3 lacks values of a (dead letter|parked change) in collection wide\.$/,
+    );
+  }
+  await awaitReplicas('all');
+  await cluster.call('DELETE', '/v1/collections/wide');
 });
 
 test('a token is awaited on another node, in SQL and by the API', async () => {

@@ -305,7 +305,7 @@ test('a collection that is dropped and made anew with another dimension is notic
   expect((await write([1, 2])).status).toBe(200);
   expect((await gateway.send('GET', '/v1/collections/changing')).body).toMatchObject({
     name: 'changing',
-    definition: { dimension: 2, metric: 'cosine', index: { type: 'async', m: 16, efConstruction: 64 } },
+    definition: { dimension: 2, metric: 'cosine', index: { type: 'async' } },
     shards: 64,
     bytes: expect.any(Number),
   });

@@ -1,186 +1,286 @@
 /**
- * Plays one history of a row whose columns merge, and checks the final state. Nodes insert, update and delete with
- * wrong clocks. Edges deliver late, in batches and twice. States are repaired, and nodes are restored from older
- * copies.
- *
- * Each increment is a different power of two, and each start value is greater than all of them. So the bits of the
- * final counter show which increments were counted, and that none was counted twice.
+ * Plays one history (history.ts) of one row, and checks the result (checks.ts). Edges deliver late and in batches. A
+ * gateway is modelled only by its effects: its writes have request ids, it sends states directly, and it may repeat a
+ * request on another node. requests/ runs the real code of gateways.
  */
-import { conflictChange } from '#core/model/changes/conflict-record.ts';
-import { covers, type Clock } from '#core/model/clocks/clock.ts';
-import { dotText, type Dot, type NodeNumber } from '#core/model/clocks/dot.ts';
+import { ContendedRows } from '#core/data/embedding/contended.ts';
+import type { ConflictRecord, DataChange } from '#core/model/changes/change.ts';
+import { covers } from '#core/model/clocks/clock.ts';
+import { dotText, type NodeNumber } from '#core/model/clocks/dot.ts';
 import { hlcFromMs } from '#core/model/clocks/hlc.ts';
+import { printConfiguration, shrink, type Feature } from '../../harness/draw.ts';
 import { Prng } from '../prng.ts';
-import { columns, MergingNode, type Column, type Row } from './node.ts';
-
-const startUnit = 1n << 200n;
-const tied: Column[] = ['left', 'right'];
-
-interface UserWrite {
-  readonly dot: Dot;
-  readonly clock: Clock;
-  readonly row: Row | null;
-  /** The columns that the write sets. An insert or a delete sets all columns. */
-  readonly set: readonly Column[];
-  readonly amount: bigint;
-}
+import { fewerSteps, ruleOf } from '../shrink.ts';
+import { foreignEmbeddings, shown, startUnit, violationsOf, type UserWrite } from './checks.ts';
+import { restricted, type History, type Step } from './history.ts';
+import { embeddingOf, MergingNode, namedColumns, type Row, type Statement } from './node.ts';
 
 export class MergingWorld {
-  readonly trace: string[] = [];
-  readonly counts = { merges: 0, fetches: 0, restores: 0, inserts: 0, deletes: 0, conflicts: 0 };
-  readonly #random: Prng;
+  readonly counts = {
+    merges: 0,
+    fetches: 0,
+    restores: 0,
+    deletes: 0,
+    conflicts: 0,
+    embeddings: 0,
+    repeats: 0,
+  };
+  readonly #steps: readonly Step[];
+  readonly #features: readonly Feature[];
   readonly #nodes: MergingNode[];
-  readonly #skewsMs: number[];
-  readonly #mergesRows: boolean;
-  readonly #deletes: boolean;
+  readonly #trace: string[] | undefined;
   /** How many transactions of a log a node has applied, by `<from> <to>`. */
   readonly #applied = new Map<string, number>();
-  readonly #copies = new Map<MergingNode, Pick<MergingNode, 'stored' | 'records'>>();
+  readonly #violations: string[] = [];
+  readonly #forgotten: ConflictRecord[] = [];
+  readonly #contended = new ContendedRows();
+  #snapshot: (Pick<MergingNode, 'stored' | 'records' | 'requests'> & { readonly node: MergingNode }) | null =
+    null;
   #writes: UserWrite[] = [];
+  #isPartitioned = false;
   #nowMs = 1_000_000;
+  #names = 0;
   #increments = 0;
   #numbers: number;
 
-  constructor(seed: number) {
-    const random = (this.#random = new Prng(seed));
-    this.#mergesRows = random.below(4) === 0;
-    this.#deletes = random.below(2) === 0;
-    this.#numbers = 2 + random.below(4);
-    const rules = { groups: [tied], mergesRows: this.#mergesRows };
-    this.#nodes = Array.from({ length: this.#numbers }, (_, at) => new MergingNode(at + 1, rules));
-    this.#skewsMs = this.#nodes.map(() => (random.below(3) === 0 ? random.below(2000) - 1000 : 0));
+  /** `trace` receives a line for each event. */
+  constructor({ configuration, nodes, steps }: History, trace?: string[]) {
+    this.#steps = steps;
+    this.#features = configuration.tables[0]!.features;
+    this.#numbers = nodes;
+    this.#nodes = Array.from({ length: nodes }, (_, at) => new MergingNode(at + 1, this.#features));
+    this.#trace = trace;
   }
 
-  /** Plays the history, and returns the violations that are found at its end. */
+  /** Plays the history, and returns its violations. */
   run(): string[] {
-    const random = this.#random;
-    const any = (): MergingNode => this.#nodes[random.below(this.#nodes.length)]!;
-    for (let steps = 5 + random.below(85); steps > 0; steps--) {
-      const node = any();
-      const other = any();
-      const pick = random.below(100);
-      this.#nowMs += random.below(3);
-      if (pick < 45) this.#write(node);
-      else if (pick < 90) this.#deliver(other, node, 1 + random.below(4));
-      else if (pick < 93) this.#copy(other, node);
-      else if (pick < 95) this.#applied.set(this.#edge(other, node), 0);
-      else if (pick < 98) this.#copies.set(node, { stored: node.stored, records: new Map(node.records) });
-      else this.#restore(node);
+    const nodes = this.#nodes;
+    for (const step of this.#steps) this.#step(step);
+    this.#isPartitioned = false;
+    this.#drain();
+    this.counts.merges = nodes.reduce((sum, { merges }) => sum + merges, 0);
+    this.counts.conflicts = nodes[0]!.records.size;
+    const outcome = { features: this.#features, nodes, writes: this.#writes, forgotten: this.#forgotten };
+    this.#violations.push(...violationsOf(outcome));
+    if (this.#violations.length === 0 && this.#features.includes('embedder')) this.#embedBusyRow();
+    return this.#violations;
+  }
+
+  #step({ kind, seed }: Step): unknown {
+    const random = new Prng(seed);
+    const others = [...this.#nodes];
+    const node = others.splice(random.below(others.length), 1)[0]!;
+    const other = others[random.below(others.length)]!;
+    const request = `00000000-0000-4000-8000-${String(seed).padStart(12, '0')}`;
+    this.#nowMs += random.below(3);
+    switch (kind) {
+      case 'sql':
+      case 'transactions': {
+        const hasLock = kind === 'transactions' && random.chance(20);
+        const values = this.#newValues(random, 17);
+        return this.#update(node, other, {
+          values,
+          amount: random.chance(75) ? this.#newAmount() : 0n,
+          hasLock,
+        });
+      }
+      case 'triggers':
+        return this.#update(node, other, { values: {}, amount: this.#newAmount(), request });
+      case 'patches':
+      case 'upserts': {
+        const values = kind === 'upserts' && random.chance(30) ? this.#newRow() : this.#newValues(random, 35);
+        this.#update(node, other, { values, request });
+        return random.chance(30) && this.#send([node], other, [node.whole()]);
+      }
+      case 'reinserts':
+        if (node.row !== null) this.#write(node, { values: null });
+        return random.chance(60) && this.#write(node, { values: this.#newRow() });
+      case 'embedder':
+        return this.#embed(node);
+      case 'repeat':
+        return this.#repeat(node);
+      case 'deliver':
+        return this.#deliver(other, node, random.between(1, 4));
+      case 'copy':
+        return this.#send(random.chance(50) ? others : [other], node);
+      case 'rewind':
+        return this.#applied.set(this.#edge(other, node), 0);
+      case 'partition':
+        return (this.#isPartitioned = !this.#isPartitioned);
+      case 'restore':
+        return this.#snapshotOrRestore(node, random);
+      case 'clock ahead':
+      case 'clock back':
+        node.skewMs = node.skewMs === 0 ? random.below(10_000) * (kind === 'clock ahead' ? 1 : -1) : 0;
+        return this.#trace?.push(`the clock of ${node.number} is off by ${node.skewMs} ms`);
     }
-    if (!this.#drain()) return ['the nodes never stop merging'];
-    this.counts.merges = this.#nodes.reduce((sum, { merges }) => sum + merges, 0);
-    this.counts.conflicts = this.#nodes[0]!.records.size;
-    return [...this.#differences(), ...this.#losses()];
+  }
+
+  #newValues(random: Prng, percent: number): Partial<Row> {
+    const name = `w${(this.#names += 1)}`;
+    return Object.fromEntries(
+      namedColumns.filter(() => random.chance(percent)).map((column) => [column, name]),
+    );
+  }
+
+  #newRow(): Partial<Row> {
+    const name = `w${(this.#names += 1)}`;
+    return {
+      left: name,
+      right: name,
+      plain: name,
+      text: name,
+      count: String(startUnit * BigInt(this.#names)),
+    };
+  }
+
+  #newAmount(): bigint {
+    return this.#features.includes('counters') ? 1n << BigInt(this.#increments++) : 0n;
+  }
+
+  /** If the node lacks the row, the writer waits for the changes of a peer. If that does not help, it inserts. */
+  #update(node: MergingNode, peer: MergingNode, statement: Statement): void {
+    if (node.row === null) this.#deliver(peer, node, Infinity);
+    this.#write(node, node.row === null ? { ...statement, values: this.#newRow(), amount: 0n } : statement);
+  }
+
+  #write(node: MergingNode, statement: Statement): void {
+    const before = node.row;
+    const version = node.write(statement, hlcFromMs(this.#nowMs + node.skewMs));
+    this.#writes.push({ ...statement, version, before, after: node.row });
+    const { values, amount, request, hasLock } = statement;
+    if (values === null) this.counts.deletes += 1;
+    this.#trace?.push(
+      [
+        `${dotText(version.dot)} at ${this.#nowMs + node.skewMs}`,
+        values === null ? 'deletes' : before === null ? 'inserts' : `sets (${Object.keys(values).join()})`,
+        amount && `adds ${amount}`,
+        request && `for request ${request.slice(-4)}`,
+        hasLock && 'with a lock',
+        shown(node),
+      ]
+        .filter(Boolean)
+        .join(' '),
+    );
+  }
+
+  /** A gateway repeats its last upsert or patch on a node that knows no attempt of it. */
+  #repeat(node: MergingNode): void {
+    const last = this.#writes.findLast(({ request, amount }) => request !== undefined && !amount);
+    if (last === undefined || (node.row === null && last.before !== null)) return;
+    const attempts = this.#writes.filter(({ request }) => request === last.request);
+    if (attempts.some(({ version }) => covers(node.stored?.seen ?? {}, version.dot))) return;
+    this.counts.repeats += 1;
+    this.#write(node, last);
+  }
+
+  #embed(node: MergingNode): boolean {
+    if (!node.embed()) return false;
+    const digest = embeddingOf(node.row!);
+    const attempt = { key: 'k', digest, embedding: Buffer.from(digest), result: 'written' } as const;
+    if (this.#contended.offersAfter('embedding', [attempt], this.#nowMs).length > 0)
+      for (const peer of this.#isPartitioned ? [node] : this.#nodes) peer.offer = digest;
+    this.counts.embeddings += 1;
+    this.#trace?.push(`${node.number} embeds: ${shown(node)}`);
+    return true;
+  }
+
+  /** The row must get its embedding although the other nodes update another column during each attempt. */
+  #embedBusyRow(): void {
+    const waits = (): boolean => this.#nodes.some(({ row }) => row?.embedding === null);
+    for (let attempt = 0; attempt < 3 && waits(); attempt++) {
+      this.#nowMs += 2000;
+      const embedder = this.#nodes.find((node) => this.#embed(node));
+      for (const node of this.#nodes.filter((peer) => peer !== embedder && peer.row !== null)) {
+        const amount = this.#newAmount();
+        this.#write(node, { values: amount === 0n ? { plain: `w${(this.#names += 1)}` } : {}, amount });
+      }
+      this.#drain();
+    }
+    if (waits()) this.#violations.push('no starved embedding: updates of another column drop each embedding');
   }
 
   #edge(from: MergingNode, to: MergingNode): string {
     return `${this.#nodes.indexOf(from)} ${this.#nodes.indexOf(to)}`;
   }
 
-  #write(node: MergingNode): void {
-    const random = this.#random;
-    const old = node.stored?.row ?? null;
-    const name = String(this.trace.length);
-    const isDelete = old !== null && this.#deletes && random.below(8) === 0;
-    const isWhole = old === null || isDelete;
-    const set = isWhole ? columns : columns.filter((column) => column !== 'count' && random.below(6) === 0);
-    const amount = isWhole || random.below(4) === 0 ? 0n : 1n << BigInt(this.#increments++);
-    const count = old === null ? startUnit * BigInt(name + '1') : BigInt(old.count) + amount;
-    const values = Object.fromEntries(set.map((column) => [column, name]));
-    const row = isDelete ? null : ({ ...old, ...values, count: String(count) } as Row);
-    if (isWhole) this.counts[isDelete ? 'deletes' : 'inserts'] += 1;
-    const now = hlcFromMs(this.#nowMs + this.#skewsMs[this.#nodes.indexOf(node)]!);
-    const { dot, clock } = node.write(row, now);
-    this.#writes.push({ dot, clock, row, set, amount });
-    const what = isWhole ? (isDelete ? 'delete' : 'insert') : `set ${set.join()} add ${amount}`;
-    this.trace.push(`${dotText(dot)}: ${what}, having seen ${JSON.stringify(clock)}`);
-  }
-
   #deliver(from: MergingNode, to: MergingNode, count: number): boolean {
     const done = this.#applied.get(this.#edge(from, to)) ?? 0;
     const batch = from.log.slice(done, done + count);
-    if (from === to || batch.length === 0) return false;
+    if (from === to || batch.length === 0 || this.#isPartitioned) return false;
     this.#applied.set(this.#edge(from, to), done + batch.length);
     const changes = batch.flat();
+    const before = this.#trace && shown(to);
     if (!to.apply(changes)) {
       this.counts.fetches += 1;
       to.apply([from.whole(), ...changes.filter(({ kind }) => kind === 'conflict')]);
     }
-    this.trace.push(`${from.number} -> ${to.number}, ${batch.length}: ${this.#shown(to)}`);
+    this.#violations.push(...foreignEmbeddings(to));
+    if (this.#trace && shown(to) !== before)
+      this.#trace.push(`${from.number} -> ${to.number}, ${batch.length}: ${shown(to)}`);
     return true;
   }
 
-  #copy(from: MergingNode, to: MergingNode): void {
-    if (from === to || from.stored === null) return;
-    to.apply([from.whole(), ...[...from.records.values()].map(conflictChange)]);
-    this.trace.push(`${from.number} is copied to ${to.number}: ${this.#shown(to)}`);
+  /** Applies states past the log, in one transaction. With several sources, more than two versions can meet. */
+  #send(
+    sources: readonly MergingNode[],
+    to: MergingNode,
+    changes: readonly DataChange[] = sources.flatMap((source) => source.copied()),
+  ): void {
+    to.apply(changes);
+    this.#violations.push(...foreignEmbeddings(to));
+    this.#trace?.push(
+      `${sources.map(({ number }) => number).join()} is copied to ${to.number}: ${shown(to)}`,
+    );
   }
 
   /**
-   * Restores a node from its older copy. The node gets a new number, and may write before a resync brings back the
-   * changes that the other nodes still have.
+   * Takes a snapshot of a node, or restores the one that was taken. The restored node gets a new number, and may write
+   * before a resync brings back the changes that the other nodes still have.
    */
-  #restore(node: MergingNode): void {
-    const copy = this.#copies.get(node);
-    if (copy === undefined) return;
+  #snapshotOrRestore(candidate: MergingNode, random: Prng): void {
+    if (this.#snapshot === null) {
+      const { stored, records, requests } = candidate;
+      this.#snapshot = { node: candidate, stored, requests, records: new Map(records) };
+      return;
+    }
+    const { node, ...tables } = this.#snapshot;
+    this.#snapshot = null;
     const others = this.#nodes.filter((peer) => peer !== node);
-    const kept = [copy, ...others].map(({ stored }) => stored?.seen ?? {});
-    this.#writes = this.#writes.filter(({ dot }) => kept.some((seen) => covers(seen, dot)));
     const number = (this.#numbers += 1) as NodeNumber;
-    this.trace.push(`${node.number} is restored as ${number}`);
-    Object.assign(node, { stored: copy.stored, records: new Map(copy.records), log: [], number });
+    this.#trace?.push(`${node.number} is restored as ${number}`);
+    this.#forgotten.push(...node.records.values().filter(({ state }) => state !== 'open'));
+    Object.assign(node, { ...tables, log: [], number });
+    this.#writes = this.#writes.filter(({ version }) =>
+      this.#nodes.some((peer) => covers(peer.stored?.seen ?? {}, version.dot)),
+    );
     this.counts.restores += 1;
     for (const other of others) this.#applied.set(this.#edge(node, other), 0);
-    if (this.#random.below(2) === 0) this.#write(node);
-    for (const other of others) this.#copy(other, node);
-    for (const other of others) this.#copy(node, other);
+    if (node.row !== null && random.chance(50))
+      this.#write(node, { values: this.#newValues(random, 17), amount: this.#newAmount() });
+    for (const other of others) this.#send([other], node);
+    for (const other of others) this.#send([node], other);
   }
 
-  #drain(): boolean {
-    for (let round = 0; round < 12; round++) {
-      const pairs = this.#nodes.flatMap((from) => this.#nodes.map((to) => [from, to] as const));
-      if (!pairs.map(([from, to]) => this.#deliver(from, to, Infinity)).includes(true)) return true;
-    }
-    return false;
+  #drain(): void {
+    const pairs = this.#nodes.flatMap((from) => this.#nodes.map((to) => [from, to] as const));
+    for (let round = 0; round < 12; round++)
+      if (!pairs.map(([from, to]) => this.#deliver(from, to, Infinity)).includes(true)) return;
+    this.#violations.push('merging ends: the nodes never stop');
   }
+}
 
-  #shown({ stored, open }: MergingNode): string {
-    const records = open.map(({ id }) => id).toSorted();
-    return JSON.stringify([stored && dotText(stored.version.dot), stored?.row, stored?.seen, records]);
-  }
-
-  #differences(): string[] {
-    const states = new Set(this.#nodes.map((node) => this.#shown(node)));
-    return states.size === 1 ? [] : [`the nodes differ: ${[...states].join(' and ')}`];
-  }
-
-  /**
-   * Finds lost writes. If the final row does not show a write, then a later write that had seen it must have replaced
-   * it, or it must be in a conflict record.
-   */
-  #losses(): string[] {
-    const row = this.#nodes[0]!.stored?.row ?? null;
-    const records = this.#nodes.flatMap((node) => [...node.records.values()]);
-    const isRecorded = ({ dot }: UserWrite): boolean => records.some(({ loser }) => covers(loser.clock, dot));
-    const isReplaced = (write: UserWrite, column: Column): boolean =>
-      this.#writes.some(
-        (later) => later !== write && later.set.includes(column) && covers(later.clock, write.dot),
-      );
-    const counted = BigInt(row?.count ?? 0) % startUnit;
-    const found: string[] = [];
-    for (const write of this.#writes) {
-      const isMissing = (counted & write.amount) !== write.amount;
-      if (isMissing && (this.counts.deletes === 0 || !(isReplaced(write, 'count') || isRecorded(write))))
-        found.push(`the increment of ${dotText(write.dot)} is lost`);
-      for (const column of write.set.filter((name) => name !== 'count'))
-        if (row?.[column] !== write.row?.[column] && !isReplaced(write, column) && !isRecorded(write))
-          found.push(`${column} of ${dotText(write.dot)} is lost in silence`);
-    }
-    const all = this.#writes.reduce((sum, { amount }) => sum + amount, 0n);
-    if ((counted & all) !== counted) found.push('the counter has an amount that nobody has added');
-    const asOne = this.#mergesRows ? columns.slice(1) : tied;
-    if (row && !this.#writes.some((write) => asOne.every((column) => write.row?.[column] === row[column])))
-      found.push(`no user has left ${asOne.join(', ')} with these values together`);
-    return found;
-  }
+/** Shrinks a history to the steps and the features that a violation needs, and returns its trace. */
+export async function explain(history: History, violation: string): Promise<string[]> {
+  const fails = (candidate: History): boolean =>
+    new MergingWorld(candidate).run().some((found) => ruleOf(found) === ruleOf(violation));
+  const shortened = (long: History): History => ({
+    ...long,
+    steps: fewerSteps(long.steps, (steps) => fails({ ...long, steps })),
+  });
+  const short = shortened(history);
+  const needed = await shrink(short.configuration, (smaller) => fails(restricted(short, smaller)));
+  const trace = [`needs ${printConfiguration(needed)}`];
+  const violations = new MergingWorld(shortened(restricted(short, needed)), trace).run();
+  return [...trace, ...violations];
 }

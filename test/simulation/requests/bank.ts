@@ -6,7 +6,6 @@
  *   **audit** locks all, and reads them.
  * - A **count** takes no lock, and adds one to two counters. It is sent as a whole, or step by step.
  */
-import { runRecovery } from '#core/cluster/transactions/recovery.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import { parseTransactionId, type Coordinator } from '#core/data/transactions/coordinator.ts';
 import type { OperationResult } from '#core/data/transactions/operations.ts';
@@ -49,8 +48,7 @@ export class Bank implements Workload {
 
   async prepare(): Promise<void> {
     const { cluster } = this.#history;
-    void cluster.control.run();
-    for (const name of ['n1', 'n2', 'n3']) void this.#recover(name);
+    cluster.serveTransactions(({ happened }) => this.#history.note(`${happened} by recovery`));
     const operations = [
       upsert(
         'bank',
@@ -65,20 +63,6 @@ export class Bank implements Workload {
       coordinator.run(operations, { ...call, idempotencyKey }),
     );
     await until(() => cluster.replicate(), { everyMs: 100 });
-  }
-
-  /** The recovery loop of the replicator of one node. It is restarted after a failure, as the supervisor would do. */
-  async #recover(name: string): Promise<never> {
-    const options = { replicas: this.#history.cluster.gateway(name).decisions, isFirst: () => name === 'n1' };
-    const onEvent = ({ happened }: { happened: string }): void =>
-      this.#history.note(`${happened} by recovery`);
-    for (; ; await sleep(1000))
-      await runRecovery(
-        { ...options, onEvent },
-        { everyMs: 1000, signal: new AbortController().signal },
-      ).catch((cause: unknown) => {
-        if (!hasRetryCode(cause) && (cause as { code?: string }).code !== 'ECONNRESET') throw cause;
-      });
   }
 
   async client(client: number): Promise<void> {

@@ -17,7 +17,7 @@ import { QuorumReplicator } from '#core/data/writes/quorum-replicator.ts';
 import { Writer } from '#core/data/writes/writer.ts';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import { hasRetryCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { clearTimer, monotonicMs, setTimer, sleep, random } from '#core/platform/runtime.ts';
 import { deadlineIn, remainingMs, timeOver, isOver, type Deadline } from '#core/postgres/deadline.ts';
@@ -25,7 +25,8 @@ import { MemoryStore } from '#core/replica/memory-store.testing.ts';
 import { MemoryReplica, type Link } from '#core/replica/memory.testing.ts';
 import type { Replicas } from '#core/replica/port.ts';
 import { newestOf, type NodeTopology } from '#core/cluster/topology/topology.ts';
-import type { DecisionReplicas } from '#core/cluster/transactions/port.ts';
+import type { DecisionReplicas, TransactionEvent } from '#core/cluster/transactions/port.ts';
+import { runRecovery } from '#core/cluster/transactions/recovery.ts';
 import { Coordinator } from '#core/data/transactions/coordinator.ts';
 import type { MemoryNode } from '#core/data/transactions/memory-node.testing.ts';
 import { memoryDecisions, memoryTransactions } from '#core/data/transactions/memory.testing.ts';
@@ -143,6 +144,21 @@ export class MemoryCluster {
         isDone &&= (target.tables.applied.get(origin.number) ?? 0) === origin.log.length;
       }
     return isDone;
+  }
+
+  /** Starts the control plane, and the recovery loops of three replicators. A loop restarts after a failure. */
+  serveTransactions(onEvent?: (event: TransactionEvent) => void): void {
+    const recover = async (name: string): Promise<never> => {
+      const options = { replicas: this.gateway(name).decisions, isFirst: () => name === 'n1', onEvent };
+      for (; ; await sleep(1000))
+        await runRecovery(options, { everyMs: 1000, signal: new AbortController().signal }).catch(
+          (cause: unknown) => {
+            if (!hasRetryCode(cause) && (cause as { code?: string }).code !== 'ECONNRESET') throw cause;
+          },
+        );
+    };
+    void this.control.run();
+    for (const name of ['n1', 'n2', 'n3']) void recover(name);
   }
 
   /** Creates a gateway. `zone` is the name of the node in whose zone it runs. */

@@ -9,6 +9,7 @@ import { until } from '#core/platform/loops.ts';
 import { monotonicMs, sleep } from '#core/platform/runtime.ts';
 import type { Token } from '#core/replica/token.ts';
 import type { KeyItem } from '#core/replica/writes.ts';
+import type { Configuration, FaultName } from '../../harness/draw.ts';
 import { Prng } from '../prng.ts';
 import { onVirtualClock } from './clock.ts';
 import { MemoryCluster, type Gateway } from './cluster.ts';
@@ -34,12 +35,35 @@ export type WorkloadClass = new (history: History) => Workload;
 
 const clients = 8;
 
-export function playHistory(workload: WorkloadClass, seed: number): Promise<Report> {
+type Fault =
+  'partition' | 'stalled log' | 'crash' | 'lost answers' | 'lost link' | 'clock ahead' | 'clock back';
+
+/** The drawn faults that nodes in memory can play. They cannot be restored, migrated or resized. */
+const playedAs: Partial<Record<FaultName, Fault>> = {
+  'clock ahead': 'clock ahead',
+  'clock back': 'clock back',
+  'gateway loses a link': 'lost link',
+  'all regions cut off': 'partition',
+  'region cut off': 'partition',
+  'two nodes lost one way': 'partition',
+  'server stopped': 'crash',
+  'server killed': 'crash',
+  'replicator killed': 'stalled log',
+  'replicator frozen': 'stalled log',
+  'links afflicted': 'lost answers',
+  'connections reset': 'lost answers',
+  'sessions ended': 'lost answers',
+};
+const usualFaults: readonly Fault[] = ['partition', 'stalled log', 'crash', 'lost answers'];
+
+/** Without a drawn configuration, the history has the usual faults, and clocks that are wrong but do not step. */
+export function playHistory(workload: WorkloadClass, seed: number, drawn?: Configuration): Promise<Report> {
   const prng = new Prng(seed);
-  return onVirtualClock(prng, 3_600_000, () => new History(prng).play(workload));
+  return onVirtualClock(prng, 3_600_000, () => new History(prng, drawn).play(workload));
 }
 
 export class History {
+  readonly drawn: Configuration | undefined;
   readonly prng: Prng;
   readonly cluster: MemoryCluster;
   readonly gateways: readonly Gateway[];
@@ -48,12 +72,15 @@ export class History {
   readonly #counts: Record<string, number> = {};
   readonly #traced = new Map<object, number>();
   #isCalm = false;
+  #names = 0;
 
-  constructor(prng: Prng) {
+  constructor(prng: Prng, drawn: Configuration | undefined) {
+    this.drawn = drawn;
     this.prng = prng;
     const cluster = (this.cluster = new MemoryCluster(prng.chance(75) ? 3 : 5));
     cluster.latencyMs = this.oneOf([1, 5, 40]);
-    if (prng.chance(70)) for (const store of cluster.stores) store.skewMs = prng.between(0, 8000) - 4000;
+    if (drawn) cluster.latencyMs = drawn.conditions.includes('distance') ? 40 : 2;
+    else if (prng.chance(70)) for (const store of cluster.stores) store.skewMs = prng.between(0, 8000) - 4000;
     const hasZones = prng.chance(70);
     this.gateways = [1, 2, 3].map((at) => cluster.gateway(`g${at}`, hasZones ? `n${at}` : undefined));
   }
@@ -73,6 +100,10 @@ export class History {
 
   oneOf<T>(choices: readonly T[]): T {
     return choices[this.prng.below(choices.length)]!;
+  }
+
+  newName(): string {
+    return `w${(this.#names += 1)}`;
   }
 
   say(text: string): void {
@@ -103,13 +134,17 @@ export class History {
 
   /** Injects random faults until the clients have finished. Two sequences run at once, so that faults overlap. */
   async #disturb(): Promise<void> {
+    const names = this.drawn?.faults.flatMap((name) => playedAs[name] ?? []) ?? usualFaults;
+    if (names.length === 0) return;
+    // One kind of fault that never pauses could keep a write at ALL from ending.
+    const [rounds, longestMs] = this.drawn ? [2, 12_000] : [Infinity, 5000];
     const series = async (): Promise<void> => {
-      while (!this.#isCalm) {
-        const [name, begin] = this.oneOf(Object.entries(this.#faults));
+      for (let round = 0; !this.#isCalm && round < rounds; round++) {
+        const name = this.oneOf(names);
         this.note(name);
-        const end = begin();
+        const end = this.#faults[name]();
         this.say('faults');
-        await sleep(this.prng.between(100, 5000));
+        await sleep(this.prng.between(100, longestMs));
         await end();
         this.say('faults');
         await sleep(this.prng.below(800));
@@ -119,7 +154,7 @@ export class History {
   }
 
   /** Each function begins a fault, and returns the function that ends it. */
-  readonly #faults: Readonly<Record<string, () => () => unknown>> = {
+  readonly #faults: Readonly<Record<Fault, () => () => unknown>> = {
     partition: () => {
       const names = [...this.cluster.stores, ...this.gateways].map(({ name }) => name);
       const side = names.filter(() => this.prng.chance(35));
@@ -152,7 +187,20 @@ export class History {
       this.cluster.lossRate = 0.15;
       return () => (this.cluster.lossRate = 0);
     },
+    'lost link': () => {
+      const gateway = this.oneOf(this.gateways).name;
+      const node = this.oneOf(this.cluster.stores).name;
+      return adding(this.cluster.cut, [`${gateway} ${node}`, `${node} ${gateway}`]);
+    },
+    'clock ahead': () => this.#stepClock(this.prng.below(10_000)),
+    'clock back': () => this.#stepClock(-this.prng.below(10_000)),
   };
+
+  #stepClock(byMs: number): () => unknown {
+    const store = this.oneOf(this.cluster.stores);
+    store.skewMs += byMs;
+    return () => (store.skewMs -= byMs);
+  }
 
   /** Checks that the writes of the token are on enough disks. Call this when they have just been acknowledged. */
   checkDurable(collection: CollectionRow, level: Consistency, { writes }: Token): void {

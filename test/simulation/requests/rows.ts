@@ -1,30 +1,22 @@
 /** The workload of requests: upserts, deletes, patches, increments and reads of a few keys. */
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import type { StoredVector } from '#core/data/reads/stored-vector.ts';
-import { identify, type WriteContext, type ItemResult } from '#core/data/writes/request.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
 import { monotonicMs, sleep } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { decodeToken, type Token } from '#core/replica/token.ts';
+import type { Token } from '#core/replica/token.ts';
 import { anomaliesOf, type Step, type Write } from '../../harness/checkers/order.ts';
-import type { Gateway } from './cluster.ts';
+import { metadataOf, patch, remove, request, upsert, type Send } from './client.ts';
 import { itemOf, type History, type Workload } from './history.ts';
 
 const stepsOfClient = 10;
-
-/** Sends one attempt of a request. */
-type Send = (
-  gateway: Gateway,
-  context: WriteContext,
-) => Promise<{ readonly result: ItemResult; readonly token: Token | null }>;
 
 export class Rows implements Workload {
   readonly #history: History;
   readonly #rows: CollectionRow;
   readonly #counted: CollectionRow;
   readonly #steps: Step[] = [];
-  #names = 0;
 
   constructor(history: History) {
     const { cluster, prng } = (this.#history = history);
@@ -38,7 +30,7 @@ export class Rows implements Workload {
   }
 
   prepare(): Promise<unknown> {
-    return this.#request(this.#counted, 'counter', this.#upsert('counter', 'first'), 'all');
+    return request(this.#history, this.#counted, 'counter', upsert(['counter'], 'first'), 'all');
   }
 
   async check(): Promise<void> {
@@ -53,15 +45,15 @@ export class Rows implements Workload {
     for (let step = 0; step < stepsOfClient; step++) {
       const key = `k${Number(this.#history.prng.chance(15))}`;
       const steps = [
-        () => this.#write('upsert', key, (name) => this.#upsert(key, name)),
-        () => this.#write('upsert', key, (name) => this.#upsert(key, name)),
-        () => this.#write('upsert', key, (name) => this.#upsert(key, name)),
-        () => this.#write('delete', key, () => this.#delete(key)),
-        () => this.#write('patch', key, (name) => this.#patch(key, { metadata: metadataOf(name) })),
+        () => this.#write('upsert', key, (name) => upsert([key, 'b1', 'b2'], name)),
+        () => this.#write('upsert', key, (name) => upsert([key], name)),
+        () => this.#write('upsert', key, (name) => upsert([key], name)),
+        () => this.#write('delete', key, () => remove(key)),
+        () => this.#write('patch', key, (name) => patch(key, { metadata: metadataOf(name) })),
         () => this.#compareAndSet(key),
         () =>
           this.#write('increment', 'counter', () =>
-            this.#patch('counter', { operations: '{"views": {"increment": 1}}' }),
+            patch('counter', { operations: '{"views": {"increment": 1}}' }),
           ),
         () => this.#read(key),
         () => this.#read(key),
@@ -73,88 +65,11 @@ export class Rows implements Workload {
     }
   }
 
-  #upsert(id: string, name: string): Send {
-    return async ({ writer }, context) => {
-      const item = {
-        ...itemOf(context.collection, id),
-        embedding: null,
-        metadata: metadataOf(name),
-      };
-      const { results, token } = await writer.upsert(context, [{ ok: true, item }]);
-      return { result: results[0]!, token };
-    };
-  }
-
-  #delete(id: string): Send {
-    return async ({ writer, reader }, context) => {
-      const parsed = [{ ok: true, item: itemOf(context.collection, id) }] as const;
-      const { results, token } = await writer.remove(context, parsed, (missed) =>
-        reader.locate(context, missed),
-      );
-      return { result: results[0]!, token };
-    };
-  }
-
-  #patch(id: string, patch: { metadata?: string; operations?: string; ifMatch?: string }): Send {
-    return async ({ writer }, context) => {
-      const empty = { metadata: null, embedding: undefined, operations: null, ifMatch: null };
-      const result = await writer.patch(
-        { ...context, coordinator: 'primary' },
-        { ...itemOf(context.collection, id), ...empty, ...patch },
-      );
-      return { result, token: decodeToken(result.token) };
-    };
-  }
-
-  /**
-   * Repeats a request through any gateway until it has an answer, as the client library does. Some answers are lost on
-   * their way to the client. `ended` is the time of the first acknowledgement.
-   */
-  async #request(
-    collection: CollectionRow,
-    id: string,
-    send: Send,
-    level: Consistency = this.#history.prng.chance(90) ? 'quorum' : 'all',
-  ) {
-    const idempotencyKey = `request ${(this.#names += 1)}`;
-    let ended = Infinity;
-    for (let tries = 1; ; tries++) {
-      const keyed = { principal: 'client', idempotencyKey, verb: 'write', body: id, isRetry: tries > 1 };
-      const context = {
-        collection,
-        level,
-        keyed,
-        deadline: deadlineIn(4000),
-        onTimeout: 'fail',
-        coordinator: 'nearest',
-      } as const;
-      const gateway = this.#history.oneOf(this.#history.gateways);
-      const name = `try ${tries} of ${identify(context).id} on ${id}`;
-      this.#history.say(`${gateway.name} begins ${name} at ${level}`);
-      const { result, token } = await send(gateway, context).catch((error: unknown) => ({
-        result: { error },
-        token: null,
-      }));
-      this.#history.say(
-        `${name}: ${'error' in result ? String(result.error) : `${result.version.text} on ${result.acks.join()}`}`,
-      );
-      if (!('error' in result)) {
-        this.#history.checkDurable(collection, level, token!);
-        ended = Math.min(ended, monotonicMs());
-        if (!this.#history.prng.chance(35)) return { ended, tries, token };
-        this.#history.note('lost acknowledgement');
-      } else if (hasCode(result.error, 'vector_not_found', 'version_mismatch'))
-        return { ended, tries, token: null, refusal: result.error.code };
-      else if (hasRetryCode(result.error)) this.#history.note(result.error.code);
-      else throw result.error;
-      await sleep(this.#history.prng.below(2500));
-    }
-  }
-
   async #write(kind: Write['kind'], key: string, sendOf: (name: string) => Send): Promise<Write> {
-    const name = `w${(this.#names += 1)}`;
+    const name = this.#history.newName();
     const began = monotonicMs();
-    const { ended, tries, refusal } = await this.#request(
+    const { ended, tries, refusal } = await request(
+      this.#history,
       kind === 'increment' ? this.#counted : this.#rows,
       key,
       sendOf(name),
@@ -172,7 +87,7 @@ export class Rows implements Workload {
     const found = await this.#read(key);
     if (found === null) return;
     const { began, ended } = await this.#write('patch', key, (name) =>
-      this.#patch(key, { metadata: metadataOf(name), ifMatch: found.version }),
+      patch(key, { metadata: metadataOf(name), ifMatch: found.version }),
     );
     if (ended < Infinity) this.#steps.push({ kind: 'read', key, began, ended, ...found.shown });
   }
@@ -218,13 +133,11 @@ export class Rows implements Workload {
 
   /** Writes a key that no other client writes. A read at ONE with the token of the write must return that write. */
   async #readOwnWrite(key: string): Promise<void> {
-    const name = `w${(this.#names += 1)}`;
-    const { token } = await this.#request(this.#rows, key, this.#upsert(key, name));
+    const name = this.#history.newName();
+    const { token } = await request(this.#history, this.#rows, key, upsert([key], name));
     const found = (await this.#get(this.#rows, key, 'one', token))?.metadata?.text;
     if (found !== metadataOf(name))
       this.#history.violations.push(`read your writes: a read with the token of ${name} finds ${found}`);
     this.#history.note('read with a token');
   }
 }
-
-const metadataOf = (name: string): string => JSON.stringify({ last: name, [name]: true });

@@ -147,13 +147,15 @@ export class SetCluster {
       lacking: (barriers) => on((node) => barriers.filter((barrier) => !node.hasApplied(barrier))),
       expedite: () => on(() => undefined),
       flush: () => on(() => undefined),
-      hasUnapplied: ({ collections, away = [] }) =>
+      lastUnapplied: ({ collections, away = [] }) =>
         on(({ tables }) =>
           [...tables.sources].some(
             ([origin, { missed }]) =>
               !away.includes(this.nodes.get(origin)!.number) &&
               collections.some((collection) => missed.has(collection)),
-          ),
+          )
+            ? Infinity
+            : 0,
         ),
       openSources: () =>
         on(

@@ -51,6 +51,7 @@ export {
   type IndexState,
   type VectorIndex,
 } from './search/index-check.pg.ts';
+export { SearchMemory } from './search/codes/memory.pg.ts';
 export { Searcher } from './search/searcher.pg.ts';
 
 export { Relay } from './transactions/relay.ts';

@@ -45,7 +45,14 @@ export { parseRowChange, type ChangeRequest } from './rows/row-change.ts';
 export { attempt, parseSearches, searchesMax } from './search/batch.ts';
 export { fieldsMax, parseFields } from './search/fields.ts';
 export { parseRowFilter } from './search/filter-sql.ts';
-export { candidatesMax, efSearchMax, kMax, parseSearch, type SearchRequest } from './search/request.ts';
+export {
+  candidatesMax,
+  efSearchMax,
+  kMax,
+  parseSearch,
+  recallMin,
+  type SearchRequest,
+} from './search/request.ts';
 export type { Match, SearchOutcome, SearchResult } from './search/result.ts';
 export { tenantFilter } from './search/tenant-filter.ts';
 

@@ -1,15 +1,15 @@
 /**
  * The data of one node in memory, for memory.testing.ts. It uses the product's rules for local writes and for merging.
  * Each method is one transaction. It has no embeddings, and only the strategies `lww` and `crdt`. Only transactions
- * take locks (data/transactions/memory-node.testing.ts). Merges wait for these locks. Plain writes must not be run on
- * locked keys.
+ * take locks (data/transactions/memory-node.testing.ts). Merges and plain writes wait for these locks.
  *
  * As in Postgres, a local commit waits for the disk, and the apply of the change log does not.
  */
 import type { CollectionRow } from '../collections/catalog.pg.ts';
+import { generationIn } from '../collections/epoch.ts';
 import type { RequestRecord, WriteChange, ConflictRecord } from '../model/changes/change.ts';
 import { conflictId } from '../model/changes/conflict-record.ts';
-import { covers } from '../model/clocks/clock.ts';
+import { covers, type Clock } from '../model/clocks/clock.ts';
 import { sameDot, type Dot, type NodeNumber, type HlcValue } from '../model/clocks/dot.ts';
 import { hlcFromMs } from '../model/clocks/hlc.ts';
 import type { Operations } from '../model/crdt/operation.ts';
@@ -26,7 +26,7 @@ import { isKeyedRequest } from '../model/versioning/request-id.ts';
 import type { Version } from '../model/versioning/version.ts';
 import { wallClockMs } from '../platform/runtime.ts';
 import { requestsOf } from '../replication/apply/transaction/key-work.ts';
-import type { KeyItem, RequestIdentity } from './writes.ts';
+import type { Reservation, KeyItem, RequestIdentity } from './writes.ts';
 
 /** The metadata as JSON text. Null for a tombstone. */
 export type Row = string | null;
@@ -41,14 +41,27 @@ export interface StoredKey extends KeyState<Row> {
   readonly requests: readonly Remembered[];
   /** The versions that have ever had a conflict record here. */
   readonly losses: readonly Version[];
+  /** As in pgquorum.lost_write: local writes have replaced winners with this `clock`, in a key with this `seen`. */
+  readonly overwritten: readonly { readonly clock: Clock; readonly seen: Clock }[];
 }
 
 /** One transaction in the change log of a node. */
 export type LogEntry = readonly WriteChange[] | RequestRecord;
 
+/** Raises the epoch of the key's version to a writer generation. */
+export function withGeneration(key: StoredKey, generation: number): StoredKey {
+  const { version, row } = key.winner!;
+  const epoch = (version.epoch + BigInt(Math.max(0, generation - generationIn(version)))) as Version['epoch'];
+  return { ...key, winner: { row, version: { ...version, epoch } } };
+}
+
+export type StoredReservation = Reservation & { readonly seen: Clock; readonly atMs: number };
+
 /** No value in these maps is ever changed, so a copy of the maps is a snapshot. */
 interface Tables {
   readonly keys: Map<string, StoredKey>;
+  /** By `keyName`. */
+  readonly reservations: Map<string, readonly StoredReservation[]>;
   readonly records: Map<string, RequestRecord>;
   /** The hash of the body, by idempotency key. */
   readonly bodies: Map<string, string>;
@@ -56,8 +69,9 @@ interface Tables {
   readonly applied: Map<NodeNumber, number>;
 }
 
-const copyOf = ({ keys, records, bodies, applied }: Tables): Tables => ({
+const copyOf = ({ keys, reservations, records, bodies, applied }: Tables): Tables => ({
   keys: new Map(keys),
+  reservations: new Map(reservations),
   records: new Map(records),
   bodies: new Map(bodies),
   applied: new Map(applied),
@@ -69,7 +83,7 @@ const columns = [
   { name: 'metadata', type: 'text', isKey: false },
   { name: 'id', type: 'text', isKey: true },
 ];
-const absent: StoredKey = { ...absentState, requests: [], losses: [] };
+const absent: StoredKey = { ...absentState, requests: [], losses: [], overwritten: [] };
 /** The same as `latestRequestsMax` in changelog/wal/reread.pg.ts. */
 const sentRequestsMax = 16;
 
@@ -79,7 +93,13 @@ export class MemoryStore {
   /** The names of all nodes, sorted. */
   readonly nodeNames: readonly string[];
   readonly log: LogEntry[] = [];
-  tables: Tables = { keys: new Map(), records: new Map(), bodies: new Map(), applied: new Map() };
+  tables: Tables = {
+    keys: new Map(),
+    reservations: new Map(),
+    records: new Map(),
+    bodies: new Map(),
+    applied: new Map(),
+  };
   /** The holders of the locks, by `keyName`. */
   readonly locks = new Map<string, object>();
   skewMs = 0;
@@ -145,11 +165,17 @@ export class MemoryStore {
   }
 
   /** Writes a row and its version, as the triggers do. A null `row` deletes. */
-  write({ name, definition }: CollectionRow, item: KeyItem, row: Row, request: RequestIdentity): WriteChange {
+  write(
+    { name, definition }: CollectionRow,
+    item: KeyItem,
+    row: Row,
+    request: RequestIdentity,
+    atMs = this.nowMs,
+  ): WriteChange {
     const before = this.key(name, item.id);
     const { state, sequence } = writeLocally(before, {
       node: this.number,
-      now: hlcFromMs(Math.max(this.nowMs, request.notBeforeMs ?? 0)),
+      now: hlcFromMs(Math.max(atMs, request.notBeforeMs ?? 0)),
       drawn: this.#counter + 1,
       deleted: row === null,
       row,
@@ -160,7 +186,11 @@ export class MemoryStore {
     this.#counter = sequence;
     const { dot, hlc } = state.winner.version;
     const requests = [...before.requests, { request: request.id, dot, hlc, cameSuperseded: false }];
-    this.tables.keys.set(keyName(name, item.id), { ...before, ...state, requests });
+    const overwritten = [
+      ...before.overwritten,
+      { clock: before.winner?.version.clock ?? {}, seen: before.seen },
+    ];
+    this.tables.keys.set(keyName(name, item.id), { ...before, ...state, requests, overwritten });
     return { ...this.state(name, item)!, requests: [] };
   }
 
@@ -253,7 +283,35 @@ export class MemoryStore {
       ...before.losses,
       ...state.losers.map((loser) => loser.version).filter((loser) => isNew(loser, before.losses)),
     ];
-    this.tables.keys.set(keyName(collection, key[0]!), { ...state, requests, losses });
+    this.tables.keys.set(keyName(collection, key[0]!), { ...before, ...state, requests, losses });
+  }
+
+  reserve(collection: string, id: string, reservation: Reservation): void {
+    const name = keyName(collection, id);
+    const stored = { ...reservation, seen: this.key(collection, id).seen, atMs: this.nowMs };
+    this.tables.reservations.set(name, [...(this.tables.reservations.get(name) ?? []), stored]);
+  }
+
+  /** The reservations with which another node than `writer` could win against a version of the time `versionMs`. */
+  rivals(collection: string, id: string, writer: number, versionMs: number): StoredReservation[] {
+    const reservations = this.tables.reservations.get(keyName(collection, id)) ?? [];
+    return reservations.filter((other) => other.writer !== writer && other.untilMs > versionMs);
+  }
+
+  /** Returns `Grant.generation`. */
+  rivalGeneration(collection: string, id: string, writer: number): number {
+    const { winner } = this.key(collection, id);
+    const highest = Math.max(
+      0,
+      ...this.rivals(collection, id, writer, 0).map(({ generation = 0 }) => generation),
+    );
+    return winner === null || highest > generationIn(winner.version) ? highest : 0;
+  }
+
+  latestClaim(collection: string, id: string, versionMs: number): StoredReservation | undefined {
+    return (this.tables.reservations.get(keyName(collection, id)) ?? [])
+      .filter(({ isClaim, untilMs }) => isClaim === true && untilMs > versionMs)
+      .toSorted((a, b) => b.untilMs - a.untilMs)[0];
   }
 
   /** Stores the record unless the node has one of that name. Returns the record that the node has afterwards. */

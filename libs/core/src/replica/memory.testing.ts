@@ -4,7 +4,8 @@ import type { CollectionRow } from '../collections/catalog.pg.ts';
 import type { CollectionTable } from '../collections/definition.ts';
 import type { RequestRecord, WriteChange } from '../model/changes/change.ts';
 import { covers, includes } from '../model/clocks/clock.ts';
-import { sameDot, dotText, type Dot, type NodeNumber } from '../model/clocks/dot.ts';
+import { sameDot, dotText, type Dot, type HlcValue, type NodeNumber } from '../model/clocks/dot.ts';
+import { hlcMs } from '../model/clocks/hlc.ts';
 import type { Operations } from '../model/crdt/operation.ts';
 import { valuesOf } from '../model/crdt/values.ts';
 import { shardOf } from '../model/placement/partitioning.ts';
@@ -20,7 +21,7 @@ import { keyReused } from '../postgres/request-error.ts';
 import type { ExpectedTopology } from './expected-topology.ts';
 import { versionMismatch } from './if-match.ts';
 import { LogLatency } from './log-latency.ts';
-import type { MemoryStore, Row } from './memory-store.testing.ts';
+import { keyName, withGeneration, type MemoryStore, type Row } from './memory-store.testing.ts';
 import type {
   Replica,
   AskedKeys,
@@ -42,6 +43,14 @@ import type {
 } from './port.ts';
 import { writesOf, type Token, type TokenPosition } from './token.ts';
 import {
+  leadMs,
+  marginMs,
+  ReservationMissed,
+  type Grant,
+  type Reservation,
+  type ReservationRequest,
+  type Vote,
+  type VoteQuery,
   keyIdOf,
   writeName,
   patchesRow,
@@ -57,6 +66,7 @@ import {
   type RequestIdentity,
   type UnchangedKey,
   type WrittenKey,
+  type TryFence,
 } from './writes.ts';
 
 /** The network connection from a gateway to a node. */
@@ -183,7 +193,9 @@ export class MemoryReplica implements Replica {
       };
     if (ifMatch !== null && ifMatch !== dotText(winner.version.dot))
       return { kind: 'refused', error: versionMismatch(columnsOf(winner.version)) };
-    if (patchesRow(item)) store.write(collection, item, patchedRow(winner.row, metadata), request);
+    if (patchesRow(item))
+      store.write(collection, item, patchedRow(winner.row, item.isSeal ? null : metadata), request);
+    if (item.reservation !== undefined) this.#useReservation(collection, id, item.reservation);
     const operation =
       operations === null
         ? null
@@ -191,7 +203,76 @@ export class MemoryReplica implements Replica {
     const state = store.state(collection.name, item)!;
     changes.push({ ...state, requests: [] });
     const confirmed = store.isConfirmed ? store.number : null;
-    return { kind: 'written', version: columnsOf(state.version), operation, unchanged: undefined, confirmed };
+    const hasValues = item.isSeal && patchedRow(winner.row, metadata) === patchedRow(winner.row, null);
+    const version = columnsOf(state.version);
+    return { kind: 'written', version, operation, unchanged: undefined, confirmed, hasValues };
+  }
+
+  #useReservation({ name }: CollectionRow, id: string, reservation: Reservation): void {
+    const store = this.#store;
+    const writer = store.number;
+    const versionMs = hlcMs(store.key(name, id).winner!.version.hlc);
+    const notBeforeMs = endOf(store.rivals(name, id, writer, versionMs));
+    const lateMs = versionMs >= reservation.untilMs ? versionMs : 0;
+    store.tables.keys.set(
+      keyName(name, id),
+      withGeneration(store.key(name, id), reservation.generation ?? 0),
+    );
+    const generation = store.rivalGeneration(name, id, writer);
+    if (writer !== reservation.writer || notBeforeMs > 0 || lateMs > 0 || generation > 0)
+      throw new ReservationMissed({ writer, notBeforeMs, lateMs, generation });
+    store.reserve(name, id, reservation);
+  }
+
+  reserve(
+    keys: VersionKeys,
+    { yieldsTo, yieldsToClaims = [], includesEnded, ...wanted }: ReservationRequest,
+  ): Promise<readonly Grant[]> {
+    const store = this.#store;
+    const { name } = keys.collection;
+    const grant = ({ id }: KeyItem): Grant => {
+      const { winner, seen } = store.key(name, id);
+      const versionMs = winner === null ? 0 : hlcMs(winner.version.hlc);
+      const rivals = store.rivals(name, id, wanted.writer, includesEnded ? 0 : versionMs);
+      const recent = rivals.filter(({ atMs }) => atMs <= store.nowMs && store.nowMs <= atMs + leadMs);
+      const leader = recent.find(({ leads, writer }) => leads && yieldsTo.includes(writer))?.writer ?? null;
+      const notBeforeMs = endOf(rivals);
+      const untilMs = Math.max(wanted.untilMs, notBeforeMs + marginMs, versionMs + marginMs);
+      const claim = store.latestClaim(name, id, versionMs);
+      const claimant = yieldsToClaims.find((writer) => writer === claim?.writer) ?? null;
+      if (leader === null && claimant === null) store.reserve(name, id, { ...wanted, untilMs });
+      const generation = store.rivalGeneration(name, id, wanted.writer);
+      return { id, leader, claimant, seen, notBeforeMs, untilMs, generation };
+    };
+    return this.#link.call(keys.deadline, () => {
+      this.#readConfirmed(keys);
+      return store.commit(() => keys.items.map(grant));
+    });
+  }
+
+  readVotes(keys: ExpectedKeys, { request, patches, waitMs }: VoteQuery): Promise<readonly Vote[]> {
+    const store = this.#store;
+    const { name } = keys.collection;
+    const vote = ({ id, dot, hlc, isLocking }: VoteQuery['patches'][number]): Vote => {
+      const { seen, requests } = store.key(name, id);
+      if (this.#unchangedOf(request, id).some(({ origin }) => origin !== null)) return 'sealed';
+      if (!covers(seen, dot)) return 'absent';
+      const known = BigInt(hlc ?? requests.find((write) => sameDot(write.dot, dot))?.hlc ?? 0) as HlcValue;
+      const rivals = store.rivals(name, id, dot.origin, hlcMs(known));
+      return rivals.every((rival) => covers(rival.seen, dot) || (isLocking && rival.isLocking))
+        ? 'for'
+        : 'against';
+    };
+    return this.#link.call(keys.deadline, async () => {
+      if (waitMs > 0)
+        await until(() => !patches.map(vote).includes('absent'), {
+          everyMs: polling.firstMs,
+          withinMs: waitMs,
+        });
+      this.#readConfirmed(keys);
+      store.flush();
+      return patches.map(vote);
+    });
   }
 
   async #commit<T extends KeyItem, R>(
@@ -208,10 +289,14 @@ export class MemoryReplica implements Replica {
       }
       return work(changes);
     };
+    const isFree = (): boolean =>
+      parts.every(({ items }) => items.every(({ id }) => !store.locks.has(keyName(collection.name, id))));
     const answer = await this.#link.call<{ done: R } | { refusal: unknown }>(
       deadline,
-      () => {
+      async () => {
         try {
+          while (!isFree())
+            if (!(await until(isFree, { everyMs: lockPollMs, deadline }))) throw timeOver(deadline);
           return { done: store.commit(transaction) };
         } catch (refusal) {
           return { refusal };
@@ -276,7 +361,7 @@ export class MemoryReplica implements Replica {
   readFates({ collection, deadline, writes, request }: FateQuery): Promise<readonly Fate[]> {
     return this.#link.call(deadline, () =>
       writes.map(({ id, dot }): Fate => {
-        const { winner, seen, losses, requests } = this.#store.key(collection.name, id);
+        const { winner, seen, losses, overwritten, requests } = this.#store.key(collection.name, id);
         const version = winner?.version;
         const own = requests.filter((write) => write.request === request && write.hlc > 0n);
         return {
@@ -285,7 +370,10 @@ export class MemoryReplica implements Replica {
             : null,
           clock: version?.clock ?? null,
           hasSeen: covers(seen, dot),
-          isLost: losses.some((loss) => sameDot(loss.dot, dot)),
+          isLost:
+            losses.some((loss) => sameDot(loss.dot, dot)) ||
+            overwritten.some((state) => covers(state.seen, dot) && !covers(state.clock, dot)),
+          hasLostValues: losses.some((loss) => sameDot(loss.dot, dot)),
           mayBeLost: losses.some(({ clock }) => covers(clock, dot)),
           won: own.flatMap((write) => (write.cameSuperseded ? [] : write.dot)),
           isSecond: own.some((write) => write.dot.origin === dot.origin && write.dot.counter < dot.counter),
@@ -381,6 +469,14 @@ export class MemoryReplica implements Replica {
     ids: readonly string[],
   ): Promise<Recalled<RecordedKey>> {
     return this.#recall(query, () => ids.flatMap((id) => this.#writesOf(collection, query.request.id, id)));
+  }
+
+  /** A node in memory has no users' triggers, so it need not store the fence. */
+  async fenceTries(query: RequestQuery, { collection, ids }: TryFence): Promise<readonly string[] | null> {
+    const { isComplete, recorded } = await this.#recall(query, () =>
+      ids.filter((id) => this.#patchesOf(collection, query.request.id, id).length > 0),
+    );
+    return isComplete ? recorded : null;
   }
 
   recallPatch(
@@ -483,6 +579,9 @@ export class MemoryReplica implements Replica {
     return this.#link.call(deadline, () => null);
   }
 }
+
+const endOf = (reservations: readonly Reservation[]): number =>
+  Math.max(0, ...reservations.map(({ untilMs }) => untilMs));
 
 const isLost = ({ lost }: RequestIdentity, id: string, write: DotColumns): boolean =>
   lost?.has(writeName(id, dotOf(write))) === true;

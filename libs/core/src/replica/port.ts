@@ -26,6 +26,10 @@ import type { ExpectedTopology } from './expected-topology.ts';
 import type { LogLatency } from './log-latency.ts';
 import type { Token, TokenPosition } from './token.ts';
 import type {
+  Grant,
+  ReservationRequest,
+  Vote,
+  VoteQuery,
   KeyItem,
   WriteItem,
   BasedPatch,
@@ -35,6 +39,7 @@ import type {
   PatchRecord,
   RecordedKey,
   RequestIdentity,
+  TryFence,
   Unchanged,
 } from './writes.ts';
 
@@ -55,6 +60,13 @@ export interface Replica {
   delete(group: WriteGroup<KeyItem>): Promise<NodeOutcome>;
   /** The outcomes by id. If the group has only one patch and that is refused, the call may reject instead. */
   patch(group: WriteGroup<BasedPatch>): Promise<ReadonlyMap<string, PatchOutcome>>;
+
+  // The next two methods fence the writers of patches. They reject like `readDurableRows`.
+
+  /** Resolves when the reservations are on disk, with one grant for each key. */
+  reserve(keys: VersionKeys, request: ReservationRequest): Promise<readonly Grant[]>;
+  /** Returns the votes in the order of `query.patches`. */
+  readVotes(keys: ExpectedKeys, query: VoteQuery): Promise<readonly Vote[]>;
 
   // Reads leave out keys that have neither a row nor a version.
 
@@ -102,6 +114,11 @@ export interface Replica {
     ids: readonly string[],
   ): Promise<Recalled<RecordedKey>>;
   recallPatch(query: RequestQuery, table: CollectionTable, id: string): Promise<Recalled<PatchRecord>>;
+  /**
+   * Waits for running tries, stores the fence, and returns those of its keys that the request has written. Returns null
+   * if the node may lack writes that it has committed.
+   */
+  fenceTries(query: RequestQuery, fence: TryFence): Promise<readonly string[] | null>;
   recallRecords(query: RequestQuery): Promise<Recalled<RequestRecord>>;
   /**
    * Stores a record, which the change log then replicates. If a record with that name exists already, returns the
@@ -193,6 +210,8 @@ export interface Fate {
   readonly clock: Clock | null;
   readonly hasSeen: boolean;
   readonly isLost: boolean;
+  /** Its own conflict record has all that it has changed of the metadata and the embedding. */
+  readonly hasLostValues: boolean;
   /** A later write that had seen this write has lost a conflict. */
   readonly mayBeLost: boolean;
   /** The writes of the same request that were the winner when they arrived at this node. */

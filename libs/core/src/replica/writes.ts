@@ -5,7 +5,7 @@ import type { Clock } from '../model/clocks/clock.ts';
 import { dotText, type Dot } from '../model/clocks/dot.ts';
 import type { VersionColumns } from '../model/versioning/version-view.ts';
 import type { Version, ShardNumber } from '../model/versioning/version.ts';
-import type { PgquorumError } from '../platform/errors/error.ts';
+import { PgquorumError } from '../platform/errors/error.ts';
 import type { Deadline } from '../postgres/deadline.ts';
 import type { CommitProgress } from '../postgres/transaction.pg.ts';
 import type { ExpectedTopology } from './expected-topology.ts';
@@ -49,6 +49,8 @@ export interface PatchItem {
   readonly operations: string | null;
   /** `<origin>.<counter>`: the patch applies only if the vector has this version. */
   readonly ifMatch: string | null;
+  /** If true, the patched columns are written again with the values that they have (data/writes/patch-votes.ts). */
+  readonly isSeal?: boolean;
 }
 
 /** Whether the patch changes the row itself. Operations on CRDT fields alone do not change the row's version. */
@@ -69,6 +71,10 @@ export interface RequestIdentity {
   readonly bodyHash: string | null;
   /** An earlier try of this request may have been committed. */
   readonly mayBeCommitted?: boolean;
+  /** Allows users' triggers to count, unless the node has a fence with another permit (count-permits.ts). A uuid. */
+  readonly permit?: string;
+  /** The write has no idempotency key, and follows one whose triggers may have counted. It gets no permit. */
+  readonly mustNotCount?: boolean;
   /** The earliest time that the request's versions may get, in ms since 1970 (earlier-tries.ts). */
   readonly notBeforeMs?: number;
   /**
@@ -76,6 +82,13 @@ export interface RequestIdentity {
    * count as done.
    */
   readonly lost?: ReadonlySet<string>;
+}
+
+/** Ends all other permits of a request for these keys (count-permits.ts). */
+export interface TryFence {
+  readonly permit: string;
+  readonly collection: string;
+  readonly ids: readonly string[];
 }
 
 /** The approximate size of the values that an item sends. */
@@ -157,6 +170,8 @@ export interface WrittenPatch {
   readonly unchanged: Unchanged | undefined;
   /** The number of the node, if the transaction has found that its identity is confirmed. */
   readonly confirmed: number | null;
+  /** Only for a seal: whether the row has all values that the patch names. */
+  readonly hasValues?: boolean | undefined;
 }
 
 export type FirstOutcome =
@@ -168,7 +183,12 @@ export type FirstOutcome =
 export type PatchOutcome =
   FirstOutcome | { readonly kind: 'recorded'; readonly records: readonly PatchRecord[] };
 
-export interface BasedPatch extends PatchItem {
+export interface ReservedItem extends KeyItem {
+  /** If set, the commit rejects with ReservationMissed unless the new version fits the reservation. */
+  readonly reservation?: Reservation;
+}
+
+export interface BasedPatch extends PatchItem, ReservedItem {
   /** Writes of the key that the node must have seen (catch-up.ts). */
   readonly needs?: Clock;
 }
@@ -210,4 +230,96 @@ export interface SecondWrite {
   readonly first: ReadonlyMap<string, Dot>;
   /** Called for each key, with its version. If it returns true, the key is left as it is. */
   readonly skipsKey: (id: string, current: CurrentVersion | undefined) => boolean;
+}
+
+/*
+ * The messages with which replicas fence the writers of patches (data/writes/patch-reservations.ts has the protocol).
+ * All times are the milliseconds of an hlc.
+ */
+
+/** Allows one node to patch a key, with a timestamp before `untilMs`. */
+export interface Reservation {
+  /** The number of that node. */
+  readonly writer: number;
+  readonly untilMs: number;
+  /** False if the gateway has chosen the writer only because another gateway uses it. */
+  readonly leads: boolean;
+  /** True for the patch of a transaction (data/transactions/patch-claims.ts). */
+  readonly isClaim?: boolean;
+  /** True if that transaction runs under the transaction lease of the shard. */
+  readonly isLocking?: boolean;
+  /** The patch raises the epoch of the key to this writer generation (collections/epoch.ts). */
+  readonly generation?: number;
+}
+
+export interface ReservationRequest extends Reservation {
+  /** If one of these writers has got a leading reservation of a key within `leadMs`, that key is not reserved. */
+  readonly yieldsTo: readonly number[];
+  /** Nor is a key reserved if its latest claim is for one of these writers, and ends after the version of the key. */
+  readonly yieldsToClaims?: readonly number[];
+  /** If true, `Grant.notBeforeMs` also covers the reservations that the version of the key has passed. */
+  readonly includesEnded?: boolean;
+}
+
+export const leadMs = 1000;
+/** A replica extends a reservation to this long after the lowest timestamp that the patch may get. */
+export const marginMs = 10;
+
+/** The answer of one replica for one key. */
+export interface Grant {
+  readonly id: string;
+  /** The writers to which the request has yielded. Both are null if the key is reserved. */
+  readonly leader: number | null;
+  readonly claimant: number | null;
+  /** The writer must have these writes before it patches the key. */
+  readonly seen: Clock;
+  /** The end of the other writers' reservations. 0 if the version of the key is beyond them all. */
+  readonly notBeforeMs: number;
+  readonly untilMs: number;
+  /** The highest generation in the other writers' reservations. 0 if the version of the key has reached it. */
+  readonly generation: number;
+}
+
+export interface VoteQuery {
+  readonly request: string;
+  readonly patches: readonly {
+    readonly id: string;
+    readonly dot: Dot;
+    /** If null, the replica looks it up among the writes of the request. */
+    readonly hlc: string | null;
+    /** As in the patch's `Reservation`. Two such patches are no rivals, because the lease orders them. */
+    readonly isLocking?: boolean;
+  }[];
+  /** The replica waits this long for the patches to arrive. */
+  readonly waitMs: number;
+}
+
+/**
+ * - `for`: the replica has the patch on disk, and no reservation here lets another writer win against it.
+ * - `against`: another writer has reserved a later timestamp before the patch arrived.
+ * - `unsure`: the replica has the copy of such a reservation, which does not say whether it came before the patch.
+ * - `absent`: the patch has not arrived.
+ * - `sealed`: a request record says that the patch is done (data/writes/patch-votes.ts).
+ */
+export type Vote = 'for' | 'against' | 'unsure' | 'absent' | 'sealed';
+
+export interface Miss {
+  /** The number that the node has now. */
+  readonly writer: number;
+  /** The end of other writers' reservations on the node. 0 if the patch was beyond them all. */
+  readonly notBeforeMs: number;
+  /** The timestamp of the patch, if that was beyond its reservation. Otherwise 0. */
+  readonly lateMs: number;
+  /** As in a `Grant`. */
+  readonly generation: number;
+}
+
+/** The version of a patch did not fit its reservation, so the node has rolled it back. */
+export class ReservationMissed extends PgquorumError {
+  readonly miss: Miss;
+
+  constructor(miss: Miss) {
+    super('replicas_unavailable', 'other nodes kept patching the same row; this try has written nothing');
+    this.miss = miss;
+  }
 }

@@ -4,7 +4,8 @@
  * A clash is resolved in one transaction, on the node that wrote the losing row last: that row is deleted, and the row
  * that stays is applied in its place. Two decisions about one clash must never delete one row each. So each decision is
  * made under a lease, and from the newest versions of both rows. The nodes that wrote these versions must answer,
- * because any earlier decision would have been committed on one of these nodes.
+ * because any earlier decision would have been committed on one of these nodes. If one of them is lost and no
+ * node has applied its row, the node of the other row commits the decision (stranded-row.pg.ts).
  */
 import type pg from 'pg';
 import { requireConfirmedOn } from '../../changelog/index.pg.ts';
@@ -13,7 +14,7 @@ import { readCollection } from '../../collections/catalog.pg.ts';
 import { inVersions } from '../../collections/key-sql.ts';
 import { hasKey, rowTextsSql, type RowTexts } from '../../collections/row-statements.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import { keyText, type DataChange, type KeyTexts } from '../../model/changes/change.ts';
+import { keyText, type DataChange, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
 import {
   compareVersions,
   versionFrom,
@@ -46,8 +47,10 @@ import {
   findBlockingRow,
   logsOf,
   NodeSource,
+  textsOfRow,
 } from '../../replication/index.pg.ts';
 import { LosingRow, needsReplicaRole, notResolvable, type Loss, type LossCounts } from './losing-row.pg.ts';
+import { byHand, readStranded, removeStranded } from './stranded-row.pg.ts';
 
 export interface ClashList {
   readonly items: readonly Clash[];
@@ -87,6 +90,8 @@ interface Side extends Reached {
   readonly key: KeyTexts;
   readonly version: Version;
   readonly row: RowTexts;
+  /** Set if the node has this version only as a parked change or dead letter. */
+  readonly stranded?: WriteChange;
 }
 
 const connection = { application: 'pgquorum clashes', patience: 'brief', answerWithinMs: 10_000 } as const;
@@ -139,12 +144,15 @@ export class Clashes {
     const staying = sides.find(({ key }) => decision.keep === null || keyText(key) === decision.keep);
     if (staying === undefined) throw invalid(`keep: must be ${clash.keys.join(' or ')}`);
     const losing = sides.find((side) => side !== staying)!;
+    const deciding = [losing, staying].find(({ stranded }) => stranded === undefined);
+    if (deciding === undefined)
+      throw notResolvable(`no node has applied row ${keyText(losing.key)}; ${byHand}`);
     const { collection } = clash;
     // Wait until the node that will delete the losing row has caught up. Other nodes may have just written rows that
     // refer to the losing row.
     const patience = { collections: [collection], keys: [], withinMs: waitMs, signal: held };
-    if ((await drain(logsOf(reached), logsOf([losing]), patience)).length > 0)
-      throw new PgquorumError('timeout', `node ${losing.node.name} has not caught up with the other nodes`);
+    if ((await drain(logsOf(reached), logsOf([deciding]), patience)).length > 0)
+      throw new PgquorumError('timeout', `node ${deciding.node.name} has not caught up with the other nodes`);
     const loss = {
       collection,
       losing: losing.key,
@@ -153,15 +161,20 @@ export class Clashes {
       merges: decision.merge,
       decidedBy: decision.decidedBy,
     };
-    const counts = await replaceOn(losing.node, { loss, state: await readState(staying, collection), held });
+    const state = await readState(staying, collection);
+    const counts = await commitOn(deciding.node, held, (session) =>
+      losing.stranded === undefined
+        ? replace(session, loss, state)
+        : removeStranded(session, loss, losing.stranded),
+    );
     if (counts === null)
-      throw notFound(id, `: no unique index of node ${losing.node.name} keeps the rows apart now`);
+      throw notFound(id, `: no unique index of node ${deciding.node.name} keeps the rows apart now`);
     return {
       id,
       collection,
       kept: keyText(staying.key),
       deleted: keyText(losing.key),
-      node: losing.node.name,
+      node: deciding.node.name,
       ...counts,
     };
   }
@@ -180,10 +193,15 @@ export class Clashes {
     for (const key of [keyTexts, otherTexts]) {
       const found = (await Promise.all(reached.map((session) => readSide(session, collection, key)))).flat();
       const isOrigin = ({ node, version }: Side): number => Number(node.number === version.dot.origin);
-      const [side] = found.toSorted(
+      const [applied] = found.toSorted(
         (a, b) => compareVersions(b.version, a.version) || isOrigin(b) - isOrigin(a),
       );
-      if (side === undefined || side.version.deleted) throw notFound(id, `: row ${keyText(key)} is deleted`);
+      const side = (await this.#strandedSide(reached, { collection, key }, applied)) ?? applied;
+      if (side === undefined)
+        throw notResolvable(
+          `no node that answers has all values of row ${keyText(key)}; if its node was removed, ${byHand}`,
+        );
+      if (side.version.deleted) throw notFound(id, `: row ${keyText(key)} is deleted`);
       const origin = this.#nodes().find(({ number }) => number === side.version.dot.origin);
       if (origin !== undefined && !reached.some(({ node }) => node.name === origin.name))
         throw new PgquorumError(
@@ -196,6 +214,37 @@ export class Clashes {
       clash: clashesOf(reports)[0]!,
       sides: sides.toSorted((a, b) => compareVersions(a.version, b.version)),
     };
+  }
+
+  /** The newest write of a lost node that is set aside on some node, if it is newer than `applied`. */
+  async #strandedSide(
+    reached: readonly Reached[],
+    { collection, key }: Pick<WriteChange, 'collection' | 'key'>,
+    applied: Side | undefined,
+  ): Promise<Side | undefined> {
+    let newest: Side | undefined;
+    for (const { node, client } of reached) {
+      const stranded = await readStranded(client, collection, key);
+      if (stranded === undefined) continue;
+      const { version } = stranded;
+      const known = newest ?? applied;
+      if (known !== undefined && compareVersions(version, known.version) <= 0) continue;
+      if (this.#nodes().some(({ number }) => number === version.dot.origin)) continue;
+      const session = await openSession(node);
+      try {
+        newest = { node, client, key, version, row: await textsOfRow(session, stranded.row!), stranded };
+      } finally {
+        await session.close();
+      }
+    }
+    // An earlier decision may be on any node that had applied the row.
+    const away = this.#nodes().find(({ name }) => !reached.some(({ node }) => node.name === name));
+    if (newest !== undefined && away !== undefined)
+      throw new PgquorumError(
+        'node_unreachable',
+        `node ${away.name}, which may have row ${keyText(key)}, is down`,
+      );
+    return newest;
   }
 }
 
@@ -239,41 +288,42 @@ async function readSide({ node, client }: Reached, collection: string, key: KeyT
   });
 }
 
-async function readState({ node, client, key }: Side, collection: string): Promise<DataChange[]> {
+async function readState({ node, client, key, stranded }: Side, collection: string): Promise<DataChange[]> {
   await requireConfirmedOn(client, node, AbortSignal.abort());
+  if (stranded !== undefined) return [stranded];
   const state: DataChange[] = [];
   for await (const { changes } of (await NodeSource.open(client, collection)).of([key]))
     state.push(...changes);
   return state;
 }
 
-interface Replacement {
-  readonly loss: Loss;
-  /** The state of the row that stays. */
-  readonly state: readonly DataChange[];
-  /** Aborts when the lease is lost. */
-  readonly held: AbortSignal;
-}
+const openSession = ({ address }: ClusterNode): Promise<ApplySession> =>
+  ApplySession.open({ node: address, application: connection.application, originName: null });
 
 /**
- * Replaces the losing row by the row that stays. Returns null if the two rows do not clash on this node. If users
- * hold locks on the rows, rolls back and tries again.
+ * Runs `decide` in a transaction. If users hold locks on the rows, rolls back and tries again. `held` aborts when the
+ * lease is lost.
  */
-async function replaceOn(node: ClusterNode, replacement: Replacement): Promise<LossCounts | null> {
-  const session = await ApplySession.open({
-    node: node.address,
-    application: connection.application,
-    originName: null,
-  });
+async function commitOn(
+  node: ClusterNode,
+  held: AbortSignal,
+  decide: (session: ApplySession) => Promise<LossCounts | null>,
+): Promise<LossCounts | null> {
+  const session = await openSession(node);
   // With row-level security, a statement fails instead of missing rows.
   const settings = { lock_timeout: lockTimeoutMs, row_security: 'off' };
-  const attempt = () => transactionWith(session.client, { settings }, () => replace(session, replacement));
+  const attempt = () =>
+    transactionWith(session.client, { settings }, async () => {
+      const counts = await decide(session);
+      held.throwIfAborted();
+      return counts;
+    });
   try {
     return await retry(attempt, {
       on: isLockConflict,
       everyMs: 100,
       withinMs: waitMs,
-      signal: replacement.held,
+      signal: held,
     });
   } catch (cause) {
     if (!isLockConflict(cause)) throw refusalOf(cause, session);
@@ -283,9 +333,11 @@ async function replaceOn(node: ClusterNode, replacement: Replacement): Promise<L
   }
 }
 
+/** Replaces the losing row by the state of the row that stays. Returns null if the rows do not clash on this node. */
 async function replace(
   session: ApplySession,
-  { loss, state, held }: Replacement,
+  loss: Loss,
+  state: readonly DataChange[],
 ): Promise<LossCounts | null> {
   const losing = await LosingRow.lock(session, loss);
   const write = state.find(({ kind }) => kind === 'write');
@@ -299,7 +351,6 @@ async function replace(
     // clash ends.
     if (classifyFailure(cause).kind !== 'wait-for-other') throw cause;
   }
-  held.throwIfAborted();
   return counts;
 }
 

@@ -154,6 +154,12 @@ export class LosingRow {
   /** The columns of a foreign key in which a reference to the losing row differs from one to the row that stays. */
   async #differing({ columns, parent }: ForeignKey): Promise<ForeignKey['columns']> {
     const { losing, stayingRow } = this.#loss;
+    // A change has no generated columns, so a row that no node has applied lacks them.
+    const unknown = columns.find((column) => stayingRow[column.parent] === undefined);
+    if (unknown !== undefined)
+      throw notResolvable(
+        `the row that should stay has no ${unknown.parent} yet; change or delete the other row by SQL`,
+      );
     const table = this.#table(parent);
     const differs = columns.map(
       (column) =>

@@ -23,6 +23,7 @@ import {
   decodeParked,
   findBlockingRow,
   noteClash,
+  parkedAgeSql,
   type ParkedChange,
   type ParkedRow,
 } from '../../replication/index.pg.ts';
@@ -57,7 +58,7 @@ const pageSql = `select ${clashColumns}, case when ${needsDecisionSql}
  * has seen are skipped.
  */
 const waitingSql = (table: string, condition: string): string =>
-  `select w.id::text, encode(w.payload, 'base64') as payload, w.at from pgquorum.${table} w
+  `select w.id::text, encode(w.payload, 'base64') as payload, ${parkedAgeSql('w')} from pgquorum.${table} w
    where w.collection = $1 and w.key = $2 and ${condition} order by w.id desc limit ${changesPerKey}`;
 
 const ofKey = 'x.collection = $1 and x.key = $2';

@@ -3,6 +3,7 @@
  * this version cannot do. Pure.
  */
 import { z } from 'zod';
+import { whyNoCodes } from '../../collections/vector-index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { choice, invalid, notSupported } from '../../platform/requests/fields.ts';
 import { splitPointsProblem, type RangePartitioning } from '../../model/placement/partitioning.ts';
@@ -52,7 +53,7 @@ const indexRequest = z
     type: choice(['async', 'hnsw', 'none'])
       .default('async')
       .describe(
-        '`async`: an HNSW index beside the table, for which writes do not wait. `hnsw`: the index of ' +
+        '`async`: codes of the vectors, which gateways compare in memory. `hnsw`: the index of ' +
           'pgvector on the table, which plain SQL uses too.',
       ),
     m: integer(2, 100).optional(),
@@ -159,12 +160,12 @@ export function parseDefinition(
   if (value.embedder?.column !== undefined)
     throw invalid('embedder.column: a new table has its text in the metadata; name a field');
   const partitioning = rangeOf(value);
-  const index = parseIndex(value.index ?? { type: 'async' });
+  const { dimension, vectorType, metric = metricsOf[vectorType][0] } = value;
+  const vectors = { dimension, metric, vectorType };
+  const index = parseIndex(value.index ?? { type: whyNoCodes(vectors) === null ? 'async' : 'hnsw' });
   const metadataIndex = value.metadataIndex ?? index.type !== 'none';
   const definition = {
-    dimension: value.dimension,
-    metric: value.metric ?? metricsOf[value.vectorType][0],
-    vectorType: value.vectorType,
+    ...vectors,
     shards:
       partitioning === undefined ? (value.shards ?? defaults.shards) : partitioning.splitPoints.length + 1,
     ...(partitioning === undefined ? {} : { partitioning }),
@@ -413,10 +414,12 @@ function parseTextSearch({ field, column, language }: z.infer<typeof textSearchR
 
 function parseIndex(index: z.infer<typeof indexRequest>): IndexDefinition {
   const { type, m = 16, efConstruction = 64 } = index;
-  if (type === 'none') {
+  if (type !== 'hnsw') {
     for (const option of ['m', 'efConstruction'] as const)
       if (index[option] !== undefined)
-        throw invalid(`index.${option}: only the type async or hnsw has this option`);
+        throw invalid(
+          `index.${option}: the index ${type} has no such option; leave it out, or set "type": "hnsw"`,
+        );
     return { type };
   }
   if (efConstruction < 2 * m) throw invalid(`index.efConstruction: must be at least twice m (${2 * m})`);
@@ -463,9 +466,22 @@ function withQuantization(
   return quantized;
 }
 
+function checkCodes(definition: CollectionDefinition): void {
+  const { quantization, metric, attached } = definition;
+  const useHnsw = attached === undefined ? 'use the index hnsw' : 'create an HNSW index on the table';
+  const unserved = whyNoCodes(definition);
+  if (unserved !== null) throw notSupported('index', `async does not serve ${unserved}; ${useHnsw}`);
+  if (quantization === 'halfvec' || (quantization === 'binary' && metric === 'l1'))
+    throw notSupported(
+      'quantization',
+      `the index async has no ${quantization} codes for these vectors; leave it out, or ${useHnsw}`,
+    );
+}
+
 function checkIndexable(definition: CollectionDefinition): void {
   const { index, dimension, quantization } = definition;
-  if (index.type === 'none' || (index.type === 'async' && quantization === undefined)) return;
+  if (index.type === 'async') checkCodes(definition);
+  if (index.type !== 'hnsw') return;
   const { vectorType } = indexedAs(definition, quantization);
   const max = indexDimensionMax[vectorType];
   if (dimension > max) {

@@ -21,7 +21,7 @@ import { conflictFilter, filterConditions, type BulkDecisionArguments, type Bulk
 import { retryOnLock } from './record-transaction.pg.ts';
 import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 import { resolveKey } from './resolution.pg.ts';
-import { restoreOn } from './restorer.pg.ts';
+import { restoreVersionOn } from './restorer.pg.ts';
 
 export interface BulkDecisionJob {
   readonly arguments: BulkDecisionArguments;
@@ -175,7 +175,7 @@ class BulkDecisionRun {
   }
 
   async #work(client: pg.ClientBase, record: ConflictJson): Promise<{ readonly done: true }> {
-    if (this.#parts.wanted.action === 'restore') await restoreOn(client, record, null);
+    if (this.#parts.wanted.action === 'restore') await restoreVersionOn(client, record);
     else
       await resolveKey(client, {
         table: this.#parts.collection.table,

@@ -4,6 +4,7 @@
  * come back when the change is delivered again, because the node has already seen the losing write.
  */
 import type pg from 'pg';
+import { expiryNowSql } from '../../postgres/expiry.ts';
 
 const rowsPerStep = 1000;
 /**
@@ -18,17 +19,14 @@ export interface ConflictRetention {
   readonly keptMs: number;
 }
 
-/**
- * Returns the number of deleted records. The query uses `statement_timestamp()`, which is stable: no index serves a
- * comparison with `clock_timestamp()`.
- */
+/** Returns the number of deleted records. */
 export async function pruneConflicts(
   client: Pick<pg.Client, 'query'>,
   { keptMax, keptMs }: ConflictRetention,
 ): Promise<number> {
   const tooOld = await inSteps(
     client,
-    `c.state_hlc < ((extract(epoch from statement_timestamp()) * 1000)::bigint - $1::bigint) << 16`,
+    `c.state_hlc < ((extract(epoch from ${expiryNowSql()}) * 1000)::bigint - $1::bigint) << 16`,
     [keptMs],
   );
   const { rows } = await client.query<{ hlc: string; id: string }>(

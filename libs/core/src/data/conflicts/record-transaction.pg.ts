@@ -168,7 +168,7 @@ const deciding = (id: string, work: Work<Decided>): WriteKind<KeyItem> => ({
         if (!progress.commitSent) throw cause;
         throw new PgquorumError(
           'write_outcome_unknown',
-          'the connection was lost during the commit; repeating the request is safe',
+          'the connection was lost during the commit; repeating the request is safe, unless a trigger counts its write',
           { cause },
         );
       });

@@ -6,9 +6,16 @@
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { conflictColumns, conflictId, type ConflictJson } from '../../model/changes/conflict-record.ts';
+import {
+  conflictColumns,
+  conflictJsonSql,
+  lossId,
+  type ConflictJson,
+} from '../../model/changes/conflict-record.ts';
 import type { VersionColumns } from '../../model/versioning/version-view.ts';
-import type { NodeNumber } from '../../model/clocks/dot.ts';
+import type { CrdtState } from '../../model/crdt/state.ts';
+import { asLoser } from '../../model/versioning/merge-columns.ts';
+import { versionFrom } from '../../model/versioning/version.ts';
 import { checkIfMatch, parseIfMatch } from '../../replica/if-match.ts';
 import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import {
@@ -54,7 +61,7 @@ export class ConflictRestorer {
 type Restored = Omit<RestoreResult, keyof DecisionAnswer> & Decided;
 
 /** Restores the losing write of one record. The caller provides the transaction (record-transaction.pg.ts). */
-export async function restoreOn(
+async function restoreOn(
   client: pg.ClientBase,
   unlocked: ConflictJson,
   ifMatch: string | null,
@@ -96,6 +103,20 @@ export async function restoreOn(
   };
 }
 
+/** Restores all that the loser of the record has lost. With merged columns, one version may have several records. */
+export async function restoreVersionOn(client: pg.ClientBase, record: ConflictJson): Promise<void> {
+  const records = [record];
+  if (storedColumns(record.loser_crdt) !== undefined) {
+    const { rows } = await client.query<{ other: ConflictJson }>(
+      `select ${conflictJsonSql('c')} as other from pgquorum.conflict c where c.collection = $1 and c.key = $2
+        and c.state = 'open' and c.kind <> 'clash' and c.loser_origin = $3 and c.loser_counter = $4 and c.id <> $5`,
+      [record.collection, record.key, record.loser_origin, record.loser_counter, record.id],
+    );
+    records.push(...rows.map(({ other }) => other));
+  }
+  for (const loss of records) await restoreOn(client, loss, null);
+}
+
 /**
  * The values to write back. If only some columns of the losing write have lost and the others were merged, only the
  * lost columns are written.
@@ -123,10 +144,10 @@ interface ReplacedOptions {
 async function recordReplaced({ client, record, current, row, version }: ReplacedOptions): Promise<string> {
   // If only some columns were restored, undoing the restore also writes only those columns.
   const lost = storedColumns(record.loser_crdt)?.lost;
-  const id = conflictId(record.collection, record.key, {
-    origin: current.origin as NodeNumber,
-    counter: Number(current.counter),
-  });
+  const fields = [current.epoch, current.hlc, current.origin, current.counter] as const;
+  const crdt = (current.crdt ?? null) as CrdtState;
+  const loser = asLoser(versionFrom(fields, { ...current, crdt }), lost ?? null);
+  const id = lossId(record.collection, record.key, loser);
   const replaced: ConflictJson = {
     id,
     collection: record.collection,
@@ -141,7 +162,7 @@ async function recordReplaced({ client, record, current, row, version }: Replace
     loser_clock: current.clock,
     loser_deleted: current.deleted,
     loser_request: current.request,
-    loser_crdt: lost === undefined ? (current.crdt ?? null) : { columns: { lost } },
+    loser_crdt: loser.crdt,
     loser_row: current.deleted ? null : row,
     winner_hlc: version.hlc,
     winner_origin: version.origin,

@@ -11,6 +11,7 @@ import {
   applyTogether,
   applyTransaction,
   oneTransactionLimit,
+  readWholeStates,
   StateFetcher,
   type Obstacle,
 } from '../../replication/index.pg.ts';
@@ -85,7 +86,7 @@ export class DeadLetterReplay {
   /**
    * Returns the reason if the dead letters cannot be applied. A dead letter may omit values that the node does not
    * have, or may be older than the current columns. Then the whole state of its key is fetched from another node, and
-   * applied instead.
+   * applied instead. If no node sends it, the state that is stored with the letter is used.
    */
   async #attempt(
     session: ApplySession,
@@ -99,10 +100,15 @@ export class DeadLetterReplay {
       .map(({ change }) => change)
       .filter((change) => change.kind === 'write');
     const { states } = await fetcher.fetch(wanted, this.#store.peersOf(letter.node));
-    if (states.size === 0) return result;
+    const stored = await readWholeStates(
+      session.client,
+      'dead_letter',
+      letters.map(({ number }) => number),
+    );
+    if (states.size + stored.size === 0) return result;
     const fetched = letters.map(({ number, change }) => ({
       number,
-      change: (change.kind === 'write' ? states.get(change) : undefined) ?? change,
+      change: (change.kind === 'write' ? states.get(change) : undefined) ?? stored.get(number) ?? change,
     }));
     return await this.#attemptAsGiven(session, letter, fetched);
   }

@@ -19,17 +19,21 @@ import { deadlineIn } from '../../postgres/deadline.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { failedOn } from '../../schema/index.pg.ts';
+import { ContendedRows, type Attempt } from './contended.ts';
 import type { Embedders } from './embedders.ts';
 import {
   dueSql,
+  offerEmbeddings,
   postpone,
   prepareSession,
   queueConnection,
   readDue,
   setProblem,
+  stillWaiting,
   textBytesMax,
   writeEmbeddings,
   type Embedded,
+  type Unwritten,
   type WaitingRow,
 } from './queue.pg.ts';
 import { mayBeOfText } from './endpoint.ts';
@@ -54,6 +58,8 @@ const failingMsMax = 20_000;
 const retryPauseMs = 3000;
 /** A row that was not written is tried again after this time. */
 const againMs = 500;
+/** After this time, the other replicas should have an embedding that was written. */
+const replicatedMs = 3000;
 const embeddedWithinMs = 300_000;
 const roundRowsMax = 2000;
 /**
@@ -96,6 +102,9 @@ export class Holder implements AsyncDisposable {
   /** The cache of embeddings, by model and text, the oldest first. */
   readonly #kept = new Map<string, Buffer>();
   #keptBytes = 0;
+  readonly #contended = new ContendedRows();
+  /** The offers that are being sent. These promises never reject. */
+  readonly #offering = new Set<Promise<void>>();
   readonly #ended = new AbortController();
 
   constructor(options: HolderOptions) {
@@ -216,6 +225,7 @@ export class Holder implements AsyncDisposable {
     const rows = await readDue(client, table, { shards: share.shards, limit });
     // Each batch is written as soon as its embeddings arrive. So a crash loses only the calls that are running.
     const parts = columns.flatMap((column) => {
+      if (column.embedder.isPending) return [];
       const lacking = rows.filter(({ lacks }) => lacks.includes(column.name));
       return [...Map.groupBy(lacking, (_, at) => Math.floor(at / batchSize)).values()].map((batch) =>
         this.#fillOrDivide(share, column, batch, signal),
@@ -229,11 +239,15 @@ export class Holder implements AsyncDisposable {
     const isOfText = ({ error, row }: Outcome): boolean =>
       error !== undefined &&
       (error.code === 'text_refused' || (mayBeOfText(error) && (works || row.hasFailed)));
-    const unwritten = new Map<string, WaitingRow & { error?: string }>();
-    for (const row of rows) if (row.lacks.length === 0) unwritten.set(row.key, row);
-    for (const outcome of outcomes.filter(({ isWritten }) => isWritten !== true))
-      if (isOfText(outcome)) unwritten.set(outcome.row.key, { ...outcome.row, error: outcome.error!.detail });
-      else if (!unwritten.has(outcome.row.key)) unwritten.set(outcome.row.key, outcome.row);
+    const unwritten = new Map<string, Unwritten>();
+    const tried = new Set(outcomes.map(({ row }) => row));
+    for (const row of rows) if (!tried.has(row)) unwritten.set(row.key, row);
+    for (const outcome of outcomes.filter(({ isWritten }) => isWritten !== true)) {
+      const { row, error } = outcome;
+      if (isOfText(outcome))
+        unwritten.set(row.key, { ...row, error: error!.detail, isBlocked: error === inConflict });
+      else if (!unwritten.has(row.key)) unwritten.set(row.key, row);
+    }
     await postpone(client, table, [...unwritten.values()], againMs);
     const trouble = outcomes.find((outcome) => outcome.error !== undefined && !isOfText(outcome));
     return trouble?.error!.detail ?? (outcomes.length > 0 ? null : undefined);
@@ -263,18 +277,25 @@ export class Holder implements AsyncDisposable {
   async #fill(share: Share, column: EmbeddedColumn, rows: readonly WaitingRow[], signal: AbortSignal) {
     const { table } = share.collection;
     const results = await this.#embed(column, rows, signal);
-    let left = rows.flatMap((row, at): Embedded[] => {
+    const embedded = rows.flatMap((row, at): Embedded[] => {
       const embedding = results[at]!;
       return isPgquorumError(embedding) ? [] : [{ ...row, embedding }];
     });
-    const done = new Set<string>();
-    for (const node of [share.node, ...share.others]) {
+    const { written, blocked } = await writeEmbeddings(await this.#on(share.node), table, column, embedded);
+    const done = new Set(written);
+    let left = embedded.filter(({ key }) => blocked.includes(key));
+    // Another node may lack the shard of a row, or its newest text. So the row goes on until a node has written it.
+    for (const node of share.others) {
       if (left.length === 0) break;
       const write = async () => writeEmbeddings(await this.#on(node), table, column, left);
-      const { written, blocked } = await (node === share.node ? write() : this.#elsewhere(node, write, left));
-      for (const key of written) done.add(key);
-      left = left.filter(({ key }) => blocked.includes(key));
+      for (const key of await this.#elsewhere(node, write)) done.add(key);
+      left = left.filter(({ key }) => !done.has(key));
     }
+    const resultOf = (row: Embedded): Attempt['result'] =>
+      done.has(row.key) ? 'written' : left.includes(row) ? 'blocked' : 'skipped';
+    const attempts = embedded.map((row) => ({ ...row, result: resultOf(row) }));
+    this.#offer(share, column, attempts);
+    for (const node of share.others) this.#followUp(node, share, column, attempts);
     return rows.map((row, at): Outcome => {
       const result = results[at]!;
       if (isPgquorumError(result)) return { row, error: result };
@@ -285,16 +306,59 @@ export class Holder implements AsyncDisposable {
   }
 
   /**
-   * Writes on another replica than the share's own node. If that fails, all rows count as blocked, and go to the next
-   * replica.
+   * Offers the embeddings that have not lasted on another replica. If users keep writing a row on all nodes, each node
+   * always has the newest version itself. The holder's node then keeps the embedding, and no other node gets it.
    */
-  async #elsewhere(node: string, write: () => ReturnType<typeof writeEmbeddings>, rows: readonly Embedded[]) {
-    const none = { written: [], blocked: rows.map(({ key }) => key) };
-    if (monotonicMs() < (this.#pausedUntilMs.get(node) ?? 0)) return none;
-    return write().catch(async (cause: unknown) => {
-      if (!isStatementError(cause)) await this.#lose(node, cause);
-      return none;
+  #followUp(node: string, share: Share, column: EmbeddedColumn, attempts: readonly Attempt[]): void {
+    const { name } = share.collection;
+    const keys = attempts.filter(({ result }) => result === 'written').map(({ key }) => key);
+    if (keys.length === 0) return;
+    this.#inBackground(node, name, async () => {
+      const { signal } = this.#ended;
+      // Each pause gets its own signal, because Node warns of many listeners on one.
+      await pause(replicatedMs, AbortSignal.any([signal]));
+      if (signal.aborted) return;
+      const waiting = new Set(await stillWaiting(await this.#on(node), name, keys));
+      const lost = attempts.filter(({ key }) => waiting.has(key));
+      this.#offer(share, column, lost);
     });
+  }
+
+  /** Offers the embeddings of contended rows to all replicas. Does not wait, so a distant node holds up no round. */
+  #offer(share: Share, column: EmbeddedColumn, attempts: readonly Attempt[]): void {
+    const { name: collection, table } = share.collection;
+    const target = `${collection} ${column.name} ${column.embedder.model}`;
+    const offers = this.#contended.offersAfter(target, attempts, monotonicMs());
+    if (offers.length === 0) return;
+    for (const node of [share.node, ...share.others])
+      this.#inBackground(node, collection, async () =>
+        offerEmbeddings(await this.#on(node), table, column, offers),
+      );
+  }
+
+  #inBackground(node: string, collection: string, work: () => Promise<void>): void {
+    if (this.#ended.signal.aborted || monotonicMs() < (this.#pausedUntilMs.get(node) ?? 0)) return;
+    const sending = work()
+      .catch((cause: unknown) => {
+        if (isStatementError(cause)) throw cause;
+        return this.#lose(node, cause);
+      })
+      .catch((err: unknown) =>
+        this.#options.logger.warn({ err, collection, on: node }, 'embeddings could not be offered'),
+      )
+      .finally(() => this.#offering.delete(sending));
+    this.#offering.add(sending);
+  }
+
+  /** Writes on another replica than the share's own node. Returns the written keys, or none if the write fails. */
+  async #elsewhere(node: string, write: () => ReturnType<typeof writeEmbeddings>): Promise<string[]> {
+    if (monotonicMs() < (this.#pausedUntilMs.get(node) ?? 0)) return [];
+    try {
+      return (await write()).written;
+    } catch (cause) {
+      if (!isStatementError(cause)) await this.#lose(node, cause);
+      return [];
+    }
   }
 
   async #embed(column: EmbeddedColumn, rows: readonly WaitingRow[], signal: AbortSignal) {
@@ -329,6 +393,7 @@ export class Holder implements AsyncDisposable {
     this.#ended.abort();
     await Promise.all(this.#working.values());
     await this.#sessions.close();
+    await Promise.all(this.#offering);
   }
 }
 

@@ -7,18 +7,21 @@ import type pg from 'pg';
 import { ownLeases } from '../../cluster/leases/index.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { unknownEndpoint } from '../../collections/embedder.ts';
-import { hasCode } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
 import { every, until, type Schedule } from '../../platform/loops.ts';
 import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { failedOn } from '../../schema/index.pg.ts';
+import { confirmEmbedders, failedOn } from '../../schema/index.pg.ts';
 import { Holder, type HolderOptions } from './holder.pg.ts';
 import {
   checkEntries,
+  deleteOldOffers,
   dueSql,
+  hasOldOffersSql,
+  isPendingSql,
   hasColumns,
   prepareSession,
   queueConnection,
@@ -45,13 +48,14 @@ const needsHolderSql = `(cardinality(${dueSql}) > 0
     where n.joining_since is null and ${mayDeriveSql}))`;
 
 /**
- * SQL: the collections whose queue should be checked for stale entries, because an entry has waited for some time, or
- * has failed.
+ * SQL: the collections that should be checked: an entry of the queue has waited for some time or has failed, and so may
+ * be stale; an offer is old; or an embedder is pending.
  */
 const doubtedSql = `array(select c.name from pgquorum.collection c where c.definition ?| '{embedder,nextEmbedder}'
   and (exists (select from pgquorum.embedding_queue q where q.collection = c.name and q.error is not null)
     or (select min(q.since) from pgquorum.embedding_queue q where q.collection = c.name and q.error is null)
-      < statement_timestamp() - interval '5 seconds'))`;
+      < statement_timestamp() - interval '5 seconds'
+    or ${hasOldOffersSql} or ${isPendingSql}))`;
 
 const checkEveryMs = 10_000;
 /** One collection is scanned or checked for at most this time. Then the loop goes on to the next collection. */
@@ -123,8 +127,24 @@ function check(options: EmbedderOptions, checks: WorkChecks, schedule: Schedule)
         return last === null;
       };
       await until(isAtEnd, turn);
+      await deleteOldOffers(client, name);
+      if (table.embedded!.columns.some(({ embedder }) => embedder.isPending))
+        await setProblem(client, name, await whyStillPending(options, name));
     });
   });
+}
+
+/** Starts the pending embedders of a collection, because the process that has added them may have failed. */
+async function whyStillPending({ nodes }: EmbedderOptions, name: string): Promise<string | null> {
+  try {
+    await confirmEmbedders({ nodes: nodes.map(({ address }) => address), name });
+    return null;
+  } catch (cause) {
+    if (isLockConflict(cause))
+      return `the embedder cannot start while a transaction keeps ${name} locked on a node`;
+    if (!isPgquorumError(cause)) throw cause;
+    return cause.detail;
+  }
 }
 
 /**

@@ -2,7 +2,7 @@
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/index.pg.ts';
 import { tableNameOf, type CollectionTable, type EmbeddedColumn } from '../../collections/definition.ts';
-import { hasColumnsSql, textSql, waitsSql } from '../../collections/embedder-sql.ts';
+import { digestSql, hasColumnsSql, textSql, waitsSql } from '../../collections/embedder-sql.ts';
 import { isVersionOfSql, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
 import { hasIdSql, idSql, keyPartsSql } from '../../collections/row-address.ts';
 import { shardSql, versionTable } from '../../collections/trigger.ts';
@@ -20,9 +20,12 @@ const checkedRows = 1000;
 /** A longer text is not read, because no model accepts it. */
 export const textBytesMax = 1024 * 1024;
 const afterRefusals = { firstMs: 60_000, maxMs: 6 * 3_600_000, growth: 4 };
+/** A blocked row usually waits only for replication, or for a node that is briefly away. */
+const whileBlocked = { firstMs: 500, maxMs: 600_000, growth: 1.2 };
+/** A blocked row counts as failed after this many attempts, which take about a minute. */
+const blockedAttemptsMax = 18;
 
 const rowsOf = (table: CollectionTable): string => quoteTable(tableNameOf(table));
-const digestSql = (text: string): string => `encode(sha256(convert_to(${text}, 'UTF8')), 'base64')`;
 
 export const queueConnection = { application: 'pgquorum embedder', answerWithinMs: 60_000, byKey: true };
 
@@ -42,9 +45,13 @@ export const unscannedSql = `array(select c.name from pgquorum.collection c
   where c.definition ?| '{embedder,nextEmbedder}' and not exists (select from pgquorum.embedding_scan s
     where s.collection = c.name and s.is_done and s.source = pgquorum.embedding_source(c)))`;
 
+/** SQL: whether an embedder of the collection `c` is pending. */
+export const isPendingSql = `c.definition @? '$.*.isPending'`;
+
 /** SQL: the collections with an entry that is due. */
 export const dueSql = `array(select c.name from pgquorum.collection c
   where c.definition ?| '{embedder,nextEmbedder}' and not c.definition ? 'readOnly'
+    and not coalesce(c.definition -> 'embedder', c.definition -> 'nextEmbedder') ? 'isPending'
     and (select min(q.due_at) from pgquorum.embedding_queue q where q.collection = c.name) <= statement_timestamp())`;
 
 /** False if the table's owner has dropped or changed a column that the embedder uses. */
@@ -150,6 +157,17 @@ export async function readDue(
   return rows;
 }
 
+/** Those of the keys whose rows wait for an embedding on this node. */
+export async function stillWaiting(
+  client: pg.Client,
+  collection: string,
+  keys: readonly string[],
+): Promise<string[]> {
+  const sql =
+    'select q.key from pgquorum.embedding_queue q where q.collection = $1 and q.key = any ($2::text[])';
+  return (await client.query<{ key: string }>(sql, [collection, keys])).rows.map(({ key }) => key);
+}
+
 export interface Embedded extends Pick<WaitingRow, 'key' | 'digest'> {
   /** In the binary format of pgvector. */
   readonly embedding: Buffer;
@@ -164,7 +182,7 @@ const isSameSql = (name: string): string =>
 /** SQL: whether the column `$5` of the collection `$1` still has the embedder `$6`. */
 const hasEmbedderSql = `exists (select from pgquorum.collection c, lateral (select c.definition ->
     case when c.definition #>> '{nextEmbedder,into}' = $5 then 'nextEmbedder' else 'embedder' end as embedder) e
-  where c.name = $1 and $5 = any (pgquorum.embedded_columns(c.definition))
+  where c.name = $1 and $5 = any (pgquorum.embedded_columns(c.definition)) and not e.embedder ? 'isPending'
     and ${vectorFields.map(isSameSql).join(' and ')})`;
 
 /**
@@ -179,6 +197,7 @@ export async function writeEmbeddings(
   { name, vectorType, embedder }: EmbeddedColumn,
   embedded: readonly Embedded[],
 ): Promise<{ written: string[]; blocked: string[] }> {
+  if (embedded.length === 0) return { written: [], blocked: [] };
   const column = quoteName(name);
   const { rows } = await client.query<{ written: string[]; blocked: string[] }>(
     `with found as materialized (
@@ -211,6 +230,62 @@ export async function writeEmbeddings(
   return rows[0]!;
 }
 
+export interface Offer extends Embedded {
+  /** Whether the table has accepted this embedding for this row before. */
+  readonly wasAccepted: boolean;
+}
+
+/**
+ * Stores embeddings for the next updates of their rows on this node (collections/embedder-sql.ts). An offer must not
+ * make such an update fail. So if a constraint checks the column, only embeddings that it has accepted are stored.
+ */
+export async function offerEmbeddings(
+  client: pg.Client,
+  table: CollectionTable,
+  { name, vectorType, embedder }: EmbeddedColumn,
+  offers: readonly Offer[],
+): Promise<void> {
+  await client.query(
+    `insert into pgquorum.embedding_offer as o (collection, key, column_name, digest, embedding)
+     select $1::text, u.key, $5::text, u.digest, u.embedding::public.${vectorType}::text
+     from unnest($2::text[], $3::text[], $4::text[], $7::boolean[]) u (key, digest, embedding, was_accepted)
+     where ${hasEmbedderSql} and (u.was_accepted or not exists (
+       select from pgquorum.ties_of($8::regclass) t where t.name <> 'the embedder' and $5 = any (t.columns)))
+     on conflict (collection, key, column_name) do update
+     set digest = excluded.digest, embedding = excluded.embedding, since = excluded.since
+     where o.digest <> excluded.digest`,
+    [
+      table.collection,
+      offers.map(({ key }) => key),
+      offers.map(({ digest }) => digest),
+      offers.map(({ embedding }) => textOfBytes(embedding)),
+      name,
+      JSON.stringify(embedder),
+      offers.map(({ wasAccepted }) => wasAccepted),
+      rowsOf(table),
+    ],
+  );
+}
+
+/** An offer never becomes wrong, and is made again if it is still needed. So its age only limits the space. */
+const isOldOfferSql = `abs(extract(epoch from statement_timestamp() - o.since)) > 300`;
+
+/** SQL: whether the collection `c` has offers that should be deleted. */
+export const hasOldOffersSql = `exists (select from pgquorum.embedding_offer o
+  where o.collection = c.name and ${isOldOfferSql})`;
+
+export async function deleteOldOffers(client: pg.Client, collection: string): Promise<void> {
+  await client.query(`delete from pgquorum.embedding_offer o where o.collection = $1 and ${isOldOfferSql}`, [
+    collection,
+  ]);
+}
+
+export interface Unwritten extends Pick<WaitingRow, 'key' | 'digest'> {
+  readonly error?: string;
+  /** Whether the cause of the error is an open conflict, and not the text. */
+  readonly isBlocked?: boolean;
+}
+
 /**
  * Postpones queue entries. An entry with an error waits longer after each failure. Other entries are due again after
  * `forMs`.
@@ -218,16 +293,20 @@ export async function writeEmbeddings(
 export async function postpone(
   client: pg.Client,
   table: CollectionTable,
-  entries: readonly (Pick<WaitingRow, 'key' | 'digest'> & { readonly error?: string })[],
+  entries: readonly Unwritten[],
   forMs: number,
 ): Promise<void> {
   if (entries.length === 0) return;
   // An error is not recorded if the text of the row has changed meanwhile.
   await client.query(
     `update pgquorum.embedding_queue e set failures = e.failures + (f.error is not null)::integer,
-       error = coalesce(f.error, e.error), due_at = clock_timestamp() + interval '1 millisecond'
-         * case when f.error is null then $5::integer else ${backoffSql(afterRefusals, 'e.failures')} end
-     from (select u.* from unnest($2::text[], $3::text[], $4::text[]) u (key, digest, error), lateral (
+       error = case when f.is_blocked and e.failures < ${blockedAttemptsMax} then null
+         else coalesce(f.error, e.error) end,
+       due_at = clock_timestamp() + interval '1 millisecond' * case when f.error is null then $5::integer
+         when f.is_blocked then ${backoffSql(whileBlocked, 'e.failures')}
+         else ${backoffSql(afterRefusals, 'e.failures')} end
+     from (select u.* from unnest($2::text[], $3::text[], $4::text[], $6::boolean[])
+       u (key, digest, error, is_blocked), lateral (
        select from pgquorum.embedding_queue q where q.collection = $1 and q.key = u.key collate "C"
          and (u.error is null or (select ${digestSql(textSql(table, 't'))} from ${rowsOf(table)} t
            where ${hasIdSql(table, 't', 'u.key')}) = u.digest) for update skip locked) l) f
@@ -238,6 +317,7 @@ export async function postpone(
       entries.map(({ digest }) => digest),
       entries.map(({ error }) => error ?? null),
       forMs,
+      entries.map(({ isBlocked }) => isBlocked ?? false),
     ],
   );
 }

@@ -39,7 +39,7 @@ import { logsOf } from '../../replication/index.pg.ts';
 import {
   changeCollection,
   checkEmbedder,
-  hasNextGraph,
+  hasNextEdition,
   indexWork,
   isAlteredByMigrations,
   runAsMigration,
@@ -121,7 +121,7 @@ class Move {
     await this.#await((nodes, table) => this.#whyNotFilled(nodes, table));
     await this.#change((before) => ({ ...before, nextEmbedder: { ...next, isFilled: true } }));
     await this.#await(async (nodes, table) => {
-      const built = await awaitAll(nodes.map(({ client }) => hasNextGraph(client, table.collection)));
+      const built = await awaitAll(nodes.map(({ client }) => hasNextEdition(client, table.collection)));
       const building = nodes.filter((_, at) => !built[at]).map(({ name }) => name);
       if (building.length > 0) return `the index for the new model is being built on ${building.join(', ')}`;
       return this.#whyNotFilled(nodes, table);

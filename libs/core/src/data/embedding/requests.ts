@@ -32,7 +32,8 @@ export async function embedItems<T extends WriteItem | PatchItem>(
 ): Promise<readonly ParsedItem<T>[]> {
   const texts = parsed.flatMap((parsedItem) => (parsedItem.ok ? (parsedItem.item.text ?? []) : []));
   const { embedder } = embedding.collection.definition;
-  if (texts.length === 0 || embedder === undefined) return parsed;
+  // While the embedder is pending, the rows are written without embeddings, and wait like those of SQL.
+  if (texts.length === 0 || embedder === undefined || embedder.isPending) return parsed;
   const next = await embed(embedding, 'passage', texts);
   return parsed.map((parsedItem) => {
     if (!parsedItem.ok || parsedItem.item.text === undefined) return parsedItem;

@@ -330,6 +330,8 @@ export class LevelReader {
       return null;
     } catch (cause) {
       if (isNodeFailure(cause) || hasCode(cause, 'table_busy')) return asked;
+      // `node` may have a column that `home` still lacks. The other nodes may be enough for the level.
+      if (hasCode(cause, 'schema_drift')) return node;
       throw cause;
     }
   }

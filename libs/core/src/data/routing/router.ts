@@ -3,7 +3,7 @@
  * conflicts all come through here.
  *
  * - Items with the same first node are sent there together.
- * - If a node fails, its items go to the next nodes of their shards.
+ * - If a node fails, or cannot take the rows on which a write must build, its items go to the next nodes.
  * - If a node refuses the shard map (`stale-map`), the gateway reads the map again and retries.
  * - A write in a leased collection goes only to the writer of its shard. It waits while the shard changes its writer.
  * - If the table is locked on a node, its items go to the next nodes too. If no node can serve them, the items wait for
@@ -28,6 +28,18 @@ import { notYetVisible } from '../../replica/token.ts';
 
 /** The pause before the nodes are asked again for the writes of a read token. */
 export const tokenPollMs = 20;
+
+/** A node cannot take the newest rows of the node `source`, for example because only that node has a new column. */
+export class TablesDiffer extends PgquorumError {
+  readonly source: string;
+
+  constructor(target: string, source: string, cause: PgquorumError) {
+    super('replicas_unavailable', `node ${target} cannot take the rows of node ${source}: ${cause.detail}`, {
+      cause,
+    });
+    this.source = source;
+  }
+}
 
 export interface Routed {
   readonly shard: ShardNumber;
@@ -191,7 +203,8 @@ export class Router<N extends RoutedNode = RoutedNode> {
           ? this.#awaitLock(items, route, { ...state, lock: cause })
           : this.#route(items, route, { ...next, lock: state.lock ?? cause });
       if (hasCode(cause, 'not_yet_visible')) return this.#route(items, route, { ...next, isBehind: true });
-      const isElsewhere = isNodeFailure(cause) || isKind(cause, 'stale-leases');
+      const isElsewhere =
+        isNodeFailure(cause) || isKind(cause, 'stale-leases') || cause instanceof TablesDiffer;
       const lacksWriter =
         isKind(cause, 'stale-map') || isElsewhere || (hasCode(cause, 'timeout') && !node.isUp);
       if (route.writes && state.collection.writers !== undefined && lacksWriter)
@@ -289,7 +302,7 @@ function initialState<N extends RoutedNode>(collection: CollectionRow): RouteSta
 }
 
 function noneLeft(cause: unknown): PgquorumError | null {
-  if (cause === null) return null;
+  if (cause === null || cause instanceof TablesDiffer) return cause;
   return hasCondition(cause, 'lease_epoch_unknown')
     ? new PgquorumError(
         'fenced',

@@ -4,11 +4,13 @@
  * 1. The keys are found on as many replicas as the level needs. So every write that was acknowledged at QUORUM is seen
  *    on at least one replica, however far the others lag.
  * 2. The keys go through the normal write path (writer.ts). The coordinator first fetches their latest writes from a
- *    majority. Then it locks the rows, tests the filter again, and changes those that still pass.
+ *    majority. Then it locks the rows, tests the filter again, and changes those that still pass. Patches are fenced
+ *    like patches by id (../writes/patch-reservations.ts).
  *
  * A batch that is repeated under the same idempotency key writes nothing again, and has the same count.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { mergesColumns } from '../../collections/conflict-rules.ts';
 import { metadataColumn, tableNameOf } from '../../collections/definition.ts';
 import { sameKeySql } from '../../collections/key-sql.ts';
 import { hasAnyIdSql, idSql } from '../../collections/row-address.ts';
@@ -28,13 +30,22 @@ import {
   type TransactionOptions,
 } from '../../replica/postgres/write-rows.pg.ts';
 import { tokenText } from '../../replica/token.ts';
-import { metadataBytesMax, type KeyItem, type WrittenKey } from '../../replica/writes.ts';
+import {
+  metadataBytesMax,
+  type KeyItem,
+  type NodeOutcome,
+  type ReservedItem,
+  type WrittenKey,
+} from '../../replica/writes.ts';
 import type { LevelReader } from '../reads/level-reader.ts';
 import { rowFilterSql } from '../search/filter-sql.ts';
 import type { Bind } from '../search/filter.ts';
+import type { GroupWrite } from '../writes/group-commit.ts';
+import { commitReserved } from '../writes/patch-reservations.ts';
+import { votingOf } from '../writes/patches.ts';
 import type { WriteContext } from '../writes/request.ts';
 import { rowKind } from '../writes/row-writes.ts';
-import type { WriteKind } from '../writes/write-kind.ts';
+import type { Attempt, WriteKind } from '../writes/write-kind.ts';
 import type { Writer } from '../writes/writer.ts';
 import type { RowChange } from './row-change.ts';
 import type { RowScanner } from './scanner.pg.ts';
@@ -112,20 +123,41 @@ function throwFirstError(results: readonly (object | { readonly error: PgquorumE
 }
 
 /** Keys whose row does not pass the filter count as not found. */
-const changing = (change: RowChange): WriteKind<KeyItem> =>
-  rowKind({
+function changing(change: RowChange): WriteKind<KeyItem> {
+  const { metadata } = change;
+  const write: GroupWrite<ReservedItem, NodeOutcome> = {
     commitOn: (replica: PostgresReplica, group) =>
       replica.writeRows(group, (options) =>
-        writeInSteps(options, (items) =>
-          changeRows(
-            options,
-            group.collection,
-            change,
-            items.map(({ id }) => id),
-          ),
-        ),
+        writeInSteps(options, async (items) => {
+          const { collection } = group;
+          const ids = items.map(({ id }) => id);
+          const isMerged = metadata !== null && mergesColumns(collection.definition.conflicts);
+          const mergedColumns = isMerged ? [metadataColumn(collection.table)!] : [];
+          const [written] = await awaitAll([
+            changeRows(options, collection, change, ids),
+            replica.useReservations(options, items, mergedColumns),
+          ]);
+          return written;
+        }),
       ),
-  });
+  };
+  if (metadata === null) return rowKind(write);
+
+  const caughtUp = rowKind(write, () => false);
+  const voting = (attempt: Attempt, item: KeyItem) =>
+    votingOf(attempt, { ...item, metadata, embedding: undefined, operations: null, ifMatch: null });
+  return {
+    ...caughtUp,
+    voting,
+    commit(attempt, items) {
+      if (items.every((item) => voting(attempt, item) === null)) return caughtUp.commit(attempt, items);
+      return commitReserved(attempt, items, async (reserved) => {
+        await reserved.catchUp();
+        return caughtUp.commit(reserved.attempt, reserved.items);
+      });
+    },
+  };
+}
 
 /** Changes those of the rows that pass the filter, in a transaction that has begun. */
 export async function changeRows(

@@ -30,8 +30,8 @@ import { aborted, cannotPrepare, noRoomToPrepare, outcomeUnknown, preparingDisab
 import type { CommittedRows, OperationResult } from './operations.ts';
 import { commitContent, findCommitted, type Committed, type KeyAtLevel } from './outcome.ts';
 import type { Participant } from './participant.ts';
-import type { Marker } from './port.ts';
-import { levelOf, type Transaction, type TransactionParts } from './transaction.ts';
+import type { CollectionKeys, Marker } from './port.ts';
+import { hasSeveralReplicas, levelOf, type Transaction, type TransactionParts } from './transaction.ts';
 
 export interface CommitPlan {
   /** The id that the caller knows. It begins with `uuid`. */
@@ -107,7 +107,15 @@ class Commit {
     this.#readers = transaction.participants.filter((participant) => !this.#writers.includes(participant));
     const { id, key, results, level = null } = plan;
     const rows = this.#writers.flatMap(rowsOf);
-    this.#committed = { id, level, rows, ...(key && { key }), ...(results && { results }) };
+    const patches = this.#writers.flatMap(({ claims }) => claims.patches);
+    this.#committed = {
+      id,
+      level,
+      rows,
+      ...(patches.length > 0 && { patches }),
+      ...(key && { key }),
+      ...(results && { results }),
+    };
   }
 
   async run(): Promise<Committed> {
@@ -138,7 +146,7 @@ class Commit {
     return writer.writtenUses.some(
       ({ collection, holders }) =>
         (collection.writers !== undefined || holders.size > 0) &&
-        (collection.definition.replicationFactor ?? router.nodes.all.length) > 1 &&
+        hasSeveralReplicas(collection, router) &&
         (this.#isFenced || levelOf(collection, this.#plan.level, settings) !== 'one'),
     );
   }
@@ -211,11 +219,7 @@ class Commit {
     const key = this.#plan.key && { request: this.#plan.key.request, bodyHash: this.#plan.key.bodyHash };
     this.#requireMajority();
     this.#committed = { ...this.#committed, hasTwoPhases: true };
-    const read = await awaitAll(
-      this.#writers.map((writer) =>
-        awaitAll([writer.transaction.mark(this.#markerOf(writer)), this.#partsOf(writer)]),
-      ),
-    );
+    const read = await awaitAll(this.#writers.map((writer) => this.#markAndReadParts(writer)));
     const parts = read.flatMap(([, writerParts]) => writerParts);
     this.#checkSize(parts);
     failpoint('transaction-marked');
@@ -224,7 +228,15 @@ class Commit {
     this.inDoubt = 'the cluster has not decided in time, because it has no leader or no majority';
     const basedOn = Math.max(...read.map(([index]) => index));
     const command = { kind: 'commit-transaction', id, basedOn, key, parts, leases: this.#leases() } as const;
-    const verdict = await decideTransaction(this.#parts.replicas.decisions, command, deadline);
+    // After a redo, the rows need no wait, but the patches still need their votes.
+    const forRedo = this.#committed.patches && {
+      redoAnswer: commitContent({ ...this.#committed, rows: [], results: undefined }),
+    };
+    const verdict = await decideTransaction(
+      this.#parts.replicas.decisions,
+      { ...command, ...forRedo },
+      deadline,
+    );
     if (verdict === null) throw outcomeUnknown(this.#plan.id, this.inDoubt);
     failpoint('transaction-decided');
     if (!verdict.isCommitted) return this.#abort(verdict.reason!);
@@ -246,17 +258,38 @@ class Commit {
       );
   }
 
-  async #partsOf({ node, transaction, writtenUses }: Participant): Promise<TransactionPart[]> {
+  /** The write set includes the rows that users' triggers have written, because a redo runs no triggers. */
+  async #markAndReadParts(writer: Participant): Promise<[index: number, parts: TransactionPart[]]> {
+    const { transaction, writtenUses } = writer;
+    const named = writtenUses.map(({ collection, written }) => ({ collection, ids: [...written.keys()] }));
+    const [triggered, index, parts] = await awaitAll([
+      transaction.readTriggeredKeys(),
+      transaction.mark(this.#markerOf(writer)),
+      this.#readParts(writer, named),
+    ]);
+    return [index, triggered.length === 0 ? parts : await this.#readParts(writer, [...named, ...triggered])];
+  }
+
+  #readParts(
+    { node, transaction, writtenUses }: Participant,
+    keys: readonly CollectionKeys[],
+  ): Promise<TransactionPart[]> {
+    const [first] = writtenUses[0]?.written.values() ?? [];
+    const byCollection = Map.groupBy(
+      keys.filter(({ ids }) => ids.length > 0),
+      ({ collection }) => collection.name,
+    );
     return awaitAll(
-      writtenUses.map(async ({ collection, written: rows }) => {
-        const states = await transaction.readStates(collection, [...rows.keys()], this.#plan.deadline);
-        if (states?.size !== rows.size)
+      [...byCollection].map(async ([collection, lists]) => {
+        const ids = [...new Set(lists.flatMap((list) => list.ids))];
+        const states = await transaction.readStates(lists[0]!.collection, ids, this.#plan.deadline);
+        if (states?.size !== ids.length)
           throw aborted('node', `node ${node.name} cannot read the rows that the transaction has written`);
         return {
           node: node.name,
-          origin: [...rows.values()][0]!.dot.origin,
-          collection: collection.name,
-          shards: [...new Set([...rows.values()].map(({ shard }) => shard))],
+          origin: first!.dot.origin,
+          collection,
+          shards: [...new Set([...states.values()].map(({ shard }) => shard))],
           states: [...states.values()].map((state) => encodeState(state, node.name)),
         };
       }),

@@ -13,7 +13,7 @@ import { strongest, weakest } from '../../model/consistency.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { retry, until, type RetryPolicy } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { claimantOf, largeShare, Shares } from '../../platform/requests/shares.ts';
@@ -187,6 +187,8 @@ export class Coordinator {
   readonly #open = new Map<string, Open>();
   readonly #ended = new Map<string, Ended>();
   readonly #runs = new AdmissionQueue({ runningMax: runsAtOnce, share: largeShare, ...runsWaiting });
+  /** The collections of the runs whose triggers have counted. Later runs then need not be refused first. */
+  readonly #counting = new Set<string>();
   #isDraining = false;
   #isClosed = false;
 
@@ -309,26 +311,32 @@ export class Coordinator {
     const deadline = { ...options.deadline, ...(call.signal && { signal: call.signal }) };
     // A read-only transaction ignores its idempotency key, since it can simply run again. Storing its answer would let
     // a caller without the right to write fill the nodes.
-    const key =
-      operations.every(isRead) || call.idempotencyKey === undefined
-        ? null
-        : this.#keyOf(
-            call,
-            call.body ?? JSON.stringify(operations),
-            options.level,
-            await this.#collectionsOf(operations, deadline),
-          );
+    const isKeyed = !operations.every(isRead) && call.idempotencyKey !== undefined;
+    const collections = isKeyed ? await this.#collectionsOf(operations, deadline) : [];
+    const key = isKeyed
+      ? this.#keyOf(call, call.body ?? JSON.stringify(operations), options.level, collections)
+      : null;
     await this.#checkFence(options);
     const leave = await this.#runs.enter(call.signal, claimantOf(call.principal, tenant));
     const committed = await retry(() => {
       if (this.#isClosed) throw shuttingDown();
       const id = this.#newId(call.principal);
       const plan = { ...options, id, uuid: parseTransactionId(id).uuid, key };
+      const request = key === null ? null : idWithBody(key.request, key.bodyHash);
       const attempt = async (): Promise<Committed> => {
-        const whole = { request: key === null ? null : idWithBody(key.request, key.bodyHash) };
+        const mayCount = isKeyed && collections.every(({ name }) => this.#counting.has(name));
+        const whole = { request, mayCount };
         const transaction = new Transaction(this.#parts, { level: options.level, tenant, deadline, whole });
-        const results = await transaction.execute(operations, deadline);
-        return commit(this.#parts, transaction, { ...plan, results });
+        try {
+          const executed = { ...plan, results: await transaction.execute(operations, deadline) };
+          return await (mayCount
+            ? this.#commitAsAttempt(transaction, executed)
+            : commit(this.#parts, transaction, executed));
+        } catch (cause) {
+          if (!isKeyed || mayCount || !hasCode(cause, 'write_not_repeatable')) throw cause;
+          for (const { name } of collections) this.#counting.add(name);
+          return attempt();
+        }
       };
       const earlier = (of: KeyAtLevel) => findByKey(this.#parts.router.replicas, of, options.deadline);
       return this.#onceByKey(plan, earlier, () => this.#counted(attempt));
@@ -446,34 +454,45 @@ export class Coordinator {
       used.map(({ collection }) => collection),
     );
     const plan = { ...options, level, id, uuid: parseTransactionId(id).uuid, key };
-    const writers = writersOf(transaction, plan).map(({ node }) => node);
     clearTimer(open.timer);
     try {
       const committed = await this.#counted(async () => {
         open.ending.signal.throwIfAborted();
         await this.#checkFence(plan);
-        return this.#onceByKey(
-          plan,
-          (of) => attemptKey(this.#parts, { ...plan, key: of }, writers),
-          () => commit(this.#parts, transaction, plan),
-        );
+        return this.#commitAsAttempt(transaction, plan);
       });
       if (key !== null && committed.id !== id) this.#keep(id, { kind: 'repeat', key });
       else if (committed.rows.length === 0) this.#keep(id, { kind: 'empty', committed });
       return committed;
     } catch (cause) {
-      if (endOf(cause).kind === 'unknown') throw cause;
-      this.#keepAborted(id, cause);
+      if (endOf(cause).kind !== 'unknown') this.#keepAborted(id, cause);
+      throw cause;
+    } finally {
+      await transaction.end();
+      this.#close(open);
+    }
+  }
+
+  /** Commits only if no other try with the same idempotency key can commit (keys.ts). Ends the transaction. */
+  async #commitAsAttempt(transaction: Transaction, plan: CommitPlan): Promise<Committed> {
+    const { key } = plan;
+    const writers = writersOf(transaction, plan).map(({ node }) => node);
+    try {
+      return await this.#onceByKey(
+        plan,
+        (of) => attemptKey(this.#parts, { ...plan, key: of }, writers),
+        () => commit(this.#parts, transaction, plan),
+      );
+    } catch (cause) {
       // Record that this attempt has not committed. If storing the record fails, the next try asks the nodes of this
       // attempt for the outcome.
-      if (key !== null)
+      if (key !== null && endOf(cause).kind !== 'unknown')
         await abortAttempt(this.#parts.router, { ...plan, key, deadline: deadlineIn(abortWithinMs) }).catch(
           () => undefined,
         );
       throw cause;
     } finally {
       await transaction.end();
-      this.#close(open);
     }
   }
 

@@ -33,6 +33,14 @@ export const outcomeUnknown = (id: string, why: string): PgquorumError =>
     { extra: { transaction: id } },
   );
 
+export const patchContested = (id: string, collection: string, key: string): PgquorumError =>
+  new PgquorumError(
+    'patch_contested',
+    `vector ${JSON.stringify(key)} of ${collection} was also patched on another node, and that patch may win; ` +
+      `transaction ${id} is committed, so do not repeat it, but check its patched rows`,
+    { extra: { transaction: id, committed: true } },
+  );
+
 /** `why` says what the transaction does that needs two phases. */
 export const preparingDisabled = (why: string, nodes: readonly string[]): PgquorumError =>
   new PgquorumError(

@@ -8,6 +8,8 @@
  * `attempt` on a majority. This record names the nodes on which the transaction is about to commit. A later try on
  * other nodes commits only after a node of the attempt has confirmed that the attempt will never commit, by storing the
  * record `abort`. Tries that share a node wait for each other there (pgquorum.lock_request).
+ *
+ * A single request also needs an `attempt` if users' triggers count, because the increments of two tries would add up.
  */
 import { withFirst, type RoutedNode } from '../../cluster/nodes/index.ts';
 import type { TransactionKey } from '../../cluster/topology/index.ts';
@@ -22,7 +24,7 @@ import type { Replicas } from '../../replica/port.ts';
 import type { Router } from '../routing/router.ts';
 import { findRecords, isMajorityUp, replicateRecord, storeRecord } from '../writes/records.ts';
 import { aborted } from './errors.ts';
-import { commitContent, type Committed, type KeyAtLevel } from './outcome.ts';
+import { commitContent, isComplete, type Committed, type KeyAtLevel } from './outcome.ts';
 import type { TransactionReplicas } from './port.ts';
 import type { TransactionParts } from './transaction.ts';
 
@@ -46,15 +48,16 @@ const find = (replicas: Replicas, key: KeyAtLevel, deadline: Deadline): Promise<
   findRecords(replicas, key, {
     level: key.level,
     deadline,
-    isFinal: (record) => contentOf(record).length > 0,
+    isFinal: (record) => contentOf(record).some(isComplete),
   });
 
 /**
  * Returns the commit among the records, or null. A commit that a replicator has redone from the Raft log has a record
- * without an answer.
+ * without a complete answer.
  */
 function committedOf(records: readonly RequestRecord[], key: KeyAtLevel): Committed | null {
-  const [answered] = records.flatMap(contentOf);
+  const answers = records.flatMap(contentOf);
+  const answered = answers.find(isComplete) ?? answers[0];
   const record = records.find(({ kind }) => kind === 'commit');
   return answered ?? (record ? { id: record.name.split(' ')[0]!, level: null, rows: [], key } : null);
 }

@@ -55,10 +55,13 @@ export class MemoryNode {
   /** Gives a command to the Raft log, which may lose it. */
   readonly propose: (command: TransactionCommand) => void;
   log: LogState;
-  /** For each decision: when this node stored it, and when this node learned that it is finished. */
-  readonly times = new Map<string, { readonly storedMs: number; finishedMs?: number }>();
-  /** By `<uuid> <node of the part>`. `blocked` is a marker that is not committed, and a redo has no answer. */
-  readonly markers = new Map<string, 'blocked' | { readonly answer: string | null }>();
+  /** For each decision: when this node stored it, and at which index it learned that it is finished. */
+  readonly times = new Map<string, { readonly storedMs: number; finishedIndex?: number }>();
+  /** By `<uuid> <node of the part>`. `blocked` is a marker that is not committed. */
+  readonly markers = new Map<
+    string,
+    'blocked' | { readonly answer: string | null; readonly isRedo?: true }
+  >();
   /** The epochs of the transaction leases that the node has opened, by resource. */
   readonly opened = new Map<string, number>();
   readonly closedGates = new Set<string>();
@@ -74,7 +77,7 @@ export class MemoryNode {
     this.log = log;
     for (const { id, isFinished } of log.decisions) {
       if (!this.times.has(id)) this.times.set(id, { storedMs: monotonicMs() });
-      if (isFinished) this.times.get(id)!.finishedMs ??= monotonicMs();
+      if (isFinished) this.times.get(id)!.finishedIndex ??= log.decisionIndex;
     }
   }
 
@@ -155,7 +158,7 @@ export class MemoryNode {
 
   traceOf(id: string, node: string): Trace {
     const marker = this.markers.get(`${id} ${node}`);
-    if (typeof marker === 'object') return marker.answer === null ? 'redone' : 'committed';
+    if (typeof marker === 'object') return marker.isRedo ? 'redone' : 'committed';
     return node === this.store.name && this.prepared.some((transaction) => transaction.marker!.uuid === id)
       ? 'prepared'
       : 'none';
@@ -198,10 +201,20 @@ export class MemoryNode {
     const decision = this.decisionOf(part.id);
     if (decision === undefined) return null;
     const states = decision.parts.filter(({ node }) => node === part.node).flatMap(statesOf);
-    return { part, states, request: null, bodyHash: null, ...decision.key };
+    return {
+      part,
+      states,
+      request: null,
+      bodyHash: null,
+      redoAnswer: decision.redoAnswer ?? null,
+      ...decision.key,
+    };
   }
 
-  redo({ part, states, request, bodyHash }: WriteSet, shares: readonly Share[]): Promise<void> {
+  redo(
+    { part, states, request, bodyHash, redoAnswer = null }: WriteSet,
+    shares: readonly Share[],
+  ): Promise<void> {
     const own = states.filter((state) =>
       shares.some(
         ({ collection, shards }) => collection === state.collection && shards.includes(state.shard),
@@ -211,14 +224,14 @@ export class MemoryNode {
     return this.locking(names, redoLockMs, () => {
       for (const state of own) this.store.merge(state);
       if (this.traceOf(part.id, part.node) === 'none')
-        this.markers.set(`${part.id} ${part.node}`, { answer: null });
+        this.markers.set(`${part.id} ${part.node}`, { answer: redoAnswer, isRedo: true });
       if (request !== null)
         this.store.keep({
           request,
           bodyHash: bodyHash!,
           kind: 'commit',
           name: `${part.id} redo`,
-          content: null,
+          content: redoAnswer,
           atMs: null,
         });
     });

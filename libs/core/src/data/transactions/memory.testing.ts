@@ -20,9 +20,10 @@ import {
   transactionGroup,
 } from '../../collections/writers.ts';
 import type { WriteChange } from '../../model/changes/change.ts';
-import { dotText } from '../../model/clocks/dot.ts';
+import { dotText, type HlcValue } from '../../model/clocks/dot.ts';
+import { hlcMs } from '../../model/clocks/hlc.ts';
 import type { Operations } from '../../model/crdt/operation.ts';
-import type { Epoch, ShardNumber } from '../../model/versioning/version.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { monotonicMs, randomId, setTimer } from '../../platform/runtime.ts';
@@ -31,7 +32,7 @@ import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import type { ExpectedTopology } from '../../replica/expected-topology.ts';
 import { versionMismatch } from '../../replica/if-match.ts';
-import { keyName, type Row } from '../../replica/memory-store.testing.ts';
+import { keyName, type Row, withGeneration } from '../../replica/memory-store.testing.ts';
 import {
   assertTopology,
   columnsOf,
@@ -172,16 +173,15 @@ function holdingsOf(node: MemoryNode, ids: readonly string[]): Holdings {
   };
 }
 
-function decisionsOf(node: MemoryNode, { afterIndex, finishedForMs, reached }: WantedDecisions): Decided[] {
+function decisionsOf(node: MemoryNode, { afterIndex, expiredIndex, reached }: WantedDecisions): Decided[] {
   const all = node.log.decisions.map((decision): Decided => {
     const { id, index } = decision;
-    const { storedMs, finishedMs } = node.times.get(id)!;
-    const sinceMs = finishedMs === undefined ? null : monotonicMs() - finishedMs;
-    return { id, index, ageMs: monotonicMs() - storedMs, finishedForMs: sinceMs, parts: partsOf(decision) };
+    const { storedMs, finishedIndex = null } = node.times.get(id)!;
+    return { id, index, ageMs: monotonicMs() - storedMs, finishedIndex, parts: partsOf(decision) };
   });
   const isDue = (decision: Decided): boolean =>
-    decision.finishedForMs === null ||
-    (decision.finishedForMs >= finishedForMs && decision.parts.every((part) => reached.includes(part.node)));
+    decision.finishedIndex === null ||
+    (decision.finishedIndex <= expiredIndex && decision.parts.every((part) => reached.includes(part.node)));
   return all.filter((decision) => decision.index > afterIndex && isDue(decision)).slice(0, decisionsPerPage);
 }
 
@@ -201,6 +201,8 @@ class MemoryTransaction implements NodeTransaction {
   /** Undefined until the first call has reached the node. */
   #server: ServerTransaction | undefined;
   #hasFailed = false;
+  #timestampMs = Infinity;
+  #notBeforeMs = 0;
   #last: Promise<unknown> = Promise.resolve();
 
   constructor(node: MemoryNode, link: Link, limits: TransactionLimits, signal: AbortSignal) {
@@ -312,6 +314,21 @@ class MemoryTransaction implements NodeTransaction {
     });
   }
 
+  useTimestamp(hlc: HlcValue): Promise<unknown> {
+    return this.#run(() => (this.#timestampMs = hlcMs(hlc)));
+  }
+
+  raiseTimestamp(notBeforeMs: number): Promise<unknown> {
+    return this.#run(() => (this.#notBeforeMs = notBeforeMs));
+  }
+
+  /** Writes a row with the timestamp of the transaction. */
+  #write(collection: CollectionRow, item: KeyItem, row: Row): WriteChange {
+    const { store } = this.#node;
+    this.#timestampMs = Math.min(this.#timestampMs, store.nowMs);
+    return store.write(collection, item, row, this.#request, Math.max(this.#timestampMs, this.#notBeforeMs));
+  }
+
   upsert(collection: CollectionRow, items: readonly WriteItem[], onlyNew: boolean): Promise<WrittenKey[]> {
     return this.#writeRows(collection, items, ({ metadata }, old) =>
       onlyNew && old !== null ? undefined : (metadata ?? old ?? '{}'),
@@ -338,7 +355,7 @@ class MemoryTransaction implements NodeTransaction {
       if (row === undefined) return [{ id, ...columnsOf(winner!.version), own: false, deleted: false }];
       if (old === null && row === null) return [];
       server.written.set(keyName(name, id), { id, shard, collection: name });
-      const { version } = store.write(collection, item, row, this.#request);
+      const { version } = this.#write(collection, item, row);
       return [{ id, ...columnsOf(version), own: true, deleted: row === null }];
     };
     const ids = items.map(({ id }) => id);
@@ -359,7 +376,7 @@ class MemoryTransaction implements NodeTransaction {
       if (ifMatch !== null && ifMatch !== dotText(winner.version.dot))
         throw versionMismatch(columnsOf(winner.version));
       server.written.set(keyName(name, id), { id, shard, collection: name });
-      if (patchesRow(item)) store.write(collection, item, patchedRow(winner.row, metadata), this.#request);
+      if (patchesRow(item)) this.#write(collection, item, patchedRow(winner.row, metadata));
       const dot =
         operations === null
           ? null
@@ -382,6 +399,10 @@ class MemoryTransaction implements NodeTransaction {
       collection,
       ids.map((id) => ({ id })),
     );
+  }
+
+  readTriggeredKeys(): Promise<never[]> {
+    return Promise.resolve([]);
   }
 
   readStates(
@@ -432,13 +453,9 @@ class MemoryTransaction implements NodeTransaction {
         'transaction_unsettled',
         'the key is taken, the transaction has ended, or the node is not confirmed',
       );
-    for (const { collection, ids, epoch } of epochs)
-      for (const name of ids.map((id) => keyName(collection.name, id))) {
-        const key = server.keys.get(name)!;
-        const { version, row } = key.winner!;
-        if (version.epoch < epoch)
-          server.keys.set(name, { ...key, winner: { row, version: { ...version, epoch: epoch as Epoch } } });
-      }
+    for (const { collection, ids, generation } of epochs)
+      for (const name of ids.map((id) => keyName(collection.name, id)))
+        server.keys.set(name, withGeneration(server.keys.get(name)!, generation));
     server.marker = { uuid, answer };
     server.record = record && {
       request: record.request,

@@ -3,14 +3,15 @@ import type pg from 'pg';
 import type { Node } from '../../cluster/nodes/index.pg.ts';
 import { markersKeptMs, type Ending } from '../../cluster/transactions/index.ts';
 import { endPrepared, prepare } from '../../cluster/transactions/index.pg.ts';
-import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { sentAs, tableNameOf, type CollectionTable } from '../../collections/definition.ts';
-import { inVersions } from '../../collections/key-sql.ts';
-import { hasAnyIdSql, hasIdSql } from '../../collections/row-address.ts';
-import { versionTable } from '../../collections/trigger.ts';
+import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { mergesColumns } from '../../collections/conflict-rules.ts';
+import { sentAs, tableNameOf } from '../../collections/definition.ts';
+import { hasIdSql } from '../../collections/row-address.ts';
 import { lockRowsStatement, statement } from '../../collections/write-statements.ts';
 import { transactionGroup } from '../../collections/writers.ts';
 import type { WriteChange } from '../../model/changes/change.ts';
+import type { HlcValue } from '../../model/clocks/dot.ts';
+import { hlcFromMs } from '../../model/clocks/hlc.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { textArray } from '../../postgres/binary-array.ts';
@@ -29,6 +30,7 @@ import {
   beginWrite,
   byBytes,
   deleteItems,
+  raiseEpochs,
   run,
   upsertItems,
   type TransactionOptions,
@@ -46,13 +48,22 @@ import { changeRows } from '../rows/changer.pg.ts';
 import { indexesFor, readPage, type Page, type PageWanted } from '../rows/page.pg.ts';
 import { rowFilterSql } from '../search/filter-sql.ts';
 import type { Filter } from '../search/filter.ts';
-import type { HeldLease, Marker, NodeTransaction, RowsWanted, TransactionLimits } from './port.ts';
+import type {
+  HeldLease,
+  Marker,
+  NodeTransaction,
+  RowsWanted,
+  TransactionLimits,
+  CollectionKeys,
+} from './port.ts';
 import type { HeldSession } from './session.pg.ts';
 
 const settledStatement = statement('select pgquorum.check_settled($1, $2, $3)');
 const gatesStatement = statement('select pgquorum.pass_gates($1, $2)');
 const markStatement = statement('select pgquorum.mark_transaction($1, $2, $3, $4, $5)::float8 as index');
 const recordStatement = statement('select pgquorum.record_commit($1, $2, $3, $4, $5)');
+const timestampStatement = statement(`select set_config('pgquorum.transaction_hlc', $1, true)`);
+const leastTimestampStatement = statement(`select set_config('pgquorum.least_hlc', $1, true)`);
 const pingStatement = statement('select');
 const idleLimitStatement = statement(`select set_config('idle_in_transaction_session_timeout', $1, true)`);
 /**
@@ -61,17 +72,6 @@ const idleLimitStatement = statement(`select set_config('idle_in_transaction_ses
  */
 const idleSlackMs = 1000;
 const findPageRows = 1000;
-
-/**
- * Raises the epoch of the versions that this transaction has written. Skips a collection that has become leased
- * meanwhile, because its trigger has set the epoch itself.
- */
-const epochStatement = (table: CollectionTable) =>
-  statement(
-    `update ${versionTable(table)} v set epoch = $2 where ${hasAnyIdSql(inVersions(table), 'v')} and v.epoch < $2
-      and v.xmin = pg_current_xact_id()::xid
-      and not exists (select from pgquorum.collection c where c.name = $3 and c.definition ->> 'writes' = 'leased')`,
-  );
 
 /**
  * Whether `max_prepared_transactions` is above 0. Changing it needs a server restart, so it is read once for each
@@ -137,7 +137,10 @@ export class PostgresTransaction implements NodeTransaction {
     const hasOneWriter = writers !== undefined || definition.replicationFactor === 1;
     const begun =
       this.#state === 'new'
-        ? beginWrite({ ...this.#options(collection), ...this.#limits }, this.#limits.request ?? '')
+        ? beginWrite(
+            { ...this.#options(collection), ...this.#limits, listsTriggered: true },
+            this.#limits.request ?? '',
+          )
         : this.#shortenIdleLimit();
     this.#state = 'open';
     return awaitAll([
@@ -165,6 +168,14 @@ export class PostgresTransaction implements NodeTransaction {
     ]);
   }
 
+  useTimestamp(hlc: HlcValue): Promise<unknown> {
+    return run(this.#client, timestampStatement, [String(hlc)]);
+  }
+
+  raiseTimestamp(notBeforeMs: number): Promise<unknown> {
+    return run(this.#client, leastTimestampStatement, [String(hlcFromMs(notBeforeMs))]);
+  }
+
   async upsert(
     collection: CollectionRow,
     items: readonly WriteItem[],
@@ -179,8 +190,9 @@ export class PostgresTransaction implements NodeTransaction {
   }
 
   patch(collection: CollectionRow, item: PatchItem, request: RequestIdentity): Promise<WrittenPatch> {
-    const { vectorType } = collection.definition;
-    return patchOne({ ...this.#options(collection), vectorType }, { request, item });
+    const { vectorType, conflicts } = collection.definition;
+    const options = { ...this.#options(collection), vectorType, mergesColumns: mergesColumns(conflicts) };
+    return patchOne(options, { request, item });
   }
 
   delete(collection: CollectionRow, items: readonly KeyItem[]): Promise<readonly WrittenKey[]> {
@@ -210,6 +222,26 @@ export class PostgresTransaction implements NodeTransaction {
       ]);
       if ([...rows.values()].filter(({ present }) => present).length === again.rowCount) return rows;
     }
+  }
+
+  async readTriggeredKeys(): Promise<CollectionKeys[]> {
+    const client = this.#client;
+    const [, , { rows }] = await awaitAll([
+      run(client, statement('set constraints all immediate'), []),
+      run(client, statement('set constraints all deferred'), []),
+      run<{ lines: string }>(client, statement(`select current_setting('pgquorum.triggered') as lines`), []),
+    ]);
+    const lines = rows[0]!.lines
+      .split('\n')
+      .slice(1)
+      .map((line) => JSON.parse(line) as [collection: string, ids: string[]]);
+    return awaitAll(
+      [...Map.groupBy(lines, ([name]) => name)].map(async ([name, linesOfCollection]) => ({
+        // The write has locked the table, so the collection still exists.
+        collection: (await readCollection(client, name))!,
+        ids: linesOfCollection.flatMap(([, ids]) => ids),
+      })),
+    );
   }
 
   readStates(
@@ -263,8 +295,8 @@ export class PostgresTransaction implements NodeTransaction {
     const client = this.#client;
     const [, , , { rows }] = await awaitAll([
       awaitAll(
-        epochs.map(({ collection: { table, name }, ids, epoch }) =>
-          run(client, epochStatement(table), [textArray(ids), String(epoch), name]),
+        epochs.map(({ collection, ids, generation }) =>
+          raiseEpochs(this.#options(collection), ids, generation),
         ),
       ),
       fence && assertTopology(client, { kind: 'lease', ...fence }),

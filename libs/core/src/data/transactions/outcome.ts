@@ -10,17 +10,18 @@ import { shardOf } from '../../model/placement/partitioning.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { hasRetryCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
-import { wallClockMs } from '../../platform/runtime.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import { deadlineIn, remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import type { CommittedWrite, LevelOptions } from '../writes/acknowledgement.ts';
+import { PatchVotes } from '../writes/patch-votes.ts';
 import { tokenText } from '../../replica/token.ts';
 import { tokenOfWrites } from '../writes/write-token.ts';
-import { outcomeUnknown } from './errors.ts';
+import { outcomeUnknown, patchContested } from './errors.ts';
 import type { CommittedRows, OperationResult } from './operations.ts';
-import { levelOf, type TransactionParts } from './transaction.ts';
+import type { ClaimedPatch } from './patch-claims.ts';
+import { hasSeveralReplicas, levelOf, type TransactionParts } from './transaction.ts';
 import type { TransactionReplica } from './port.ts';
 
 /** An idempotency key, with the level that its record must reach. */
@@ -31,6 +32,7 @@ export interface Committed {
   /** The level that the transaction has asked for. */
   readonly level: Consistency | null;
   readonly rows: readonly CommittedRows[];
+  readonly patches?: readonly ClaimedPatch[];
   readonly key?: KeyAtLevel;
   readonly results?: readonly OperationResult[] | undefined;
   readonly hasTwoPhases?: true;
@@ -41,6 +43,9 @@ export interface Committed {
 /** Serializes a commit for its markers, and for the record of its idempotency key. */
 export const commitContent = (committed: Committed): string =>
   JSON.stringify({ ...committed, visibleOn: undefined });
+
+/** False for the answer that a redo from the Raft log stores. It has only the patches. */
+export const isComplete = ({ rows, patches }: Committed): boolean => rows.length > 0 || patches === undefined;
 
 export interface CommitAnswer {
   readonly id: string;
@@ -83,9 +88,9 @@ export async function findCommitted(
   const found = await askAll(parts, deadline, (replica, within) => replica.readMarkers(uuid, within));
   const answers = found.flatMap((nodeAnswers) => nodeAnswers ?? []);
   if (answers.length === 0) return null;
-  // If a replicator has redone the commit from the Raft log, the marker has no answer.
-  const answer = answers.find((candidate) => candidate !== null);
-  return answer === undefined ? { id: uuid, level: null, rows: [] } : (parseLossless(answer) as Committed);
+  // If a replicator has redone a commit without patches, the marker has no answer.
+  const commits = answers.flatMap((answer) => (answer === null ? [] : (parseLossless(answer) as Committed)));
+  return commits.find(isComplete) ?? commits[0] ?? { id: uuid, level: null, rows: [] };
 }
 
 /** The clock of the gateway that began a transaction may be ahead by this much. */
@@ -104,7 +109,7 @@ export async function settleOutcome(
   let notKnown: unknown;
   const settle = async (): Promise<Committed | 'never' | null> => {
     const asked = parts.router.nodes.all.map(({ name }) => name);
-    const query = { uuid, asked, ageMs: wallClockMs() - beganMs + aheadMs };
+    const query = { uuid, asked, notBeforeMs: beganMs - aheadMs };
     const findings = await askAll(parts, deadline, (replica, within) => replica.block(query, within));
     const isCommitted = findings.includes('committed');
     const found = isCommitted ? await findCommitted(parts, uuid, deadline) : null;
@@ -147,24 +152,26 @@ export interface AcknowledgeOptions extends Pick<LevelOptions, 'onTimeout'> {
 /**
  * Waits until enough replicas have the rows. The rows must arrive through the change log: only the log delivers a
  * transaction atomically, and after the transactions on which it builds.
+ *
+ * Its patches also need the votes of a majority. An outvoted patch is reported, but neither sealed nor written again:
+ * such a write would hold no locks, and could replace the rows of later transactions.
  */
 export async function acknowledge(
   parts: TransactionParts,
   committed: Committed,
   options: AcknowledgeOptions,
 ): Promise<CommitAnswer> {
-  const { id, rows } = committed;
+  const { id, rows, patches = [] } = committed;
   const nodes = [...new Set(rows.map(({ node }) => node))];
   const level = options.level ?? committed.level ?? undefined;
   const reached = await Promise.all(
-    [...Map.groupBy(rows, ({ collection }) => collection)].map(async ([name, collectionRows]) => {
-      const ofCollection = { ...committed, rows: collectionRows };
-      // With two phases, the Raft log has already checked the leases.
-      return acknowledgeIn(parts, name, ofCollection, {
-        ...options,
-        level,
-        checksLeases: committed.hasTwoPhases !== true,
-      }).catch((cause: unknown) => {
+    [...new Set([...rows, ...patches].map(({ collection }) => collection))].map(async (name) => {
+      const ofCollection = {
+        ...committed,
+        rows: rows.filter(({ collection }) => collection === name),
+        patches: patches.filter(({ collection }) => collection === name),
+      };
+      return acknowledgeIn(parts, name, ofCollection, { ...options, level }).catch((cause: unknown) => {
         if (!hasRetryCode(cause) || 'transaction' in cause.extra) throw cause;
         throw cause.code === 'write_outcome_unknown'
           ? outcomeUnknown(id, cause.detail)
@@ -183,16 +190,15 @@ export async function acknowledge(
 async function acknowledgeIn(
   { router, replicator, settings }: TransactionParts,
   name: string,
-  { id, rows, level: committedLevel, hasTwoPhases, visibleOn = [] }: Committed,
-  options: AcknowledgeOptions & { readonly checksLeases: boolean },
+  { id, rows, patches = [], level: committedLevel, hasTwoPhases, visibleOn = [] }: Committed,
+  options: AcknowledgeOptions,
 ): Promise<{ name: string; level: Consistency; token: string | null }> {
-  const { deadline, onTimeout, checksLeases } = options;
+  const { deadline, onTimeout } = options;
   const collection = await router.directory.get(name, deadline);
   const level = levelOf(collection, options.level, settings);
   // Only two phases keep a transaction whole when the writer of a shard fails (commit.ts). Waiting cannot replace them.
   const isRaised = level !== 'one' && levelOf(collection, committedLevel ?? undefined, settings) === 'one';
-  const hasSeveralReplicas = (collection.definition.replicationFactor ?? router.nodes.all.length) > 1;
-  if (isRaised && !hasTwoPhases && collection.writers !== undefined && hasSeveralReplicas)
+  if (isRaised && !hasTwoPhases && collection.writers !== undefined && hasSeveralReplicas(collection, router))
     throw new PgquorumError(
       'not_supported',
       `transaction ${id} is committed at consistency=one, which cannot be raised afterwards in the leased ` +
@@ -215,9 +221,16 @@ async function acknowledgeIn(
       };
     }),
   );
+  const votes = new PatchVotes(
+    { router, collection, deadline, request: { id: id.split('.')[0]! } },
+    patches,
+    'transaction',
+  );
+  if (level !== 'one') votes.askEarly();
   const [acknowledged, token] = await Promise.all([
-    replicator.awaitLog(context, writes, { checksLeases }),
-    tokenOfWrites(context, writes, router.replicas),
+    // With two phases, the Raft log has already checked the leases.
+    replicator.awaitLog(context, writes, { checksLeases: !hasTwoPhases }),
+    writes.length === 0 ? null : tokenOfWrites(context, writes, router.replicas),
   ]);
   const all = [...acknowledged.values()];
   const refusal = all.find((acknowledgement) => acknowledgement.refusal !== undefined)?.refusal;
@@ -228,5 +241,19 @@ async function acknowledgeIn(
       id,
       `fewer than the ${late.required} replicas that consistency=${level} needs had it in time`,
     );
-  return { name, level: weakest(all.map(({ reached }) => reached))!, token: tokenText(token) };
+  const answer = {
+    name,
+    level: weakest(all.map(({ reached }) => reached)) ?? level,
+    token: tokenText(token),
+  };
+  if (answer.level === 'one') return answer;
+
+  const patched = patches.map((patch) => patch.id);
+  await votes.collect(patched, acknowledged);
+  const outvoted = patched.find((key) => votes.verdictOf(key) === 'outvoted');
+  if (outvoted !== undefined) throw patchContested(id, name, outvoted);
+  if (patched.every((key) => votes.verdictOf(key) === 'safe')) return answer;
+  if (onTimeout === 'fail')
+    throw notYetReached(id, 'too few replicas have confirmed in time that its patches stay');
+  return { ...answer, level: 'one' };
 }

@@ -4,9 +4,8 @@
  */
 import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { versionEpoch } from '../../collections/epoch.ts';
 import { transactionShard } from '../../collections/writers.ts';
-import type { Dot } from '../../model/clocks/dot.ts';
+import type { Dot, HlcValue } from '../../model/clocks/dot.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -26,6 +25,7 @@ import type { Filter } from '../search/filter.ts';
 import { aborted } from './errors.ts';
 import type { Holder } from './lease-holders.ts';
 import type { Condition } from './operations.ts';
+import type { PatchClaims } from './patch-claims.ts';
 import type { Marker, NodeTransaction } from './port.ts';
 
 /** What the transaction has locked and written in one collection on this node. */
@@ -53,13 +53,18 @@ export type Versioned = VersionColumns & { readonly id: string };
 export class Participant {
   readonly node: RoutedNode;
   readonly transaction: NodeTransaction;
+  readonly claims: PatchClaims;
   readonly uses = new Map<string, Use>();
   /** The resources of the transaction leases that the node has confirmed. */
   readonly #leases = new Set<string>();
+  /** The hlc of the transaction's first row, once this node knows it. */
+  #timestamp: HlcValue | undefined;
+  #notBeforeMs = 0;
 
-  constructor(node: RoutedNode, transaction: NodeTransaction) {
+  constructor(node: RoutedNode, transaction: NodeTransaction, claims: PatchClaims) {
     this.node = node;
     this.transaction = transaction;
+    this.claims = claims;
   }
 
   get writtenUses(): Use[] {
@@ -127,20 +132,42 @@ export class Participant {
   }
 
   /**
+   * Takes the timestamp of a node on which the transaction has already written, so that all its rows win or lose
+   * together. As with `enter`, the caller need not await the result.
+   */
+  shareTimestamp(participants: readonly Participant[]): Promise<unknown> | undefined {
+    if (this.#timestamp !== undefined) return undefined;
+    this.#timestamp = participants
+      .map((participant) => participant.#timestamp)
+      .find((hlc) => hlc !== undefined);
+    return this.#timestamp === undefined ? undefined : this.transaction.useTimestamp(this.#timestamp);
+  }
+
+  /** Gives the following writes a timestamp that all claims allow. The caller need not await the result. */
+  raiseTimestamp(participants: readonly Participant[]): Promise<unknown> | undefined {
+    const notBeforeMs = Math.max(...participants.map(({ claims }) => claims.notBeforeMs));
+    if (notBeforeMs <= this.#notBeforeMs) return undefined;
+    this.#notBeforeMs = notBeforeMs;
+    return this.transaction.raiseTimestamp(notBeforeMs);
+  }
+
+  /**
    * The epochs to give the written rows. They come from the writer generation of the transaction lease. So the rows win
-   * against a commit of an earlier holder that arrives late, whatever the clocks say. Two phases do not ensure that: a
-   * majority may have the commit without this node, and an upsert does not compare versions with a majority.
+   * against a write of an earlier holder that arrives late, whatever the clocks say. A claim may name a higher one.
    */
   get epochs(): Marker['epochs'] {
     return this.writtenUses.flatMap(({ collection, holders, written }) => {
-      const rows = [...written].filter(([, { shard, hasNewVersion }]) => hasNewVersion && holders.has(shard));
-      return [...Map.groupBy(rows, ([, { shard }]) => holders.get(shard)!.generation.number)].map(
-        ([generation, group]) => ({
-          collection,
-          ids: group.map(([id]) => id),
-          epoch: versionEpoch(collection.epoch, generation),
-        }),
+      const byGeneration = Map.groupBy(
+        [...written].filter(([, { hasNewVersion }]) => hasNewVersion),
+        ([id, { shard }]) =>
+          this.claims.generationOf(collection, id) ?? holders.get(shard)?.generation.number ?? 0,
       );
+      byGeneration.delete(0);
+      return [...byGeneration].map(([generation, rows]) => ({
+        collection,
+        ids: rows.map(([id]) => id),
+        generation,
+      }));
     });
   }
 
@@ -164,6 +191,7 @@ export class Participant {
     const { written } = this.#useOf(collection);
     const hasNewVersion = patchesRow(item) || written.get(item.id)?.hasNewVersion === true;
     written.set(item.id, { shard: item.shard, dot: dotOf(operation ?? version), hasNewVersion });
+    if (hasNewVersion) this.#timestamp ??= BigInt(version.hlc) as HlcValue;
     return [{ ...version, id: item.id }];
   }
 
@@ -219,12 +247,14 @@ export class Participant {
   #record(collection: CollectionRow, rows: readonly WrittenKey[]): Versioned[] {
     const { written } = this.#useOf(collection);
     // A trigger of the table may have skipped a write that would change nothing.
-    for (const row of rows.filter(({ own }) => own))
+    for (const row of rows.filter(({ own }) => own)) {
+      this.#timestamp ??= BigInt(row.hlc) as HlcValue;
       written.set(row.id, {
         shard: shardOf(row.id, collection.definition),
         dot: dotOf(row),
         hasNewVersion: true,
       });
+    }
     return [...rows];
   }
 }

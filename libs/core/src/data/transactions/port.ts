@@ -11,7 +11,7 @@ import type { Fence, Lease, TransactionKey } from '../../cluster/topology/index.
 import type { DecisionReplicas, Ending } from '../../cluster/transactions/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { RequestRecord, WriteChange } from '../../model/changes/change.ts';
-import type { NodeNumber } from '../../model/clocks/dot.ts';
+import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
@@ -44,8 +44,8 @@ export interface TransactionReplica {
   /** The transaction leases of the collection, as this node knows them. */
   readLeases(collection: CollectionRow, deadline: Deadline): Promise<LeaseReport>;
   /**
-   * Returns `Marker.answer` for each part of the transaction that the node has committed. The answer is null for a part
-   * that a replicator has redone from the Raft log.
+   * Returns `Marker.answer` for each part of the transaction that the node has committed. For a part that a replicator
+   * has redone from the Raft log, it is the `redoAnswer` of the decision, or null.
    */
   readMarkers(uuid: string, deadline: Deadline): Promise<(string | null)[]>;
   /** Returns what the node knows of a transaction. Afterwards the transaction can no longer begin to commit there. */
@@ -87,6 +87,11 @@ export interface NodeTransaction {
     leases: readonly HeldLease[],
   ): Promise<unknown>;
 
+  /** Gives the following writes this timestamp, unless the node's clock is behind it. */
+  useTimestamp(hlc: HlcValue): Promise<unknown>;
+  /** Gives the following writes at least this timestamp, even if the node's clock is behind it. */
+  raiseTimestamp(notBeforeMs: number): Promise<unknown>;
+
   /** With `onlyNew`, an existing row is not replaced, and its key is returned with `own: false`. */
   upsert(
     collection: CollectionRow,
@@ -102,6 +107,8 @@ export interface NodeTransaction {
   read(collection: CollectionRow, ids: readonly string[]): Promise<ReadonlyMap<string, StoredRow>>;
   /** Locks the keys, with or without a row, and reads them. */
   lock(collection: CollectionRow, ids: readonly string[]): Promise<ReadonlyMap<string, StoredRow>>;
+  /** Runs the deferred triggers, and returns the keys that users' triggers have written. */
+  readTriggeredKeys(): Promise<CollectionKeys[]>;
   /** The states of keys that the transaction has written. Null if the identity of the node is not confirmed. */
   readStates(
     collection: CollectionRow,
@@ -140,6 +147,8 @@ export interface TransactionLimits {
   readonly lockTimeoutMs: number;
   /** The request id that is stored in the versions of the written rows. Null without an idempotency key. */
   readonly request: string | null;
+  /** With a request id, the node refuses triggers that count unless this is true (keys.ts). */
+  readonly mayCount?: boolean | undefined;
 }
 
 /**
@@ -175,11 +184,11 @@ export interface Marker {
    * the record `abort` of this transaction.
    */
   readonly record: (TransactionKey & { readonly content: string; readonly hasTwoPhases: boolean }) | null;
-  /** The versions of these written keys get at least this epoch. */
+  /** The versions of these written keys get at least the epoch of this writer generation. */
   readonly epochs: readonly {
     readonly collection: CollectionRow;
     readonly ids: readonly string[];
-    readonly epoch: bigint;
+    readonly generation: number;
   }[];
 }
 
@@ -194,8 +203,8 @@ export interface LeaseReport {
 
 export interface OutcomeQuery {
   readonly uuid: string;
-  /** The transaction began at most this long ago. */
-  readonly ageMs: number;
+  /** The transaction did not begin before this time. */
+  readonly notBeforeMs: number;
   /** The names of all nodes that are asked. */
   readonly asked: readonly string[];
 }
@@ -206,3 +215,9 @@ export interface OutcomeQuery {
  * - `lost`: the transaction has not committed on this node, but a database that could have committed it is gone.
  */
 export type Finding = 'committed' | 'aborted' | 'open' | 'lost' | 'never';
+
+export interface CollectionKeys {
+  readonly collection: CollectionRow;
+  /** A key may occur several times. */
+  readonly ids: readonly string[];
+}

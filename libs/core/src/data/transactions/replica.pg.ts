@@ -89,7 +89,8 @@ async function requestLeases(nodes: readonly Node[], group: string): Promise<voi
 }
 
 const markersStatement = statement(
-  'select m.answer from pgquorum.transaction_marker m where m.id = $1 and m.is_committed',
+  `select coalesce(m.answer, m.redo_answer) as answer from pgquorum.transaction_marker m
+    where m.id = $1 and m.is_committed`,
 );
 
 async function readMarkers(client: pg.PoolClient, uuid: string): Promise<(string | null)[]> {
@@ -114,7 +115,7 @@ const blockSql = `insert into pgquorum.transaction_marker (id, node, is_committe
 const absenceSql = `select case
     when not ${confirmedSql} or exists (select from pgquorum.member m where not m.retired and m.name <> all ($1))
       then 'open'
-    when exists (select from pgquorum.member m where m.lost_at > clock_timestamp() - $2::float8 * interval '1 ms')
+    when exists (select from pgquorum.member m where m.lost_at > to_timestamp($2::float8 / 1000))
       then 'lost'
     else 'never' end as finding
   from pgquorum.node n`;
@@ -122,7 +123,7 @@ const absenceSql = `select case
 async function blockOn(
   client: pg.PoolClient,
   node: Node,
-  { uuid, ageMs, asked }: OutcomeQuery,
+  { uuid, notBeforeMs, asked }: OutcomeQuery,
 ): Promise<Finding> {
   const find = async () =>
     (await client.query<{ finding: Finding | null; isPrepared: boolean }>(findingSql, [uuid])).rows[0]!;
@@ -136,7 +137,7 @@ async function blockOn(
     if (hasCondition(cause, 'lock_not_available')) return 'open';
     throw cause;
   }
-  const { rows } = await client.query<{ finding: Finding }>(absenceSql, [asked, ageMs]);
+  const { rows } = await client.query<{ finding: Finding }>(absenceSql, [asked, notBeforeMs]);
   return (await find()).finding ?? rows[0]!.finding;
 }
 

@@ -29,7 +29,7 @@ import type { Router } from '../routing/router.ts';
 import type { Filter } from '../search/filter.ts';
 import type { LevelContext } from '../writes/acknowledgement.ts';
 import { catchUpAll, keysBehind, needsCatchUp } from '../writes/catch-up.ts';
-import type { KeyItem, RequestIdentity } from '../../replica/writes.ts';
+import { patchesRow, type KeyItem, type RequestIdentity } from '../../replica/writes.ts';
 import type { QuorumReplicator } from '../writes/quorum-replicator.ts';
 import type { NodeChooser, ShardOf } from './choose-nodes.ts';
 import { aborted, abortReasonOf, failureOf, preparingDisabled } from './errors.ts';
@@ -46,6 +46,7 @@ import {
   type TransactionVector,
 } from './operations.ts';
 import { Participant, type Versioned } from './participant.ts';
+import { PatchClaims } from './patch-claims.ts';
 import type { TransactionReplicas } from './port.ts';
 
 export type TransactionSettings = Pick<
@@ -75,7 +76,7 @@ export interface TransactionPlan {
   /** The end of the whole transaction. */
   readonly deadline: Deadline;
   /** Set if the transaction is sent in a single request. `request` is null without an idempotency key. */
-  readonly whole?: { readonly request: string | null };
+  readonly whole?: { readonly request: string | null; readonly mayCount?: boolean };
 }
 
 /** One node's share of an operation. */
@@ -90,11 +91,17 @@ const rowBytes = 200;
 
 const placeOf = ({ collection, shard }: ShardOf): string => `${collection.name} ${shard}`;
 
+const inShards = <T extends KeyItem>(items: readonly T[], shards: readonly ShardNumber[]): T[] =>
+  items.filter(({ shard }) => shards.includes(shard));
+
 export const levelOf = (
   { definition }: CollectionRow,
   level: Consistency | undefined,
   settings: TransactionSettings,
 ) => level ?? definition.consistency ?? settings.consistencyLevel;
+
+export const hasSeveralReplicas = ({ definition }: CollectionRow, { nodes }: Router): boolean =>
+  (definition.replicationFactor ?? nodes.all.length) > 1;
 
 /** The most that one request may read, in bytes of text. Parsing and serializing the rows blocks all other requests. */
 const readBytesMax = 8 * 1024 * 1024;
@@ -150,7 +157,9 @@ export class Transaction {
         where.at = undefined;
         const steps = await this.#assign(operations, deadline);
         const results = operations.map(({ kind }): OperationResult => emptyResult(kind));
-        for (const node of this.#parts.chooser.inOrder(steps.keys()))
+        for (const node of this.#parts.chooser.inOrder(steps.keys())) {
+          Object.assign(where, { at: undefined, node: node.name, collection: undefined });
+          await this.#catchUpSteps(node, steps.get(node)!, deadline);
           for (const step of steps.get(node)!) {
             Object.assign(where, {
               at: step.at,
@@ -159,6 +168,7 @@ export class Transaction {
             });
             results[step.at] = joined(results[step.at]!, await this.#run(node, step, deadline));
           }
+        }
         return results.map((result, at) => inGivenOrder(result, operations[at]!));
       });
     } catch (cause) {
@@ -359,6 +369,7 @@ export class Transaction {
               `node ${node.name}`,
           );
         await participant.useLeases(collection, holders);
+        await participant.claims.renew(this.#context(collection, deadline), items);
         if (
           (await keysBehind(this.#parts.router, this.#context(collection, deadline), node, items)).length > 0
         )
@@ -372,9 +383,11 @@ export class Transaction {
       timeoutMs: remainingMs(this.#plan.deadline),
       lockTimeoutMs: this.#lockTimeoutMs,
       request: this.#plan.whole?.request ?? null,
+      mayCount: this.#plan.whole?.mayCount,
     };
     const transaction = await this.#parts.replicas.of(node).begin(limits, this.#cut.signal);
-    this.#participants.set(node, new Participant(node, transaction));
+    const claims = new PatchClaims(this.#parts.router, node, (of) => this.#holders.get(placeOf(of)));
+    this.#participants.set(node, new Participant(node, transaction, claims));
   }
 
   async #requirePrepared(steps: ReadonlyMap<RoutedNode, readonly Step[]>): Promise<void> {
@@ -401,10 +414,7 @@ export class Transaction {
     const { operation, shards } = step;
     const { collection } = operation;
     const context = this.#context(collection, deadline);
-    const here = <T extends KeyItem>(items: readonly T[]): T[] =>
-      items.filter(({ shard }) => this.#places.get(placeOf({ collection, shard })) === node);
-    if (operation.kind !== 'upsert')
-      await this.#catchUp(participant, context, here<KeyItem>(operation.items));
+    const here = <T extends KeyItem>(items: readonly T[]): T[] => inShards(items, shards);
     const { nodes } = this.#parts.router;
     const entered = participant.enter(collection, shards, (added) =>
       expectInTransaction(collection, added, { level: context.level, nodes, fence: undefined }),
@@ -413,10 +423,12 @@ export class Transaction {
       switch (operation.kind) {
         case 'upsert':
           return this.#written(await participant.upsert(collection, here(operation.items)));
-        case 'patch':
-          return this.#written(
-            await participant.patch(collection, operation.items[0]!, this.#requestOf(step)),
-          );
+        case 'patch': {
+          const item = operation.items[0]!;
+          const rows = await participant.patch(collection, item, this.#requestOf(step));
+          if (patchesRow(item)) await participant.claims.check(context, item, rows[0]!);
+          return this.#written(rows);
+        }
         case 'delete':
           return this.#written(await participant.delete(collection, here(operation.items)));
         case 'delete-where':
@@ -435,26 +447,57 @@ export class Transaction {
       }
     };
     const leased = participant.useLeases(collection, this.#holdersOf(collection, shards));
-    return (await awaitAll([entered, leased, work()]))[2];
+    const timed = participant.shareTimestamp(this.participants);
+    const raised = participant.raiseTimestamp(this.participants);
+    return (await awaitAll([entered, leased, timed, raised, work()]))[4];
+  }
+
+  /** Catches up on the keys of all steps together, so that they cost one round trip. */
+  async #catchUpSteps(node: RoutedNode, steps: readonly Step[], deadline: Deadline): Promise<void> {
+    const participant = this.#participants.get(node)!;
+    const byCollection = Map.groupBy(steps, ({ operation }) => operation.collection);
+    await awaitAll(
+      [...byCollection].map(([collection, itsSteps]) => {
+        const items = itsSteps.flatMap(({ operation, shards }) => inShards<KeyItem>(operation.items, shards));
+        const distinct = [...new Map(items.map((item) => [item.id, item])).values()];
+        const patched = itsSteps.flatMap(({ operation }) =>
+          operation.kind === 'patch' ? operation.items.filter(patchesRow).map(({ id }) => id) : [],
+        );
+        return this.#catchUp(participant, this.#context(collection, deadline), distinct, new Set(patched));
+      }),
+    );
   }
 
   /**
-   * Beyond ONE, a transaction must see each write that was acknowledged at QUORUM before. The transaction's node may
-   * lack such a write, because other writes go to any replica. So this compares the node's versions with those of a
-   * majority, and copies the rows that differ, which is rare.
+   * Beyond ONE, a transaction must see each write that was acknowledged at QUORUM before: even an upsert could lose to
+   * it otherwise. The transaction's node may lack such a write, because other writes go to any replica. So this
+   * compares the node's versions with those of a majority, and copies the rows that differ, which is rare.
    *
    * The copy is written on another connection, so keys that this transaction has locked or written are left out. The
    * copy may wait for a lock of another transaction, so it is limited by the lock timeout.
+   *
+   * The `patched` keys are claimed in the same round trip (patch-claims.ts).
    */
-  async #catchUp(participant: Participant, context: LevelContext, items: readonly KeyItem[]): Promise<void> {
+  async #catchUp(
+    participant: Participant,
+    context: LevelContext,
+    items: readonly KeyItem[],
+    patched: ReadonlySet<string> = new Set(),
+  ): Promise<void> {
     const { node } = participant;
     const { collection, deadline } = context;
     const withinMs = Math.min(remainingMs(deadline), sessionTimeoutMs(node.address, this.#lockTimeoutMs));
-    const others = items.filter(({ id }) => !participant.holds(collection, id));
+    const holds = (id: string): boolean => participant.holds(collection, id);
+    const claimed = items.filter(({ id }) => patched.has(id));
+    const others = items.filter(({ id }) => !patched.has(id) && !holds(id));
     const { router } = this.#parts;
     const limited = { ...context, deadline: deadlineIn(withinMs, this.#cut.signal) };
     try {
-      await catchUpAll(router, limited, node, await keysBehind(router, limited, node, others));
+      const [behind] = await awaitAll([
+        keysBehind(router, limited, node, others),
+        participant.claims.take(limited, claimed, holds),
+      ]);
+      await catchUpAll(router, limited, node, behind);
     } catch (cause) {
       if (!hasCode(cause, 'timeout')) throw cause;
       throw aborted(

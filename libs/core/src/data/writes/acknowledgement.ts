@@ -18,16 +18,13 @@ import type { Unchanged } from '../../replica/writes.ts';
 
 export interface LevelOptions {
   readonly level: Consistency;
-  /** What to answer if a write is committed, but too few replicas acknowledge it in time. */
+  /** The caller chooses the answer for the case that too few replicas acknowledge a committed write in time. */
   readonly onTimeout: 'fail' | 'degrade';
 }
 
 export interface Acknowledgement {
-  /**
-   * Whether enough replicas have the write. `met-after-outage`: they have, but the coordinator failed after the commit,
-   * so for a while no other node may have had the write.
-   */
-  readonly kind: 'met' | 'met-after-outage' | 'not-met';
+  /** Whether enough replicas have the write. */
+  readonly kind: 'met' | 'not-met';
   /** Names of the nodes that have the write. */
   readonly acks: readonly string[];
   /** The level that was reached, never higher than the requested one. */
@@ -43,7 +40,7 @@ export interface Acknowledgement {
 
 export function acknowledgementOf(key: PendingKey, level: Consistency, coordinator: string): Acknowledgement {
   const { holders, sets, locks, winners } = key;
-  const kind = acknowledgementKindOf(key, level);
+  const kind = isMet(level, sets, holders) ? 'met' : 'not-met';
   return {
     kind,
     acks: holders.size > 0 ? [...holders] : [coordinator],
@@ -52,11 +49,6 @@ export function acknowledgementOf(key: PendingKey, level: Consistency, coordinat
     locks: [...(locks?.values() ?? [])].map(({ detail }) => detail),
     winners,
   };
-}
-
-function acknowledgementKindOf(key: PendingKey, level: Consistency): Acknowledgement['kind'] {
-  if (!isMet(level, key.sets, key.holders)) return 'not-met';
-  return key.hasCoordinatorFailed ? 'met-after-outage' : 'met';
 }
 
 /** Describes a write that is committed but not on enough replicas yet. */
@@ -134,10 +126,8 @@ export interface PendingKey extends AwaitedKey {
   sets: ReplicaLists;
   /** If set, collects the winning version on each node where this write does not win, by node name. */
   readonly winners?: Map<string, Winner> | undefined;
-  /** What has kept nodes from sending or receiving the key's state in the current round. */
+  /** These obstacles have kept nodes from sending or receiving the key's state in the current round. */
   obstacles?: Set<Obstacle>;
-  /** True if the state could not be read from the node that has just committed the write. */
-  hasCoordinatorFailed?: boolean;
   /** Node name -> the lock that kept the node from sending or receiving the state. */
   locks?: Map<string, PgquorumError>;
 }

@@ -7,6 +7,7 @@
  * `catchUp` copies the missing writes to the coordinator.
  */
 import type { RoutedNode } from '../../cluster/nodes/index.ts';
+import { keyText } from '../../model/changes/change.ts';
 import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
 import { everyReplica, isMet, type ReplicaLists } from '../../model/consistency.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -16,7 +17,7 @@ import { expectHolders, expectedKeys, replicaLists } from '../../replica/expecte
 import type { VersionKeys } from '../../replica/port.ts';
 import { keyOf, type KeyItem, type Unchanged } from '../../replica/writes.ts';
 import { RowsNeeded } from '../../replication/index.ts';
-import { enough, type Router } from '../routing/router.ts';
+import { enough, TablesDiffer, type Router } from '../routing/router.ts';
 import type { LevelContext } from './acknowledgement.ts';
 import { isFitToWrite } from './write-order.ts';
 
@@ -52,7 +53,7 @@ export interface Lagging {
  * Calls `ask` for the other replicas, until a majority has answered or `givesUp` returns true. Returns whether a
  * majority has answered.
  */
-async function askMajority(
+export async function askMajority(
   { nodes }: Router,
   { node, sets }: Lagging,
   ask: (other: RoutedNode) => Promise<void>,
@@ -84,12 +85,15 @@ export async function seenByOthers(
   return isKnown ? new Map(seen) : null;
 }
 
-/** Reads the states of the keys from a majority of the replicas, and merges them into the node that will write. */
+/**
+ * Reads the states of the keys from a majority of the replicas, and merges them into the node that will write. Returns
+ * the writes that these states have seen, by id.
+ */
 export async function catchUp(
   router: Router,
   { collection, deadline }: LevelContext,
   lagging: Lagging,
-): Promise<void> {
+): Promise<ReadonlyMap<string, Clock>> {
   const { nodes, replicas } = router;
   const { node, items } = lagging;
   await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
@@ -100,6 +104,7 @@ export async function catchUp(
     deadline,
     expected: expectHolders(collection, items, nodes),
   };
+  const copied = new Map<string, Clock>();
   let refusal: unknown;
   const bringFrom = async (other: RoutedNode, unchanged?: Unchanged): Promise<void> => {
     const states = await replicas
@@ -115,13 +120,18 @@ export async function catchUp(
       .mergeStates(collection, [...states.values()], deadline)
       .catch((cause: unknown) => {
         if (cause instanceof RowsNeeded && unchanged !== undefined) return bringFrom(other);
-        refusal = cause;
+        refusal = hasCode(cause, 'schema_drift') ? new TablesDiffer(node.name, other.name, cause) : cause;
         throw cause;
       });
+    for (const { id } of items) {
+      const state = states.get(keyText(keyOf(collection, id)));
+      if (state !== undefined)
+        copied.set(id, join(copied.get(id) ?? emptyClock, state.seen ?? state.version.clock));
+    }
   };
   // First read the states without their rows, which `node` usually has. `bringFrom` reads the rows if they are needed.
   const bring = (other: RoutedNode): Promise<void> => bringFrom(other, { kind: 'row' });
-  if (await askMajority(router, lagging, bring, () => isKind(refusal, 'stale-map'))) return;
+  if (await askMajority(router, lagging, bring, () => isKind(refusal, 'stale-map'))) return copied;
   throw (
     refusal ??
     new PgquorumError(
@@ -142,7 +152,7 @@ export const needsCatchUp = (
   everyReplica(replicaLists(collection, shard, nodes)).length > 1;
 
 /** Groups the keys by their replicas, and leaves out those that need no catching up. */
-function laggingOf(
+export function laggingOf(
   router: Router,
   context: LevelContext,
   node: RoutedNode,

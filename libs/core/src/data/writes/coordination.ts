@@ -13,7 +13,9 @@
  *   that the write is committed, and `write_outcome_unknown` that it may take effect.
  * - Among writes that have reached a level beyond ONE, none loses against one that was acknowledged before it began. A
  *   write that was degraded to ONE has no such guarantee.
+ * - Beyond ONE, no patch wins against an acknowledged patch without having seen it (patch-reservations.ts).
  * - Beyond ONE, all tries of a request together take effect at most once.
+ * - Users' triggers count for at most one write of each item (count-permits.ts).
  *
  * Each item has its own state and result. But the items that go to one node are committed together, so an error that
  * stops the router fails all of them. The numbers are the steps of `run`. Usually an item goes from `unwritten` to
@@ -44,6 +46,11 @@
  *   |    unverified ---- 5 it has won, and enough replicas have it --------------------------> acknowledged
  *   |     |         `--- 5 too few have it (**), nobody can tell, or its If-Match has lost --> failed
  *   +-----+ 5 it has lost
+ *   |
+ *   |    outvoted: a committed patch for which too few replicas have voted in step 4
+ *   |     |     `--- 5 its row is sealed, and it has won or the row has its values ----------> acknowledged
+ *   |     |     `--- 5 nobody can tell (**), or its If-Match has lost -----------------------> failed
+ *   +-----+ 5 it has lost
  *
  *   (*)  If an earlier try has left a request record (records.ts), the item gets the recorded answer at once.
  *   (**) With `onTimeout: degrade`, the item is acknowledged instead, with the level that it has reached.
@@ -51,15 +58,20 @@
 import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { inLanes } from '../../postgres/await-all.ts';
+import { pause, random, randomId } from '../../platform/runtime.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { requestError } from '../../postgres/request-error.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { expectWriting } from '../../replica/expected-topology.ts';
 import type { Token } from '../../replica/token.ts';
 import { writeName, type KeyItem, type SecondWrite, type UnchangedKey } from '../../replica/writes.ts';
 import { withAcks, type Acknowledgement, type CommittedWrite } from './acknowledgement.ts';
-import { requestToRemember } from './earlier-tries.ts';
+import { fenceOtherTries, isFirstTry, mayFence, otherTryCounts } from './count-permits.ts';
+import { outlastHiddenTries, requestToRemember } from './earlier-tries.ts';
 import { earlierOutcomes, type EarlierOutcome } from './lost-writes.ts';
+import { PatchVotes, type Candidate, type Verdict } from './patch-votes.ts';
 import { countsAsRetry, isNotFound, type ItemResult, type Written } from './request.ts';
 import {
   fulfils,
@@ -69,7 +81,16 @@ import {
   type Contested,
   type Remedy,
 } from './superseded-writes.ts';
-import type { Attempt, CheckAfterCommit, Committed, Outcomes, RepeatRisk, WriteKind } from './write-kind.ts';
+import type {
+  Attempt,
+  CheckAfterCommit,
+  Committed,
+  Outcomes,
+  Redirected,
+  RepeatRisk,
+  Voting,
+  WriteKind,
+} from './write-kind.ts';
 import { writeOrder } from './write-order.ts';
 import { tokenOfWrites } from './write-token.ts';
 
@@ -83,6 +104,12 @@ type ItemState =
       readonly acknowledgement: Acknowledgement;
       /** One of these writes must have won. A dot identifies a write by its node and a counter. */
       readonly tries: readonly Dot[];
+    }
+  | {
+      readonly kind: 'outvoted';
+      readonly commit: Committed;
+      readonly acknowledgement: Acknowledgement;
+      readonly verdict: Verdict;
     }
   | {
       readonly kind: 'contested';
@@ -109,7 +136,12 @@ export interface Coordinated {
   readonly token: Token | null;
   /** The written keys for which the caller must store a request record before it answers, by id. */
   readonly records: ReadonlyMap<string, UnchangedKey>;
+  readonly commits: readonly Committed[];
 }
+
+/** An outvoted seal pauses for a random time up to this, so that two writers do not keep outvoting each other. */
+const sealPauseMs = 200;
+const sealsAtOnce = 16;
 
 export class Coordination<T extends KeyItem> {
   #attempt: Attempt;
@@ -119,6 +151,8 @@ export class Coordination<T extends KeyItem> {
   readonly #states = new Map<string, ItemState>();
   /** The writes that step 5 has found to have lost, by `writeName`. They no longer count as earlier tries. */
   readonly #lostTries = new Set<string>();
+  /** The last redirect of each item, by id. */
+  readonly #redirects = new Map<string, Redirected>();
 
   constructor(attempt: Attempt, writeKind: WriteKind<T>, items: readonly T[]) {
     this.#attempt = attempt;
@@ -132,13 +166,14 @@ export class Coordination<T extends KeyItem> {
     await this.#checkPreconditions(); // 1
     if (this.#mayBeRetry()) await this.#findEarlierTries(this.#attempt, this.#uncommitted(this.#items)); // 2
 
-    // Another round follows only if step 5 has discarded a try, which then no longer counts. A new write is discarded
-    // only after an outage of its coordinator. The deadline is the last limit: after it, step 3 fails the items.
+    // Another round follows only after a redirect, or if step 5 has discarded a try, which then no longer counts. The
+    // deadline is the last limit: after it, step 3 fails the items.
     let token: Token | null;
     do {
       await this.#commitItems(); // 3
+      await this.#outlastHiddenTries(); // 4
       [, token] = await Promise.all([this.#replicateAndVerify(), this.#makeToken()]); // 4, 5
-    } while (this.#itemsIn('unwritten').length > 0);
+    } while (this.#uncommitted(this.#items).length > 0);
 
     const check = this.#checkAfterCommit();
     if (check !== null && this.#itemsIn('contested').length > 0) {
@@ -172,8 +207,8 @@ export class Coordination<T extends KeyItem> {
    */
   async #findEarlierTries(attempt: Attempt, items: readonly T[]): Promise<void> {
     if (items.length === 0 || !hasIdempotencyKey(attempt)) return;
-    // This lookup would report the lost try again. It is off for all items, because from the second round on, each item
-    // that is left has a lost try. The coordinator still looks for other tries when it commits (`request.lost`).
+    // This lookup would report a lost try again. It is off for all items, because the first round has looked them all
+    // up. The coordinator still looks for other tries when it commits (`request.lost`).
     if (this.#lostTries.size > 0) return;
     const outcomes = await this.#writeKind.findEarlierTries?.(attempt, items);
     if (outcomes !== undefined) this.#recordOutcomes(outcomes);
@@ -188,12 +223,15 @@ export class Coordination<T extends KeyItem> {
     const { router, collection, deadline } = this.#attempt;
     const items = this.#uncommitted(this.#items);
     const orderNodes = this.#writeKind.order ?? writeOrder;
+    const preferred = new Map(this.#attempt.preferred);
+    for (const [id, { target }] of this.#redirects) preferred.set(id, target);
+    const options = { ...this.#attempt, preferred };
     await router.run(items, {
       collection,
       deadline,
       writes: true,
       waitsForLock: items.some((item) => this.#writeKind.waitsForLock?.(item)),
-      order: (item, routing) => orderNodes(router, routing.collection, item, this.#attempt),
+      order: (item, routing) => orderNodes(router, routing.collection, item, options),
       work: (node, routed, routing) => {
         // The router may have read a newer shard map. The later steps need it too.
         this.#attempt = { ...this.#attempt, collection: routing.collection };
@@ -205,7 +243,6 @@ export class Coordination<T extends KeyItem> {
 
   /** Returns the items that the node has left to the next one. If it throws, the router decides by the error. */
   async #commitOnNode(attempt: Attempt, node: RoutedNode, routed: readonly T[]): Promise<T[]> {
-    const { router, collection, level, fence } = attempt;
     // A commit that got no answer may have succeeded, and may have reached other nodes.
     const sentBefore = routed.filter(({ id }) => this.#stateOf(id).kind !== 'unwritten');
     await this.#findEarlierTries(attempt, sentBefore);
@@ -216,14 +253,47 @@ export class Coordination<T extends KeyItem> {
       this.#lostTries.size > 0
         ? { ...attempt.request, lost: this.#lostTries, mayBeCommitted: true }
         : { ...attempt.request, mayBeCommitted: sentBefore.length > 0 };
+    return this.#commitCountingOnce({ ...attempt, request }, node, items);
+  }
+
+  /** If the node refuses the items because triggers count, gets a permit and sends them again (count-permits.ts). */
+  async #commitCountingOnce(attempt: Attempt, node: RoutedNode, items: readonly T[]): Promise<T[]> {
+    const { counting, collection, request } = attempt;
+    const commitWith = (permit: string, permitted: readonly T[]): Promise<T[]> =>
+      this.#sendCommit({ ...attempt, request: { ...request, permit } }, node, permitted).catch(
+        (cause: unknown) => {
+          throw hasCondition(cause, 'count_not_permitted') ? otherTryCounts() : cause;
+        },
+      );
+    if (isFirstTry(attempt) && counting.has(collection.name)) return commitWith(randomId(), items);
+    try {
+      return await this.#sendCommit(attempt, node, items);
+    } catch (cause) {
+      if (!hasCondition(cause, 'count_not_permitted')) throw cause;
+      counting.add(collection.name);
+      if (isFirstTry(attempt)) return commitWith(randomId(), items);
+      if (!mayFence(attempt)) throw cause;
+    }
+    const { permit, written } = await fenceOtherTries(attempt, node, items);
+    await this.#findEarlierTries(attempt, items);
+    const left = this.#uncommitted(items);
+    if (left.some(({ id }) => written.has(id))) throw otherTryCounts();
+    return left.length === 0 ? [] : commitWith(permit, left);
+  }
+
+  async #sendCommit(attempt: Attempt, node: RoutedNode, items: readonly T[]): Promise<T[]> {
+    const { router, collection, level, fence } = attempt;
     // Record the expected topology before `commit` fetches missing writes, so that the node refuses the commit if the
     // topology changes meanwhile.
     const expected = expectWriting(collection, items, { level, fence, nodes: router.nodes });
     const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
     try {
-      const outcomes = await this.#writeKind.commit({ ...attempt, request, node, expected, progress }, items);
+      const outcomes = await this.#writeKind.commit(
+        { ...attempt, node, expected, progress, redirects: this.#redirects },
+        items,
+      );
       this.#recordOutcomes(outcomes);
-      return this.#uncommitted(items);
+      return this.#uncommitted(items).filter(({ id }) => !outcomes.has(id));
     } catch (cause) {
       if (!progress.commitSent) throw cause;
       for (const { id } of items) this.#states.set(id, { kind: 'in-doubt' });
@@ -236,7 +306,9 @@ export class Coordination<T extends KeyItem> {
 
   #recordOutcomes(outcomes: Outcomes): void {
     for (const [id, outcome] of outcomes) {
-      if ('error' in outcome) {
+      if ('target' in outcome) {
+        this.#redirects.set(id, outcome);
+      } else if ('error' in outcome) {
         // The commit that is in doubt may itself have caused the refusal, for example by deleting the row.
         const isCertain = this.#stateOf(id).kind === 'unwritten' || outcome.isRecorded === true;
         this.#refuseItem(id, isCertain ? outcome.error : outcomeUnknown(outcome.error));
@@ -267,40 +339,118 @@ export class Coordination<T extends KeyItem> {
     if (this.#needsCommit(id)) this.#states.set(id, { kind: 'failed', error });
   }
 
+  /** The start of step 4 for earlier tries that were found. It does nothing while the clocks agree. */
+  async #outlastHiddenTries(): Promise<void> {
+    const found = this.#itemsIn('committed')
+      .map(({ state }) => state.commit)
+      .filter(({ write, isOperation }) => write.kind === 'found' && !isOperation);
+    if (found.length === 0) return;
+    const writes = found.map(({ write }) => write);
+    const error = await outlastHiddenTries(this.#attempt, writes);
+    if (error === null) return;
+    for (const commit of found) this.#states.set(commit.write.id, { kind: 'failed', commit, error });
+  }
+
   /**
    * Step 4. Waits until enough replicas have the committed writes, or until the deadline. If the change log does not
-   * bring the writes in time, the replicator sends them. Step 5 follows at once.
+   * bring the writes in time, the replicator sends them. Patches also need the replicas' votes. Step 5 follows.
    */
   async #replicateAndVerify(): Promise<void> {
     const { replicator, request } = this.#attempt;
     const committed = this.#itemsIn('committed');
     const writes = committed.map(({ state }) => state.commit.write);
     const areOperations = committed.every(({ state }) => state.commit.isOperation);
+    const patches = committed.filter(
+      ({ item, state }) => this.#votingOf(item) !== null && !state.commit.isOperation,
+    );
+    const votes = new PatchVotes(
+      this.#attempt,
+      patches.flatMap(({ state }) => candidatesOf(state.commit)),
+      'plain',
+    );
+    if (patches.length > 0) votes.askEarly();
     const acknowledgements = await replicator.replicate(this.#attempt, writes, {
       wantsWinners: this.#checkAfterCommit() !== null,
       // The replicas must remember the request for step 2 of a retry. An operation on CRDT fields names it anyway.
       request: areOperations ? undefined : requestToRemember(request),
     });
 
+    const voted = patches
+      .map(({ item }) => item.id)
+      .filter((id) => this.#promisesQuorum(acknowledgements.get(id)!));
+    if (voted.length > 0) await votes.collect(voted, acknowledgements);
+
     for (const { item, state } of committed) {
       const { commit } = state;
       const acknowledgement = acknowledgements.get(item.id)!;
-      const tries = this.#triesToVerify(commit, acknowledgement);
-      if (tries.length > 0) this.#states.set(item.id, { kind: 'unverified', commit, acknowledgement, tries });
+      const verdict = voted.includes(item.id) ? votes.verdictOf(item.id) : 'safe';
+      const tries = this.#triesToVerify(commit);
+      if (verdict !== 'safe')
+        this.#states.set(item.id, { kind: 'outvoted', commit, acknowledgement, verdict });
+      else if (tries.length > 0)
+        this.#states.set(item.id, { kind: 'unverified', commit, acknowledgement, tries });
       else this.#states.set(item.id, this.#stateAfterReplication(item, commit, acknowledgement));
     }
     if (this.#itemsIn('unverified').length > 0) await this.#verifyTries();
+    await inLanes(this.#itemsIn('outvoted'), sealsAtOnce, async ({ item, state }) => {
+      this.#states.set(item.id, await this.#stateAfterSeal(item, state));
+    });
+  }
+
+  /** Whether the caller will be told that the write has reached QUORUM or ALL. */
+  #promisesQuorum({ kind, reached, refusal }: Acknowledgement): boolean {
+    return (
+      reached !== 'one' && refusal === undefined && (kind === 'met' || this.#attempt.onTimeout === 'degrade')
+    );
+  }
+
+  /** If false, an earlier try may have acknowledged the write. */
+  #isOfThisTry({ write }: Committed): boolean {
+    return (
+      write.kind === 'new' || !hasIdempotencyKey(this.#attempt) || this.#attempt.keyed?.isRetry === false
+    );
+  }
+
+  /** Step 5 for an outvoted patch (patch-votes.ts). */
+  async #stateAfterSeal(
+    item: T,
+    { commit, acknowledgement, verdict }: State<'outvoted'>,
+  ): Promise<ItemState> {
+    const { router, deadline } = this.#attempt;
+    const { seal, isConditional } = this.#votingOf(item)!;
+    const tries = candidatesOf(commit);
+    const isOfThisTry = this.#isOfThisTry(commit);
+    if (seal === null) await pause(sealPauseMs * random(), deadline.signal);
+    else {
+      const sealed = await seal();
+      if (isPgquorumError(sealed)) return this.#failOrDegrade(commit, commit.result, patchInDoubt(sealed));
+      const recorded = withRequestRecord(commit);
+      // It does not matter which write has brought the values, unless the patch had to replace a certain version.
+      if (sealed.hasValues === true && !isConditional)
+        return this.#stateAfterReplication(item, recorded, acknowledgement);
+      const outcomes = await earlierOutcomes(router.replicas, this.#attempt, tries, { areSealed: true });
+      if (outcomes.includes('won'))
+        return this.#stateAfterVerification(item, { commit: recorded, acknowledgement }, outcomes);
+      // A patch that may have won, or that an earlier try may have acknowledged, is not applied again. It could undo
+      // the writes that have followed it.
+      const doubt = outcomes.find(isPgquorumError);
+      if (doubt !== undefined || (isOfThisTry ? isConditional : verdict === 'undecided'))
+        return this.#failOrDegrade(commit, commit.result, patchInDoubt(doubt));
+      if (commit.onLoss.kind === 'fail') return { kind: 'failed', error: commit.onLoss.error };
+    }
+    for (const { dot } of tries) this.#lostTries.add(writeName(item.id, dot));
+    // The reason for a redirect may be over. The next try would then outvote the patches on the usual node.
+    this.#redirects.delete(item.id);
+    // Readers may have seen the patch before it lost. So no later error of this try may say that nothing was written.
+    return { kind: isOfThisTry && seal !== null ? 'in-doubt' : 'unwritten' };
   }
 
   /** Returns the writes of which one must have won against concurrent writes, or none if the item may lose. */
-  #triesToVerify({ write, onLoss }: Committed, acknowledgement: Acknowledgement): readonly Dot[] {
+  #triesToVerify({ onLoss }: Committed): readonly Dot[] {
     switch (onLoss.kind) {
       case 'accept':
         // The usual case. Concurrent writes are all acknowledged, and the loser is kept as a conflict.
         return [];
-      case 'redo-after-outage':
-        // A new patch. While only its failed coordinator had it, later patches went to another node and missed it.
-        return acknowledgement.kind === 'met-after-outage' ? write.dots : [];
       case 'redo-if-leased':
         // An earlier try. A former writer of the shard may have committed it, unseen by the next writer.
         return this.#attempt.collection.writers === undefined ? [] : onLoss.tries;
@@ -355,7 +505,7 @@ export class Coordination<T extends KeyItem> {
 
   #stateAfterVerification(
     item: T,
-    { commit, acknowledgement }: State<'unverified'>,
+    { commit, acknowledgement }: Pick<State<'unverified'>, 'commit' | 'acknowledgement'>,
     outcomes: readonly EarlierOutcome[],
   ): ItemState {
     if (outcomes.includes('won')) {
@@ -402,6 +552,9 @@ export class Coordination<T extends KeyItem> {
       const commit = carried.has(item.id) ? withRequestRecord(state.commit) : state.commit;
       const remedy = remedies.get(item.id);
       if (remedy === undefined) this.#states.set(item.id, { kind: 'acknowledged', commit, result });
+      // Only a concurrent write can have won, which is an ordinary conflict.
+      else if (commit.hadPermit === true)
+        this.#states.set(item.id, { kind: 'acknowledged', commit: withRequestRecord(commit), result });
       else this.#states.set(item.id, { kind: 'endangered', commit, result, remedy });
     }
   }
@@ -429,7 +582,7 @@ export class Coordination<T extends KeyItem> {
     );
     const second = new Coordination(
       // `bodyHash: null` skips the lookup of earlier tries, which would only return the first write again.
-      { ...this.#attempt, request: { id: request.id, bodyHash: null } },
+      { ...this.#attempt, request: { id: request.id, bodyHash: null, mustNotCount: true } },
       secondWriteKind((node) => guard.onNode(node)),
       endangered.map(({ item }) => item),
     );
@@ -466,21 +619,23 @@ export class Coordination<T extends KeyItem> {
     { commit, result, remedy }: State<'endangered'>,
     cause: PgquorumError,
   ): FinalState {
-    // The first write is committed, but may lose against an older one. That is all that ONE promises.
-    const failOrDegrade = (error: PgquorumError): FinalState =>
-      this.#attempt.onTimeout === 'degrade' && error.entry.retry
-        ? { kind: 'acknowledged', commit, result: { ...result, reached: 'one' } }
-        : { kind: 'failed', commit, error };
     switch (remedy.kind) {
       case 'write-again':
-        return failOrDegrade(notWrittenAgain(cause));
+        return this.#failOrDegrade(commit, result, notWrittenAgain(cause));
       case 'acknowledge':
         // An earlier try has taken effect.
         return { kind: 'acknowledged', commit, result };
       case 'fail':
         // Too few replicas have answered to tell whether an earlier try has taken effect.
-        return failOrDegrade(remedy.error);
+        return this.#failOrDegrade(commit, result, remedy.error);
     }
+  }
+
+  /** The end of a write that is committed, but may lose against an older one. That is all that ONE promises. */
+  #failOrDegrade(commit: Committed, result: Written, error: PgquorumError): FinalState {
+    return this.#attempt.onTimeout === 'degrade' && error.entry.retry
+      ? { kind: 'acknowledged', commit, result: { ...result, reached: 'one' } }
+      : { kind: 'failed', commit, error };
   }
 
   #makeToken(): Promise<Token | null> {
@@ -496,7 +651,7 @@ export class Coordination<T extends KeyItem> {
       results.set(id, state.kind === 'acknowledged' ? state.result : { id, error: state.error });
       if (state.commit?.record !== undefined) records.set(id, state.commit.record);
     }
-    return { results, token, records };
+    return { results, token, records, commits: this.#commits() };
   }
 
   #stateOf(id: string): ItemState {
@@ -513,6 +668,7 @@ export class Coordination<T extends KeyItem> {
       case 'in-doubt':
       case 'committed':
       case 'unverified':
+      case 'outvoted':
       case 'contested':
       case 'endangered':
         throw new PgquorumError('internal', `a write has ended in the state ${state.kind}`);
@@ -537,6 +693,10 @@ export class Coordination<T extends KeyItem> {
 
   #commits(): Committed[] {
     return [...this.#states.values()].map(commitOf).filter((commit) => commit !== undefined);
+  }
+
+  #votingOf(item: T): Voting | null {
+    return this.#writeKind.voting?.(this.#attempt, item) ?? null;
   }
 
   #repeatRiskOf(item: T): RepeatRisk {
@@ -602,6 +762,7 @@ function commitOf(state: ItemState): Committed | undefined {
       return undefined;
     case 'committed':
     case 'unverified':
+    case 'outvoted':
     case 'contested':
     case 'endangered':
     case 'acknowledged':
@@ -610,6 +771,19 @@ function commitOf(state: ItemState): Committed | undefined {
   }
 }
 
+/** The writes of the row that the tries of a patch have made. */
+function candidatesOf({ write: { id, shard, dots }, onLoss, result }: Committed): Candidate[] {
+  if (onLoss.kind === 'accept') return [{ id, shard, dot: dots[0]!, hlc: result.version.hlc }];
+  return onLoss.tries.map((dot) => ({ id, shard, dot, hlc: null }));
+}
+
+const patchInDoubt = (cause?: PgquorumError): PgquorumError =>
+  new PgquorumError(
+    'write_outcome_unknown',
+    `the patch is committed, but a patch on another node may win against it${cause ? `: ${cause.detail}` : ''}`,
+    { cause },
+  );
+
 const hasIdempotencyKey = ({ request }: Attempt): boolean => request.bodyHash !== null;
 
 const outcomeUnknown = (cause: unknown): PgquorumError =>
@@ -617,7 +791,9 @@ const outcomeUnknown = (cause: unknown): PgquorumError =>
     ? cause
     : new PgquorumError(
         'write_outcome_unknown',
-        'the connection was lost during the commit, and no other node could repeat the write',
+        hasCondition(cause, 'count_not_permitted')
+          ? 'the write may be committed or may have lost a conflict, and a trigger would count a second write too'
+          : 'the connection was lost during the commit, and no other node could repeat the write',
         { cause },
       );
 

@@ -9,11 +9,12 @@
  * have no conflict record, because the old writer had overwritten them.
  */
 import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/index.ts';
+import { mergesColumns } from '../../collections/conflict-rules.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
 import { shardLease } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';
 import { sameDot, type Dot } from '../../model/clocks/dot.ts';
-import { everyReplica } from '../../model/consistency.ts';
+import { everyReplica, isMet } from '../../model/consistency.ts';
 import {
   compareVersions,
   versionFrom,
@@ -48,6 +49,8 @@ export interface EarlierOptions {
    * has won, the outcome is then unknown instead of `lost`.
    */
   readonly request?: string | undefined;
+  /** Set for outvoted patches, after their rows were sealed (patch-votes.ts). `won` is then certain and final. */
+  readonly areSealed?: boolean;
 }
 
 const otherTry = (): PgquorumError =>
@@ -64,7 +67,7 @@ export async function earlierOutcomes(
   replicas: Replicas,
   context: LevelContext,
   writes: readonly EarlierWrite[],
-  { request }: EarlierOptions = {},
+  { request, areSealed = false }: EarlierOptions = {},
 ): Promise<EarlierOutcome[]> {
   const { collection } = context;
   const { nodes } = replicas;
@@ -90,6 +93,7 @@ export async function earlierOutcomes(
       evidence: replicasOf(write).flatMap((name) => answers.get(name)?.[at] ?? []),
       silent: replicasOf(write).filter((name) => !answers.has(name)),
       nodes,
+      isSealed: areSealed,
     }),
   );
   return hasOtherTry ? outcomes.map((outcome) => (outcome === 'lost' ? otherTry() : outcome)) : outcomes;
@@ -130,14 +134,37 @@ function outcomeOf(
     readonly evidence: readonly Fate[];
     readonly silent: readonly string[];
     readonly nodes: RoutedNodes;
+    readonly isSealed: boolean;
   },
 ): EarlierOutcome {
-  const { evidence, silent, nodes } = found;
+  const { evidence, silent, nodes, isSealed } = found;
   const { writers } = collection;
+  const sets = replicaLists(collection, shard, nodes);
   const newest = evidence.flatMap(versionOf).toSorted(compareVersions).at(-1);
   const isNewest = newest !== undefined && sameDot(newest.dot, dot);
   const isSuperseded = evidence.some(({ hasSeen }) => hasSeen) && !covers(newest!.clock, dot);
+  if (isSealed && mergesColumns(collection.definition.conflicts)) {
+    if (evidence.some(({ hasLostValues }) => hasLostValues)) return 'lost';
+    // A version loses single columns. These may have had the values of this write, or of any other that it had seen.
+    if (isSuperseded || evidence.some(({ isLost, mayBeLost }) => isLost || mayBeLost))
+      return new PgquorumError(
+        'write_outcome_unknown',
+        'the row has other values now; read it, and patch it with a new idempotency key if that is still needed',
+      );
+  }
   if (isSuperseded || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
+  if (isSealed) {
+    // Only the node that has overwritten a losing write is sure to know of the loss.
+    const authors = Object.entries(newest?.clock ?? {})
+      .filter(([origin, counter]) => Number(origin) !== dot.origin || counter !== dot.counter)
+      .map(([origin]) => nodes.nameOf(Number(origin)));
+    const hasAnswers = isMet(
+      'quorum',
+      sets,
+      new Set(everyReplica(sets).filter((name) => !silent.includes(name))),
+    );
+    return wonUnlessNeeded(silent.find((name) => !hasAnswers || authors.includes(name)));
+  }
   if (writers === undefined || level === 'one') return 'won';
   const generation = Math.max(0, ...evidence.map((answer) => answer.generation ?? 0));
   // Whether the named node may have been the shard's writer since the newest known version. It may then have a write
@@ -150,6 +177,11 @@ function outcomeOf(
   const needed = silent.find(
     (name) => mayHaveNote || mayBeSupersededOn(name) || name === writers.byShard[shard]?.node,
   );
+  return wonUnlessNeeded(needed);
+}
+
+/** `needed` names a silent node that may know of a loss. */
+function wonUnlessNeeded(needed: string | undefined): EarlierOutcome {
   if (needed === undefined) return 'won';
   return new PgquorumError(
     'write_outcome_unknown',

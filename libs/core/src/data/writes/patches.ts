@@ -3,7 +3,8 @@
  *
  * A patch runs only if its node has all writes of the key that other replicas have (catch-up.ts). If that node and the
  * replica in the gateway's zone are a majority, this check costs no round trip between regions. The check must finish
- * before the patch is sent, because a committed patch cannot be rolled back.
+ * before the patch is sent, because a committed patch cannot be rolled back. Beyond ONE, the same round trip reserves
+ * the row for that node (patch-reservations.ts).
  *
  * In a leased collection, patches beyond ONE are linearizable. So an earlier try counts only if it has not lost against
  * the next writer (lost-writes.ts), and a failed If-Match is reported only after a majority has confirmed the version
@@ -11,7 +12,7 @@
  */
 import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import { generationOf } from '../../collections/writers.ts';
-import { covers } from '../../model/clocks/clock.ts';
+import { covers, type Clock } from '../../model/clocks/clock.ts';
 import {
   dotOf,
   versionView,
@@ -19,6 +20,7 @@ import {
   type VersionView,
 } from '../../model/versioning/version-view.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { randomId } from '../../platform/runtime.ts';
 import { foundInstead } from '../../replica/if-match.ts';
 import {
   patchesRow,
@@ -29,31 +31,38 @@ import {
   type PatchOutcome,
   type PatchRecord,
 } from '../../replica/writes.ts';
-import { catchUp, baseReplicas, seenByOthers } from './catch-up.ts';
+import { catchUp, baseReplicas, needsCatchUp, seenByOthers } from './catch-up.ts';
+import { Coordination } from './coordination.ts';
 import { replicasToAsk } from './earlier-tries.ts';
 import type { GroupWrite } from './group-commit.ts';
 import { askAboutRequest } from './idempotency.ts';
-import type { Written } from './request.ts';
+import { commitReserved } from './patch-reservations.ts';
+import { isNotFound, type Written } from './request.ts';
 import {
   commitInGroup,
   type Attempt,
   type NodeAttempt,
   type Committed,
+  type Outcomes,
+  type Sealed,
+  type Voting,
   type WriteKind,
 } from './write-kind.ts';
 
 export const patching: WriteKind<PatchItem> = {
-  async commit(attempt, [item]) {
-    const outcome = await patchOn(attempt, item!);
-    return new Map([
-      [
-        item!.id,
-        outcome.kind === 'written'
-          ? written(attempt, item!, outcome)
-          : earlier(attempt, item!, outcome.records),
-      ],
-    ]);
+  commit(attempt, [item]) {
+    if (!isFenced(attempt, item!)) return patchUnfenced(attempt, item!);
+    // The operations of a lost try have counted. Without an idempotency key, the node would apply them again.
+    const { lost, bodyHash } = attempt.request;
+    const left = lost !== undefined && bodyHash === null ? { ...item!, operations: null } : item!;
+    return commitReserved(attempt, [left], (reserved) =>
+      patchOn(reserved.attempt, reserved.items[0]!, {
+        needs: reserved.needs.get(left.id) ?? {},
+        catchUp: reserved.catchUp,
+      }),
+    );
   },
+  voting: votingOf,
   async findEarlierTries(attempt, [item]) {
     const { router, request, collection, deadline } = attempt;
     const records = await askAboutRequest({
@@ -87,34 +96,76 @@ const patchRows: GroupWrite<BasedPatch, ReadonlyMap<string, PatchOutcome>> = {
   commitOn: (replica, group) => replica.patch(group),
 };
 
-type DonePatch = Exclude<PatchOutcome, { kind: 'refused' | 'behind' }>;
-
 /** How often a patch is tried on a node that lacks a write of its key, before the gateway copies that write there. */
 const triesBeforeCatchUp = 2;
 
+/** A leased collection has its own fence, and operations on CRDT fields never conflict. */
+const isFenced = (attempt: Attempt, item: PatchItem): boolean =>
+  patchesRow(item) && needsCatchUp(attempt.router, attempt, item.shard);
+
+/** `WriteKind.voting` for patches by id and by filter. */
+export function votingOf(attempt: Attempt, item: PatchItem): Voting | null {
+  if (!isFenced(attempt, item)) return null;
+  return {
+    isConditional: item.ifMatch !== null,
+    seal: item.isSeal === true ? null : () => seal(attempt, item),
+  };
+}
+
+/** The seal is a request of its own, so that no retry takes it for a try of the patch. */
+async function seal(attempt: Attempt, item: PatchItem): Promise<Sealed | PgquorumError> {
+  const request = { id: randomId(), bodyHash: null, mustNotCount: true };
+  const { results, commits } = await new Coordination(
+    { ...attempt, request, keyed: null, level: 'quorum', onTimeout: 'fail', answered: undefined },
+    patching,
+    [{ ...item, operations: null, ifMatch: null, isSeal: true }],
+  ).run();
+  const result = results.get(item.id)!;
+  // A deleted row has no fields to lose.
+  return 'error' in result && !isNotFound(result) ? result.error : { hasValues: commits[0]?.hasValues };
+}
+
+async function patchUnfenced(attempt: NodeAttempt, item: PatchItem): Promise<Outcomes> {
+  const { router, node, level, request } = attempt;
+  const sets = baseReplicas(router, attempt, { node, item });
+  if (sets === null || (level === 'one' && request.mayBeCommitted === true))
+    return patchOn(attempt, item, null);
+  const lagging = { node, items: [item], sets };
+  const seen = await seenByOthers(router, attempt, lagging);
+  return patchOn(attempt, item, {
+    needs: seen && (seen.get(item.id) ?? {}),
+    async catchUp() {
+      if (level !== 'one') await catchUp(router, attempt, lagging);
+      else if (seen !== null) await catchUp(router, attempt, lagging).catch(() => undefined); // ONE needs no other node
+    },
+  });
+}
+
+/** The writes on which a patch must build. */
+interface Base {
+  /** Null if too few replicas have named them. */
+  readonly needs: Clock | null;
+  /** Copies them to the node of the patch. */
+  readonly catchUp: () => Promise<void>;
+}
+
 /** Throws if the patch is refused. */
-async function patchOn(attempt: NodeAttempt, item: PatchItem): Promise<DonePatch> {
-  const { router, node, level, request, progress } = attempt;
-  const send = async (based: BasedPatch): Promise<DonePatch | null> => {
+async function patchOn(attempt: NodeAttempt, item: BasedPatch, base: Base | null): Promise<Outcomes> {
+  const send = async (based: BasedPatch): Promise<Outcomes | null> => {
     const outcome = (await commitInGroup(attempt, patchRows, [based])).get(item.id)!;
-    if (outcome.kind !== 'refused' && outcome.kind !== 'behind') return outcome;
+    if (outcome.kind === 'written') return new Map([[item.id, written(attempt, item, outcome)]]);
+    if (outcome.kind === 'recorded') return new Map([[item.id, earlier(attempt, item, outcome.records)]]);
     // The transaction has ended, and has written nothing of this patch.
-    progress.commitSent = false;
+    attempt.progress.commitSent = false;
     if (outcome.kind === 'refused') throw outcome.error;
     return null;
   };
-  const sets = baseReplicas(router, attempt, { node, item });
-  if (sets !== null && (level !== 'one' || request.mayBeCommitted !== true)) {
-    const lagging = { node, items: [item], sets };
-    const seen = await seenByOthers(router, attempt, lagging);
-    // If the node lacks a write, try again: the change log usually delivers that write a moment later.
-    for (let tries = 0; seen !== null && tries < triesBeforeCatchUp; tries++) {
-      const outcome = await send({ ...item, needs: seen.get(item.id) ?? {} });
-      if (outcome !== null) return outcome;
-    }
-    if (level !== 'one') await catchUp(router, attempt, lagging);
-    else if (seen !== null) await catchUp(router, attempt, lagging).catch(() => undefined); // ONE needs no other node
+  // If the node lacks a write, try again: the change log usually delivers that write a moment later.
+  for (let tries = 0; base?.needs != null && tries < triesBeforeCatchUp; tries++) {
+    const outcomes = await send({ ...item, needs: base.needs });
+    if (outcomes !== null) return outcomes;
   }
+  await base?.catchUp();
   return (await send(item))!;
 }
 
@@ -140,9 +191,8 @@ function written(attempt: NodeAttempt, item: PatchItem, outcome: WrittenPatch): 
       unchanged,
     },
     isOperation: !patchesRow(item),
-    onLoss: {
-      kind: item.operations === null && !mustHaveWon(attempt, item) ? 'redo-after-outage' : 'accept',
-    },
+    hasValues: outcome.hasValues,
+    onLoss: { kind: 'accept' },
   };
 }
 
@@ -174,11 +224,11 @@ function earlier(attempt: Attempt, item: PatchItem, records: readonly PatchRecor
 }
 
 /**
- * True for a patch with If-Match, or in a leased collection. An earlier try of such a patch does not count if it has
- * lost against a concurrent write. For other patches, concurrent writes are all acknowledged, and leave a conflict.
+ * True for a patch with If-Match, a fenced patch, and in a leased collection. An earlier try of such a patch may not
+ * count if it has lost against a concurrent write. Other patches are all acknowledged, and leave a conflict.
  */
-const mustHaveWon = ({ collection }: Attempt, { ifMatch }: PatchItem): boolean =>
-  collection.writers !== undefined || ifMatch !== null;
+const mustHaveWon = (attempt: Attempt, item: PatchItem): boolean =>
+  attempt.collection.writers !== undefined || item.ifMatch !== null || isFenced(attempt, item);
 
 /**
  * Builds the answer from the records of earlier tries. The full version is known only while it is still the row's

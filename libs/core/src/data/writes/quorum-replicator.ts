@@ -72,7 +72,7 @@ interface SendPlan {
   readonly ifUnavailable: 'retry' | 'give-up';
 }
 
-/** What one round of sending leaves to the next. */
+/** Each round of sending passes this state to the next. */
 interface SendProgress {
   /** The keys that have too few holders. */
   pending: readonly PendingKey[];

@@ -23,6 +23,8 @@ export interface WriteContext extends LevelContext, WriteOrderOptions {
   } | null;
   /** Set for a write without an idempotency key that is tried more than once. All tries then count as one write. */
   readonly requestId?: string;
+  /** True if `requestId` was tried before. */
+  readonly isRepeat?: boolean;
 }
 
 export type ItemResult =
@@ -63,6 +65,7 @@ export const countsAsRetry = (
 /** The context for another try of the same request. */
 export const asRetry = (context: WriteContext): WriteContext => ({
   ...context,
+  isRepeat: context.requestId !== undefined,
   keyed: context.keyed && { ...context.keyed, isRetry: true },
 });
 
@@ -70,8 +73,9 @@ export const asRetry = (context: WriteContext): WriteContext => ({
  * Derives the id of a request. Each repeat has the same id, whichever node takes it. The same idempotency key from two
  * callers gives two ids.
  */
-export function identify({ keyed, collection, requestId }: WriteContext): RequestIdentity {
-  if (keyed === null) return { id: requestId ?? randomId(), bodyHash: null };
+export function identify({ keyed, collection, requestId, isRepeat }: WriteContext): RequestIdentity {
+  if (keyed === null)
+    return { id: requestId ?? randomId(), bodyHash: null, ...(isRepeat && { mustNotCount: true }) };
   const keyId = keyedRequestId(hashOf([keyed.principal, collection.name].join('\0'), keyed.idempotencyKey));
   const bodyHash = hashOf(keyed.verb, keyed.body).toString('hex');
   return { id: idWithBody(keyId, bodyHash), keyId, bodyHash };

@@ -1,5 +1,6 @@
 /** Upserts and deletes, as kinds of writes (write-kind.ts). */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { embeddedColumns } from '../../collections/definition.ts';
 import { generationOf } from '../../collections/writers.ts';
 import { keyText } from '../../model/changes/change.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
@@ -38,7 +39,9 @@ export const rowKind = <T extends KeyItem>(
 ): WriteKind<T> => ({
   async commit(attempt, items) {
     const { router, replicator, node, collection } = attempt;
-    if (readsRows(collection)) await catchUpAll(router, attempt, node, items);
+    // A write that counts cannot be done again, so it must not lose against an earlier write.
+    if (readsRows(collection) || attempt.request.permit !== undefined)
+      await catchUpAll(router, attempt, node, items);
     const outcome = await commitInGroup(
       attempt,
       write,
@@ -85,10 +88,11 @@ function blindKind<T extends KeyItem>(
 }
 
 /**
- * With a custom resolver, the coordinator must fetch earlier writes first. A write that it lacks would become a
- * conflict, and the resolver might prefer that older write.
+ * Whether the coordinator must fetch earlier writes first, because a write that it lacks could lose now and win later.
+ * A custom resolver may prefer that write. An embedding makes it win a tie (model/versioning/derived.ts).
  */
-const hasResolver = ({ definition }: CollectionRow): boolean => definition.conflicts.strategy === 'custom';
+const mayReviveLosers = ({ definition }: CollectionRow): boolean =>
+  definition.conflicts.strategy === 'custom' || embeddedColumns(definition).length > 0;
 
 /**
  * Whether an upsert keeps parts of the old row: the other columns of an attached table, or CRDT fields (unless the row
@@ -106,9 +110,9 @@ export const deleteRows: RowWrite<KeyItem> = {
 
 export const upserting = blindKind(upsertRows, {
   deletes: false,
-  readsRows: (collection) => keepsParts(collection) || hasResolver(collection),
+  readsRows: (collection) => keepsParts(collection) || mayReviveLosers(collection),
 });
-export const deleting = blindKind(deleteRows, { deletes: true, readsRows: hasResolver });
+export const deleting = blindKind(deleteRows, { deletes: true, readsRows: mayReviveLosers });
 
 const notFound = (): Outcome => ({
   error: new PgquorumError('vector_not_found', 'there was nothing to delete'),
@@ -143,6 +147,7 @@ function outcomeOf(attempt: NodeAttempt, item: KeyItem, { written, recorded, sta
       state: states?.get(keyText(keyOf(collection, id))),
     },
     record: row.own ? undefined : { id, origin: row.origin, counter: row.counter },
+    hadPermit: attempt.request.permit !== undefined,
     onLoss: { kind: 'accept' },
   };
 }

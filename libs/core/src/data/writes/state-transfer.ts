@@ -118,10 +118,7 @@ export class StateTransfer {
         request: keys[0]?.request,
       });
     } catch (cause) {
-      for (const key of keys) {
-        recordFailure(key, node, cause);
-        if (hasCommitted) key.hasCoordinatorFailed = true;
-      }
+      for (const key of keys) recordFailure(key, node, cause);
       this.#logger.debug({ err: cause, node: node.name }, 'a write could not be read for its replication');
       return new Map();
     }

@@ -77,7 +77,7 @@ function verdictOf(
   return isMet('quorum', replicaLists(collection, write.shard, nodes), holders) ? 'carried' : 'followed';
 }
 
-/** What to do about a write that may lose against an older one, unless a winner turns out to fulfil the request. */
+/** The gateway applies a remedy to a write that may lose against an older one, unless a winner fulfils the request. */
 export type Remedy =
   | { readonly kind: 'write-again' }
   /** An earlier try has taken effect, so a second write is not allowed. */

@@ -27,6 +27,8 @@ export interface Attempt extends WriteContext, WriterParts {
   readonly request: RequestIdentity;
   /** Shared by all kinds of writes, so that the writes of one key keep their order. */
   readonly groups: GroupCommit;
+  /** The collections in which a write has needed a permit. First tries then bring one at once (count-permits.ts). */
+  readonly counting: Set<string>;
   /** Resolves when the request is answered. If set, later writes may be delayed until then (commit-delay.ts). */
   readonly answered?: Promise<void> | undefined;
 }
@@ -36,6 +38,8 @@ export interface NodeAttempt extends Attempt {
   readonly node: RoutedNode;
   readonly expected: readonly ExpectedTopology[];
   readonly progress: CommitProgress;
+  /** The last redirect of each item, by id. */
+  readonly redirects: ReadonlyMap<string, Redirected>;
 }
 
 /** An item that this try, or an earlier one, has committed on one node. */
@@ -53,17 +57,19 @@ export interface Committed {
    * remember the request separately.
    */
   readonly isOperation?: boolean;
+  /** Only for a seal: true if the row is known to have all values that the patch names. */
+  readonly hasValues?: boolean | undefined;
+  /** True if the write had a permit to count. It has then seen all writes that were acknowledged before it began. */
+  readonly hadPermit?: boolean;
   readonly onLoss: LossRule;
   /** The answer, given which of the tries in `onLoss` have won. */
   readonly resultOf?: (won: readonly boolean[]) => Written;
 }
 
-/** What becomes of an item whose write has lost against a concurrent write (lost-writes.ts). */
+/** The gateway applies this rule to an item whose write has lost against a concurrent write (lost-writes.ts). */
 export type LossRule =
   /** It is acknowledged, and leaves a conflict. The other rules do the same where their condition does not hold. */
   | { readonly kind: 'accept' }
-  /** It is written again if its coordinator failed after the commit. */
-  | { readonly kind: 'redo-after-outage' }
   /** It is written again if the collection is leased, and all these earlier tries have lost. */
   | { readonly kind: 'redo-if-leased'; readonly tries: readonly Dot[] }
   /** It fails if all these earlier tries have lost. */
@@ -81,7 +87,17 @@ export interface Refused {
   readonly isRecorded?: true;
 }
 
-export type Outcome = Committed | Refused;
+/** Nothing was written, because another node is the writer for the patches of the row (patch-reservations.ts). */
+export interface Redirected {
+  /** The name of the node to try next. */
+  readonly target: string;
+  /** As in a `Reservation`. */
+  readonly leads: boolean;
+  /** True if a transaction has claimed the row on the target. No other redirect follows, so there is no circle. */
+  readonly isToClaim?: boolean;
+}
+
+export type Outcome = Committed | Refused | Redirected;
 /** The outcome of each item, by id. */
 export type Outcomes = ReadonlyMap<string, Outcome>;
 
@@ -111,7 +127,18 @@ export interface WriteKind<T extends KeyItem> {
    * and may be done a second time (superseded-writes.ts).
    */
   checkAfterCommit?(collection: Attempt['collection']): CheckAfterCommit<T> | null;
+  /** Returns null unless the item is a patch that needs the votes of the replicas (patch-votes.ts). */
+  voting?(attempt: Attempt, item: T): Voting | null;
 }
+
+export interface Voting {
+  /** True with If-Match. Such a patch cannot be applied again, because the row no longer has the expected version. */
+  readonly isConditional: boolean;
+  /** Seals the row of an outvoted patch, or returns why that has failed. Null if the patch is a seal itself. */
+  readonly seal: (() => Promise<Sealed | PgquorumError>) | null;
+}
+
+export type Sealed = Pick<Committed, 'hasValues'>;
 
 export interface CheckAfterCommit<T extends KeyItem> {
   readonly deletes: boolean;

@@ -6,18 +6,11 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { encodeToken, joinTokens, type Token } from '../../replica/token.ts';
-import {
-  patchesRow,
-  type PatchItem,
-  type KeyItem,
-  type WriteItem,
-  type UnchangedKey,
-} from '../../replica/writes.ts';
+import { type PatchItem, type KeyItem, type WriteItem, type UnchangedKey } from '../../replica/writes.ts';
 import { Coordination, errorOfFailedWrite } from './coordination.ts';
 import { replicasOf } from './earlier-tries.ts';
 import { GroupCommit } from './group-commit.ts';
 import type { ParsedItem } from './item.ts';
-import { PatchedRows } from './patched-rows.ts';
 import { patching } from './patches.ts';
 import { recordTooLate, replicateRecord, storeRecord } from './records.ts';
 import { identify, isNotFound, hashOf, type WriteContext, type ItemResult, type Written } from './request.ts';
@@ -46,7 +39,7 @@ type Results = WriteResults & { readonly records: ReadonlyMap<string, UnchangedK
 export class Writer {
   readonly #parts: WriterParts;
   readonly #groups = new GroupCommit();
-  readonly #patched = new PatchedRows();
+  readonly #counting = new Set<string>();
 
   constructor(parts: WriterParts) {
     this.#parts = parts;
@@ -56,20 +49,8 @@ export class Writer {
     return this.write(context, parsed, upserting);
   }
 
-  async patch(context: WriteContext, item: PatchItem): Promise<Written & { readonly token: string }> {
-    const { collection, level, coordinator } = context;
-    // These patches need not wait for patches on other nodes (patched-rows.ts). Waiting would not help at ONE, a leased
-    // collection has only one writer, and CRDT fields never conflict.
-    if (level === 'one' || coordinator !== 'primary' || collection.writers !== undefined || !patchesRow(item))
-      return this.writeOne(context, item, patching);
-    using place = this.#patched.placeIn(collection.name, item.id);
-    return await this.writeOne(context, item, {
-      ...patching,
-      async commit(attempt, items) {
-        await place.take(attempt.node, attempt.deadline);
-        return patching.commit(attempt, items);
-      },
-    });
+  patch(context: WriteContext, item: PatchItem): Promise<Written & { readonly token: string }> {
+    return this.writeOne(context, item, patching);
   }
 
   /**
@@ -110,15 +91,30 @@ export class Writer {
     item: T,
     kind: WriteKind<T>,
   ): Promise<Written & { readonly token: string }> {
-    const { results, token } = await new Coordination(this.#attempt(context), kind, [item]).run();
-    const result = results.get(item.id)!;
+    const attempt = this.#attempt(context);
+    const { results, token, records } = await new Coordination(attempt, kind, [item]).run();
+    let result = results.get(item.id)!;
+    if (records.size > 0) {
+      const kept = await this.#keepUnchanged(attempt, [{ ok: true, item }], {
+        results: [result],
+        token,
+        records,
+      });
+      result = kept.results[0]!;
+    }
     if ('error' in result) throw result.error;
     // The token of a single key always names its versions.
     return { ...result, token: encodeToken(token!) };
   }
 
   #attempt(context: WriteContext): Attempt {
-    return { ...context, ...this.#parts, groups: this.#groups, request: identify(context) };
+    return {
+      ...context,
+      ...this.#parts,
+      groups: this.#groups,
+      counting: this.#counting,
+      request: identify(context),
+    };
   }
 
   async #coordinate<T extends KeyItem>(

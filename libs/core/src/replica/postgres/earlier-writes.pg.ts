@@ -1,7 +1,7 @@
 /** Finds out on one node what has become of earlier writes, and writes keys again whose first write was superseded. */
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import type { CollectionTable } from '../../collections/definition.ts';
+import { embeddingColumn, metadataColumn, type CollectionTable } from '../../collections/definition.ts';
 import { inVersions } from '../../collections/key-sql.ts';
 import { hasIdSql, hasAnyIdSql, idSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
@@ -30,6 +30,10 @@ const fatesStatement = (table: CollectionTable): NamedStatement =>
          select w.first_counter <= u.counter from pgquorum.lost_write w
          where w.collection = $1 and w.key = u.id collate "C" and w.origin = u.origin and w.last_counter >= u.counter
          order by w.last_counter limit 1), false) as "isLost",
+       exists (${losersSql} and c.loser_origin = u.origin and c.loser_counter = u.counter and not exists (
+         select from unnest($7::text[]) p(name) where not c.loser_crdt #> '{columns,lost}' ? p.name
+           and c.loser_crdt #>> array['columns', 'set', p.name] like concat(u.origin, '.', u.counter, '.%'))
+         offset 0) as "hasLostValues",
        exists (${losersSql} and (c.loser_clock ->> u.origin::text)::bigint >= u.counter offset 0) as "mayBeLost",
        array(select jsonb_build_object('origin', r.origin, 'counter', r.counter) ${triesSql} and not r.came_superseded
          union select jsonb_build_object('origin', v.origin, 'counter', v.counter) where v.request = $6::uuid) as won,
@@ -54,8 +58,12 @@ export async function readFates(
   { collection, writes, request }: FateQuery,
 ): Promise<Fate[]> {
   const leases = textArray(writes.map(({ lease }) => lease ?? ''));
-  const values = [collection.name, ...dotArrays(writes), leases, request ?? null];
-  return (await run<Fate>(client, fatesStatement(collection.table), values)).rows;
+  const { table } = collection;
+  const patchable = textArray(
+    [metadataColumn(table), embeddingColumn(table)].filter((name) => name !== null),
+  );
+  const values = [collection.name, ...dotArrays(writes), leases, request ?? null, patchable];
+  return (await run<Fate>(client, fatesStatement(table), values)).rows;
 }
 
 type Current = Pick<VersionColumns, 'origin' | 'counter' | 'clock'> &

@@ -28,6 +28,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { textArray } from '../../postgres/binary-array.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { refuseCommitSql, throwIfRefused } from '../../postgres/refusal.ts';
+import { asReplica } from '../../postgres/rights.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import {
@@ -52,6 +53,7 @@ import {
   type RequestIdentity,
   type WrittenKey,
 } from '../writes.ts';
+import { stampColumns, useReservations } from './reservations.pg.ts';
 import {
   beginWrite,
   checkVersioned,
@@ -60,6 +62,7 @@ import {
   requestSetting,
   proveNew,
   run,
+  usePermits,
   type TransactionOptions,
 } from './write-rows.pg.ts';
 
@@ -70,6 +73,8 @@ export interface Patch {
 
 export interface PatchOptions extends TransactionOptions {
   readonly vectorType: VectorType;
+  /** Whether the table has counters or merged columns. */
+  readonly mergesColumns?: boolean;
   /** Each patch is for a different key. */
   readonly patches: readonly Patch[];
 }
@@ -133,15 +138,20 @@ async function patchAtOnce(
       throwIfRefused(
         run(client, proofStatement(table), [patch.item.id, String(beginsBeforeMs), patchesRow(patch.item)]),
       ),
+      useReservations(options, [patch.item], {
+        mergedColumns: mergedColumnsOf(options, patch.item),
+        onMiss: 'refuse-commit',
+      }),
     ]);
   try {
-    const [, , answers] = await committingAtOnce(
+    const [, , , answers] = await committingAtOnce(
       client,
       progress,
       () =>
         awaitAll([
           beginWrite(options, requestSetting(parts), beginRefusable),
           proveNew({ ...options, parts }),
+          usePermits({ ...options, parts }),
           awaitAll(patches.map(sendProven)),
         ]),
       commitUnlessRefused,
@@ -167,7 +177,11 @@ function patchInSteps(options: PatchOptions): Promise<ReadonlyMap<string, PatchO
         if (records.length > 0) outcomes.set(repeated[at]!.item.id, { kind: 'recorded', records });
     }
     const left = patches.filter(({ item }) => !outcomes.has(item.id));
-    const [, done] = await awaitAll([begun, awaitAll(left.map((patch) => patchChecked(options, patch)))]);
+    const [, , done] = await awaitAll([
+      begun,
+      usePermits({ ...options, parts: partsOf(options) }),
+      awaitAll(left.map((patch) => patchChecked(options, patch))),
+    ]);
     // The commit is not sent yet, so a refused patch is never in doubt.
     if (patches.length === 1 && done[0]?.kind === 'refused') throw done[0].error;
     for (const [at, { item }] of left.entries()) outcomes.set(item.id, done[at]!);
@@ -180,7 +194,11 @@ export async function patchOne(
   baseOptions: Omit<PatchOptions, 'patches'>,
   patch: Patch & { readonly item: { readonly needs?: never } },
 ): Promise<WrittenPatch> {
-  const outcome = await patchChecked({ ...baseOptions, patches: [patch] }, patch);
+  const options = { ...baseOptions, patches: [patch] };
+  const [outcome] = await awaitAll([
+    patchChecked(options, patch),
+    stampColumns(options, [patch.item.id], mergedColumnsOf(options, patch.item)),
+  ]);
   if (outcome.kind === 'refused') throw outcome.error;
   return outcome as WrittenPatch;
 }
@@ -210,6 +228,7 @@ type Verdict = (VersionColumns | { readonly origin: null }) & {
 interface WrittenRow {
   readonly verdict: 'written' | 'too large';
   readonly plain: boolean;
+  readonly hasValues?: boolean;
 }
 
 /** The answers to the statements of one patch. */
@@ -303,7 +322,10 @@ const proofStatement = (table: CollectionTable): NamedStatement =>
 /** Throws if the patch was allowed, but its transaction must not be committed. */
 async function patchChecked(options: PatchOptions, patch: Patch): Promise<FirstOutcome> {
   const { item } = patch;
-  const answers = await sendPatch(options, patch);
+  const [answers] = await awaitAll([
+    sendPatch(options, patch),
+    useReservations(options, [item], { mergedColumns: mergedColumnsOf(options, item), onMiss: 'throw' }),
+  ]);
   const { before, row, version } = answers;
   if (before.verdict === 'allowed' && patchesRow(item)) {
     if (row === undefined)
@@ -334,7 +356,14 @@ function outcomeOf({ table }: PatchOptions, item: PatchItem, answers: Answers): 
     case 'allowed': {
       if (version === undefined) throw new PgquorumError('version_missing', 'the row has no version');
       const unchanged = unchangedBy(table, item, { base, version, isPlain: row?.plain === true });
-      return { kind: 'written', version, operation, unchanged, confirmed: before.confirmed };
+      return {
+        kind: 'written',
+        version,
+        operation,
+        unchanged,
+        confirmed: before.confirmed,
+        hasValues: row?.hasValues,
+      };
     }
   }
 }
@@ -361,33 +390,42 @@ function unchangedBy(
   return sameDot(dotOf(base), dot) ? undefined : { kind: 'column', dot, base: dotOf(base), column };
 }
 
-/** Updates the metadata, the embedding or both. */
+const patchedColumns = (table: CollectionTable, { metadata, embedding }: PatchItem): string[] => [
+  ...(metadata === null ? [] : [metadataColumn(table)!]),
+  ...(embedding === undefined ? [] : [embeddingColumn(table)!]),
+];
+
+const mergedColumnsOf = ({ table, mergesColumns }: PatchOptions, item: PatchItem): string[] =>
+  mergesColumns === true ? patchedColumns(table, item) : [];
+
+/** Updates the metadata, the embedding or both. A seal keeps their values, and only compares them with the patch. */
 function writeRow(
   { client, table, vectorType }: PatchOptions,
-  item: PatchItem,
+  { id, metadata, embedding, isSeal = false }: PatchItem,
 ): Promise<pg.QueryResult<WrittenRow>> {
-  const values: unknown[] = [item.id];
-  const sets: string[] = [];
-  const [metadata, embedding] = [metadataColumn(table), embeddingColumn(table)].map((name) =>
-    name === null ? null : quoteName(name),
-  );
-  if (item.metadata !== null)
-    sets.push(`${metadata} = pgquorum.merge_patch(t.${metadata}, $${values.push(item.metadata)}::jsonb)`);
-  if (item.embedding !== undefined) {
-    const sent = `$${values.push(item.embedding)}::${typeSql[sentAs[vectorType]]}`;
-    sets.push(`${embedding} = ${castSql(sent, vectorType)}`);
+  const values: unknown[] = [id];
+  const changes: [column: string, value: string][] = [];
+  if (metadata !== null) {
+    const column = quoteName(metadataColumn(table)!);
+    changes.push([column, `pgquorum.merge_patch(t.${column}, $${values.push(metadata)}::jsonb)`]);
   }
-  return run(
-    client,
-    statement(
-      `update ${rowsOf(table)} t set ${sets.join(', ')}
-        where ${isPatchedSql(table, 't')} and (select ${verdictSql} = 'allowed')
-        returning set_config('pgquorum.patch', case
-            when ${metadataBytesSql(table)}
-              <= greatest(${metadataBytesMax}, current_setting('pgquorum.patch_bytes')::int)
-            then 'written' else 'too large' end, true) as verdict,
-          pgquorum.is_planned_plain(${quoteText(rowsOf(table))}::regclass, null) as plain`,
-    ),
-    values,
+  if (embedding !== undefined) {
+    const sent = `$${values.push(embedding)}::${typeSql[sentAs[vectorType]]}`;
+    changes.push([quoteName(embeddingColumn(table)!), castSql(sent, vectorType)]);
+  }
+  const sets = changes.map(([column, value]) => `${column} = ${isSeal ? `t.${column}` : value}`);
+  const tests = changes.map(([column, value]) => `t.${column}::text is not distinct from (${value})::text`);
+  const update = statement(
+    `update ${rowsOf(table)} t set ${sets.join(', ')}
+      where ${isPatchedSql(table, 't')} and (select ${verdictSql} = 'allowed')
+      returning set_config('pgquorum.patch', case
+          when ${metadataBytesSql(table)}
+            <= greatest(${metadataBytesMax}, current_setting('pgquorum.patch_bytes')::int)
+          then 'written' else 'too large' end, true) as verdict,
+        pgquorum.is_planned_plain(${quoteText(rowsOf(table))}::regclass, null) as plain
+        ${isSeal ? `, ${tests.join(' and ')} as "hasValues"` : ''}`,
   );
+  const send = () => run<WrittenRow>(client, update, values);
+  // No user has asked for a seal, so their triggers must neither count it nor skip it.
+  return isSeal ? asReplica(client, send) : send();
 }

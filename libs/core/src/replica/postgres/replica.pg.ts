@@ -5,6 +5,7 @@ import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
 import type { TableUse } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
+import { mergesColumns } from '../../collections/conflict-rules.ts';
 import { sentAs, type CollectionTable } from '../../collections/definition.ts';
 import { requestStatement } from '../../collections/write-statements.ts';
 import type { WriteChange, RequestRecord } from '../../model/changes/change.ts';
@@ -42,6 +43,10 @@ import type {
 } from '../port.ts';
 import { writesOf, type TokenPosition } from '../token.ts';
 import {
+  type Grant,
+  type ReservationRequest,
+  type Vote,
+  type VoteQuery,
   keyOf,
   type WriteGroup,
   type RecordedKey,
@@ -51,15 +56,18 @@ import {
   type BasedPatch,
   type PatchOutcome,
   type PatchRecord,
+  type ReservedItem,
+  type TryFence,
 } from '../writes.ts';
 import { readFates, writeAgain } from './earlier-writes.pg.ts';
 import { patchOn, patchRecords } from './patch-transaction.pg.ts';
 import { readConfirmedDigests, checkConfirmed, flushVersions, readRows } from './read-rows.pg.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
-import { RequestLookups, recordsOn } from './requests.pg.ts';
+import { fenceTries, RequestLookups, recordsOn } from './requests.pg.ts';
+import { readVotes, reserve, useReservations } from './reservations.pg.ts';
 import { isReached, purgedAmong } from './token-reached.pg.ts';
 import { readExpecting } from './topology-check.pg.ts';
-import { upsertOn, deleteOn, type WriteOptions } from './write-rows.pg.ts';
+import { upsertOn, deleteOn, type TransactionOptions, type WriteOptions } from './write-rows.pg.ts';
 
 /**
  * The statement timeout of a transaction that requests may share (`WriteGroup.isShort`), so that one request's slow
@@ -115,11 +123,19 @@ export class PostgresReplica implements Replica {
   }
 
   patch(group: WriteGroup<BasedPatch>): Promise<ReadonlyMap<string, PatchOutcome>> {
-    const { vectorType } = group.collection.definition;
+    const { vectorType, conflicts } = group.collection.definition;
     return this.#commit(group, ({ parts, ...options }) => {
       const patches = parts.flatMap(({ request, items }) => items.map((item) => ({ request, item })));
-      return patchOn({ ...options, vectorType, patches });
+      return patchOn({ ...options, vectorType, patches, mergesColumns: mergesColumns(conflicts) });
     });
+  }
+
+  reserve(keys: VersionKeys, request: ReservationRequest): Promise<readonly Grant[]> {
+    return this.#read(keys, 'read versions', (client) => reserve(client, this.node, keys, request));
+  }
+
+  readVotes(keys: ExpectedKeys, query: VoteQuery): Promise<readonly Vote[]> {
+    return this.#read(keys, 'read versions', (client) => readVotes(client, this.node, keys, query));
   }
 
   /**
@@ -142,6 +158,15 @@ export class PostgresReplica implements Replica {
       return again === undefined ? write(options) : writeAgain(options, collection, again, write);
     });
     return states === undefined ? outcome : { ...outcome, states };
+  }
+
+  /** A patch that brings its own statements to `writeRows` calls this after them (reservations.pg.ts). */
+  useReservations(
+    options: TransactionOptions,
+    items: readonly ReservedItem[],
+    mergedColumns: readonly string[],
+  ): Promise<void> {
+    return useReservations(options, items, { mergedColumns, onMiss: 'throw' });
   }
 
   async #commit<T extends KeyItem, R>(
@@ -273,6 +298,10 @@ export class PostgresReplica implements Replica {
     return this.#lookups.ask(query, table, (client) =>
       patchRecords(client, table, { request: query.request.id, key: id }),
     );
+  }
+
+  fenceTries(query: RequestQuery, fence: TryFence): Promise<readonly string[] | null> {
+    return this.node.run(query.deadline, (client) => fenceTries(client, query, fence));
   }
 
   recallRecords(query: RequestQuery): Promise<Recalled<RequestRecord>> {

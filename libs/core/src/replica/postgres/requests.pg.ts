@@ -6,14 +6,15 @@ import type { CollectionTable } from '../../collections/definition.ts';
 import { statement } from '../../collections/write-statements.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import { hasCode, type PgquorumError } from '../../platform/errors/error.ts';
-import { uuidArray } from '../../postgres/binary-array.ts';
+import { textArray, uuidArray } from '../../postgres/binary-array.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
+import { remainingMs } from '../../postgres/deadline.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { GroupQueue, lastDeadline, classifyGroupFailure, type Grouped } from '../group-queue.ts';
 import type { Recalled, RequestQuery } from '../port.ts';
-import { keyIdOf } from '../writes.ts';
-import { run } from './write-rows.pg.ts';
+import { keyIdOf, type TryFence } from '../writes.ts';
+import { lockRequests, run } from './write-rows.pg.ts';
 
 /** One request's lookup. */
 interface Lookup extends Grouped, RequestQuery {
@@ -109,6 +110,30 @@ async function answer(
       },
     ]),
   );
+}
+
+const fenceStatement = statement(
+  `with fenced as (
+     insert into pgquorum.request_fence (request, key, permit) select $1::uuid, unnest($2::text[]), $3::uuid
+     on conflict (request, key) do update set permit = excluded.permit, at = excluded.at
+   ) select u.id from unnest($2::text[]) u (id) where exists (select from pgquorum.request r
+     where r.collection = $4 and r.key = u.id collate "C" and r.request = $1::uuid offset 0)`,
+);
+
+export async function fenceTries(
+  client: pg.PoolClient,
+  { request, deadline }: RequestQuery,
+  { permit, collection, ids }: TryFence,
+): Promise<string[] | null> {
+  const lockTimeoutMs = Math.max(1, Math.ceil(remainingMs(deadline)));
+  const [begun, , written] = await inOneAnswer(client, () =>
+    awaitAll([
+      run<{ isComplete: boolean }>(client, beginStatement, [String(lockTimeoutMs)]),
+      lockRequests(client, [request]),
+      run<{ id: string }>(client, fenceStatement, [request.id, textArray(ids), permit, collection]),
+    ]),
+  );
+  return begun.rows[0]!.isComplete ? written.rows.map(({ id }) => id) : null;
 }
 
 const recordsStatement = statement(

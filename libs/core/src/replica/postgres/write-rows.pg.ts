@@ -10,6 +10,10 @@ import type pg from 'pg';
 import { confirmedSql } from '../../changelog/index.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import type { CollectionTable, VectorType } from '../../collections/definition.ts';
+import { generationSql } from '../../collections/epoch.ts';
+import { inVersions } from '../../collections/key-sql.ts';
+import { hasAnyIdSql } from '../../collections/row-address.ts';
+import { versionTable } from '../../collections/trigger.ts';
 import {
   deletedVersionsStatement,
   deleteStatement,
@@ -69,6 +73,10 @@ export interface TransactionOptions {
   readonly beginsBeforeMs?: number;
   /** The earliest timestamp that the new versions may get. 0: the node's clock alone decides. */
   readonly notBeforeMs?: number;
+  /** If true, the keys that users' triggers write are appended to the setting `pgquorum.triggered`. */
+  readonly listsTriggered?: boolean;
+  /** If true, users' triggers may count without `usePermits`. */
+  readonly mayCount?: boolean | undefined;
   readonly progress: CommitProgress;
   /** The topology that the node must agree with. */
   readonly expected: readonly ExpectedTopology[];
@@ -105,7 +113,15 @@ export const run = <R extends pg.QueryResultRow>(
  * otherwise plan statements with array parameters on every run.
  */
 export function beginWrite(
-  { client, timeoutMs, lockTimeoutMs, expected, notBeforeMs = 0 }: TransactionOptions,
+  {
+    client,
+    timeoutMs,
+    lockTimeoutMs,
+    expected,
+    notBeforeMs = 0,
+    listsTriggered,
+    mayCount,
+  }: TransactionOptions,
   request: string,
   begin = beginPipelined,
 ): Promise<unknown> {
@@ -117,6 +133,8 @@ export function beginWrite(
       idle_in_transaction_session_timeout: String(statementMs + 1000),
       plan_cache_mode: 'force_generic_plan',
       ...(lockTimeoutMs === undefined ? {} : { lock_timeout: String(lockTimeoutMs) }),
+      ...(listsTriggered === true ? { 'pgquorum.triggered': 'on' } : {}),
+      ...(mayCount === true ? { 'pgquorum.may_count': 'on' } : {}),
       ...(notBeforeMs === 0 ? {} : { 'pgquorum.least_hlc': String(hlcFromMs(notBeforeMs)) }),
     }),
     ...expected.map((topology) => assertTopology(client, topology)),
@@ -165,13 +183,14 @@ async function writeAtOnce<T extends KeyItem>(
 ): Promise<NodeOutcome | null> {
   const { client, parts, progress } = options;
   try {
-    const [, , written] = await committingAtOnce(
+    const [, , , written] = await committingAtOnce(
       client,
       progress,
       () =>
         awaitAll([
           beginWrite(options, requestSetting(parts), beginRefusable),
           proveNew(options),
+          usePermits(options),
           send(inKeyOrder(parts)),
         ]),
       commitUnlessRefused,
@@ -210,6 +229,27 @@ export function proveNew<T extends KeyItem>({
   ]);
 }
 
+const permitsStatement = statement(
+  `select set_config('pgquorum.may_count', 'on', true) where not exists (
+     select from unnest($1::uuid[], $2::text[], $3::uuid[]) u (request, key, permit)
+     where u.permit <> (
+       select f.permit from pgquorum.request_fence f where f.request = u.request and f.key = u.key collate "C"))`,
+);
+
+/**
+ * Lets users' triggers count if all requests of the transaction have a valid permit (data/writes/count-permits.ts).
+ * Send this after `lockRequests`, which keeps new fences out until the commit.
+ */
+export function usePermits({ client, parts }: WriteOptions<KeyItem>): Promise<unknown> | undefined {
+  if (parts.some(({ request }) => request.permit === undefined)) return undefined;
+  const keys = parts.flatMap(({ request, items }) => items.map(({ id }) => ({ request, id })));
+  return run(client, permitsStatement, [
+    uuidArray(keys.map(({ request }) => request.id)),
+    textArray(keys.map(({ id }) => id)),
+    uuidArray(keys.map(({ request }) => request.permit!)),
+  ]);
+}
+
 /** Writes in several round trips, so that `write` can send statements that depend on earlier results. */
 export function writeInSteps<T extends KeyItem>(
   options: WriteOptions<T>,
@@ -218,13 +258,15 @@ export function writeInSteps<T extends KeyItem>(
   const { client, parts, progress } = options;
   const work = async (): Promise<NodeOutcome> => {
     const begun = beginWrite(options, requestSetting(parts));
-    // Waits for the server only if a request has an idempotency key, whose earlier attempts must be looked up.
-    const recorded =
-      keyedParts(parts).length === 0
-        ? new Map<string, RecordedKey>()
-        : (await awaitAll([begun, recall(options)]))[1];
+    // Waits for the server only if a request may have had earlier tries.
+    const [, recorded = new Map<string, RecordedKey>()] =
+      keyedParts(parts).length === 0 ? [] : await awaitAll([begun, recall(options)]);
     const left = inKeyOrder(parts).filter(({ id }) => !recorded.has(id));
-    const [, written] = await awaitAll([begun, left.length === 0 ? [] : write(left)]);
+    const [, , written = []] = await awaitAll([
+      begun,
+      usePermits(options),
+      left.length === 0 ? undefined : write(left),
+    ]);
     return outcomeOf(written, recorded);
   };
   return committing(client, progress, work, ({ written }) => readBack(options, written));
@@ -439,3 +481,19 @@ export async function deleteOn(options: WriteOptions<KeyItem>): Promise<NodeOutc
         );
   return done ?? writeInSteps(options, (items) => deleteItems(options, items));
 }
+
+/** Skips a collection that has become leased meanwhile, because its trigger has set the epoch itself. */
+const epochStatement = (table: CollectionTable): NamedStatement =>
+  statement(
+    `update ${versionTable(table)} v set epoch = v.epoch - ${generationSql} + $2
+     where ${hasAnyIdSql(inVersions(table), 'v')} and ${generationSql} < $2 and v.xmin = pg_current_xact_id()::xid
+       and not exists (select from pgquorum.collection c where c.name = $3 and c.definition ->> 'writes' = 'leased')`,
+  );
+
+/** Raises the epoch of the versions that this transaction has written to a writer generation. */
+export const raiseEpochs = (
+  { client, table }: TransactionOptions,
+  ids: readonly string[],
+  generation: number,
+): Promise<unknown> | false =>
+  generation > 0 && run(client, epochStatement(table), [textArray(ids), generation, table.collection]);
