@@ -39,6 +39,7 @@ create table pgquorum.node (
   number smallint not null,
   spare smallint,
   former smallint,
+  former_spare smallint,
   continues boolean not null default false,
   system_identifier text collate "C" not null,
   timeline text collate "C" not null,
@@ -62,6 +63,8 @@ comment on column pgquorum.node.spare is
   'The number that the node takes next, when it finds that it was restored, cloned or promoted. Null until it has one.';
 comment on column pgquorum.node.former is
   'The number that the node had before. Set while the writes that it made under that number are checked.';
+comment on column pgquorum.node.former_spare is
+  'The spare number that went with former. A promoted server has made its unconfirmed writes under it.';
 comment on column pgquorum.node.continues is
   'Set together with former if the node was promoted and has lost nothing. It then needs no resync.';
 comment on column pgquorum.node.pg_upgrade is
@@ -149,12 +152,14 @@ create trigger member_lock before insert or update or delete on pgquorum.member
 
 create table pgquorum.nonce (
   nonce uuid not null,
+  lsn bigint not null default (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint,
   at timestamptz not null default clock_timestamp(),
   mirrored boolean not null default false,
   constraint nonce_pkey primary key (nonce)
 );
 comment on table pgquorum.nonce is
   'Random values that this node gave to the others. A database that lacks the latest one is an older copy of the node.';
+comment on column pgquorum.nonce.lsn is 'The end of the WAL when the nonce was drawn. It orders the nonces.';
 comment on column pgquorum.nonce.mirrored is
   'At that time, commits and the readers of failover slots waited for a standby.';
 
@@ -299,8 +304,19 @@ comment on view pgquorum.identity is
 
 create function pgquorum.now_hlc() returns bigint
   language sql volatile parallel safe
-  return (extract(epoch from clock_timestamp()) * 1000)::bigint << 16;
-comment on function pgquorum.now_hlc() is 'The time of the server as an hlc.';
+  return (date_part('epoch', clock_timestamp()) * (1000 * 65536))::bigint;
+comment on function pgquorum.now_hlc() is
+  'The time of the server as an hlc: the milliseconds since 1970, followed by 16 bits for their fraction.';
+
+-- The start of the transaction will not do: it may wait long for a lock or a token before it writes. Any session can
+-- change the setting, so zero and the clock limit it. A gateway sets it on the further nodes of a transaction.
+create function pgquorum.transaction_hlc() returns bigint
+  language sql volatile
+  return set_config('pgquorum.transaction_hlc',
+    greatest(0, least(nullif(current_setting('pgquorum.transaction_hlc', true), '')::bigint, pgquorum.now_hlc()))::text,
+    true)::bigint;
+comment on function pgquorum.transaction_hlc() is
+  'The time of the first write of this transaction. All its rows compete with it, so that they win or lose together.';
 
 create function pgquorum.clock_includes(clock jsonb, part jsonb) returns boolean
   language sql immutable strict parallel safe

@@ -243,7 +243,7 @@ create table pgquorum.horizon (
 comment on table pgquorum.horizon is
   'The purge horizon of each shard. If this clock covers a write and its key has no version here, the write was'
   ' purged.';
-comment on column pgquorum.horizon.hlc is 'Later than every tombstone that was purged. New writes get a later time.';
+comment on column pgquorum.horizon.hlc is 'Later than every tombstone that was deleted. New writes get a later time.';
 
 create sequence pgquorum.floor as bigint minvalue 0 start 0 cache 1;
 comment on sequence pgquorum.floor is

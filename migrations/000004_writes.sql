@@ -186,6 +186,35 @@ comment on function pgquorum.clear_seen(text, text, jsonb, jsonb) is
   ' by pgquorum.seen_more to look for open conflicts. Returns null, the new value of the column seen.';
 revoke execute on function pgquorum.clear_seen(text, text, jsonb, jsonb) from public;
 
+create table pgquorum.patch_reservation (
+  collection text collate "C" not null,
+  key text collate "C" not null,
+  writer smallint not null,
+  leads boolean not null,
+  is_claim boolean not null default false,
+  is_locking boolean not null default false,
+  generation integer not null default 0,
+  until_ms bigint not null,
+  seen jsonb,
+  at timestamptz not null default clock_timestamp()
+);
+-- Without a primary key, a publication of all tables would refuse deletes.
+alter table pgquorum.patch_reservation replica identity full;
+create index patch_reservation_key on pgquorum.patch_reservation (collection, key, until_ms);
+create index patch_reservation_generation on pgquorum.patch_reservation (collection, key, generation)
+  where generation > 0;
+create index patch_reservation_at on pgquorum.patch_reservation (at);
+comment on table pgquorum.patch_reservation is
+  'The node with the number writer may patch the key with a timestamp before until_ms, once it has the writes in seen.'
+  ' Kept as long as requests, so that a repeated patch gets the same votes. Not replicated.';
+comment on column pgquorum.patch_reservation.seen is
+  'Null in a copy from another node. A copy raises the timestamps of later patches, and makes earlier ones unsure.';
+comment on column pgquorum.patch_reservation.leads is 'Whether other gateways should use this writer too.';
+comment on column pgquorum.patch_reservation.is_claim is 'Whether it is for a transaction, which cannot change nodes.';
+comment on column pgquorum.patch_reservation.is_locking is 'Whether that transaction runs under a transaction lease.';
+comment on column pgquorum.patch_reservation.generation is
+  'The patch may raise the epoch of the key to this writer generation.';
+
 create table pgquorum.gateway_request (
   request uuid not null,
   body_hash text collate "C" not null,
@@ -195,6 +224,25 @@ create table pgquorum.gateway_request (
 create index gateway_request_at on pgquorum.gateway_request (at);
 comment on table pgquorum.gateway_request is
   'Idempotency keys that this node has seen, with the hash of the body: the same key with another body is refused.';
+
+create table pgquorum.request_fence (
+  request uuid not null,
+  key text collate "C" not null,
+  permit uuid not null,
+  at timestamptz not null default clock_timestamp(),
+  constraint request_fence_pkey primary key (request, key)
+);
+create index request_fence_at on pgquorum.request_fence (at);
+comment on table pgquorum.request_fence is
+  'Names the only try of a request whose triggers may count when it writes a key on this node. Not replicated.';
+
+create function pgquorum.may_count() returns boolean
+  language sql stable
+  return coalesce(current_setting('pgquorum.request', true), '') = ''
+    or (current_setting('pgquorum.may_count', true) = 'on' or current_setting('pgquorum.revive', true) = 'on') is true;
+comment on function pgquorum.may_count() is
+  'False while a gateway writes for a request whose triggers may also count in another try.';
+revoke execute on function pgquorum.may_count() from public;
 
 create table pgquorum.request_record (
   request uuid not null,
@@ -408,7 +456,7 @@ begin
   loop
     execute format('lock table only %s in share update exclusive mode', one);
   end loop;
-  select n.number, greatest(pgquorum.now_hlc(), (n.floors ->> here.name)::bigint) into strict me, floor
+  select n.number, greatest(pgquorum.transaction_hlc(), (n.floors ->> here.name)::bigint) into strict me, floor
     from pgquorum.identity n;
   execute format('select pgquorum.advance_dot(max((coalesce(v.seen, v.clock) ->> $1::text)::bigint)) from %s v',
     version) using me;

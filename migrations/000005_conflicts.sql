@@ -47,10 +47,10 @@ create index conflict_by_origin on pgquorum.conflict (loser_origin, found_at des
 create index conflict_lost on pgquorum.conflict (collection, found_at desc) where lost;
 comment on table pgquorum.conflict is
   'The writes that lost against a concurrent write, with their rows. Records are replicated: there is one for each'
-  ' losing write, and its state only advances.';
+  ' losing write and list of lost columns, and its state only advances.';
 comment on column pgquorum.conflict.kind is
   'What the winner and the loser did. returned: a write from'
-  ' before the purge horizon. replaced: the row that a restore has overwritten. clash: the row was deleted'
+  ' before the purge horizon. replaced: the row that a restore or retry has overwritten. clash: the row was deleted'
   ' or changed to resolve a clash of unique values.';
 comment on column pgquorum.conflict.loser_row is
   'The losing row, column name to text. Null when the loser is a delete.';

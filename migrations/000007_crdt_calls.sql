@@ -13,6 +13,21 @@ comment on table pgquorum.unfolded is
   ' own sum. A table of its own, since an index on the version tables would make each operation slower. Not'
   ' replicated.';
 
+create table pgquorum.unconfirmed_field (
+  collection text collate "C" not null,
+  key text collate "C" not null,
+  origin smallint not null,
+  last_confirmed bigint not null,
+  last_seen bigint not null,
+  crdt jsonb,
+  constraint unconfirmed_field_pkey primary key (collection, key, origin, last_confirmed)
+);
+comment on table pgquorum.unconfirmed_field is
+  'The CRDT fields of a key before its first operation on an unconfirmed server. If the node takes a new number, it'
+  ' moves the difference to that number. The confirmation empties the table. Not replicated.';
+comment on column pgquorum.unconfirmed_field.last_confirmed is 'The value of pgquorum.unconfirmed_dot.';
+comment on column pgquorum.unconfirmed_field.last_seen is 'The highest counter of the origin that the key had seen.';
+
 create function pgquorum.crdt_target(
   collection text, key text, writes boolean,
   out rows text, out versions text, out matches text, out version_matches text, out key_sql text, out texts text[],
@@ -65,6 +80,7 @@ declare
   version record;
   canonical text;
   me smallint;
+  is_unconfirmed boolean;
   last_own bigint;
   changed jsonb;
 begin
@@ -87,7 +103,8 @@ begin
   end if;
   perform pgquorum.write_shards(c.name, array[version.shard]) from pgquorum.collection c
     where c.name = crdt_execute.collection and c.definition ->> 'writes' = 'leased';
-  select n.number into strict me from pgquorum.identity n;
+  select i.number, n.started is distinct from pg_postmaster_start_time() and n.former is null
+    into strict me, is_unconfirmed from pgquorum.identity i, pgquorum.node n;
   if crdt_execute.request is not null then
     -- A request may both write the row and operate on its fields. Operations have hlc 0: they order nothing.
     select r.origin, r.counter into crdt_execute.origin, crdt_execute.counter from pgquorum.request r
@@ -106,15 +123,24 @@ begin
       return;
     end if;
   end if;
+  if pg_trigger_depth() > 0 and not pgquorum.may_count() then
+    raise exception 'a trigger changes CRDT fields, so the gateway must first rule out other tries of its request'
+      using errcode = 'PQ032';
+  end if;
   crdt_execute.origin := me;
   crdt_execute.counter := nextval('pgquorum.dot');
   last_own := coalesce((version.seen ->> me::text)::bigint, 0);
+  if is_unconfirmed then
+    insert into pgquorum.unconfirmed_field (collection, key, origin, last_confirmed, last_seen, crdt)
+      select crdt_execute.collection, canonical, me, d.last_value, last_own, version.crdt
+      from pgquorum.unconfirmed_dot d on conflict do nothing;
+  end if;
   if crdt_execute.counter <= last_own then
     -- The sequence has gone back.
     perform pgquorum.advance_dot(last_own);
     crdt_execute.counter := nextval('pgquorum.dot');
   end if;
-  crdt_execute.hlc := pgquorum.now_hlc();
+  crdt_execute.hlc := pgquorum.transaction_hlc();
   crdt_execute.repeated := false;
   if wanted is null then
     changed := pgquorum.crdt_apply(version.crdt, target.fields, operations,

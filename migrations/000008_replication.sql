@@ -176,6 +176,9 @@ create table pgquorum.parked (
   transaction bigint not null default 0,
   behind bigint not null default 0,
   commit_time timestamptz,
+  position bigint,
+  lacks_row boolean not null default false,
+  whole_state bytea,
   constraint parked_pkey primary key (id)
 );
 create index parked_collection on pgquorum.parked (collection, origin, transaction, id);
@@ -184,12 +187,19 @@ create index parked_transaction on pgquorum.parked (transaction);
 create index parked_key on pgquorum.parked (collection, origin, hashtextextended(key, 0), transaction)
   where transaction > 0;
 create index parked_queue on pgquorum.parked (origin, behind, transaction) where transaction > 0;
+create index parked_lacking on pgquorum.parked (origin, position nulls first) where lacks_row;
+create index parked_lacking_by_id on pgquorum.parked (id) where lacks_row;
 comment on table pgquorum.parked is
   'Changes that wait for a paused collection, a lock or another row, or behind an earlier transaction that does.';
 comment on column pgquorum.parked.transaction is
   'The same for all changes of one transaction of the origin, and greater for later ones. 0: the change is applied on'
   ' its own, and nothing waits behind it.';
 comment on column pgquorum.parked.commit_time is 'By the clock of the origin. Null for a state that was copied.';
+comment on column pgquorum.parked.position is 'Where the origin committed the change, in its WAL.';
+comment on column pgquorum.parked.lacks_row is
+  'The payload leaves out values, and whole_state is not stored yet. The change could be lost with its origin.';
+comment on column pgquorum.parked.whole_state is
+  'If the payload leaves out values: a state of the key that has seen the change, encoded like the payload.';
 comment on column pgquorum.parked.behind is
   'The transaction is not tried while this earlier one is parked. 0: it has failed itself, and is tried again.';
 
@@ -209,6 +219,8 @@ create table pgquorum.dead_letter (
   at timestamptz not null default clock_timestamp(),
   tries integer not null default 0,
   tried_at timestamptz,
+  lacks_row boolean not null default false,
+  whole_state bytea,
   constraint dead_letter_pkey primary key (id)
 );
 -- Includes the payload, because a whole state that was read later contains more than the write of the same name.
@@ -216,11 +228,15 @@ create unique index dead_letter_change on pgquorum.dead_letter (origin, change, 
 create index dead_letter_listing on pgquorum.dead_letter (at desc, id desc);
 create index dead_letter_oldest on pgquorum.dead_letter (collection, origin, position nulls first);
 create index dead_letter_by_key on pgquorum.dead_letter (collection, key, at desc);
+create index dead_letter_lacking on pgquorum.dead_letter (origin, position nulls first) where lacks_row;
+create index dead_letter_lacking_by_id on pgquorum.dead_letter (id) where lacks_row;
 comment on table pgquorum.dead_letter is
   'Changes that cannot be applied here. An operator can read them, and replay them once the cause is gone.';
 comment on column pgquorum.dead_letter.position is 'Where the origin committed the change, in its WAL.';
 comment on column pgquorum.dead_letter.change is
   'Names the change, however often it is delivered. Null for a state that was copied.';
+comment on column pgquorum.dead_letter.lacks_row is 'As in pgquorum.parked.';
+comment on column pgquorum.dead_letter.whole_state is 'As in pgquorum.parked.';
 comment on column pgquorum.dead_letter.tries is
   'How many replays have failed. code, sqlstate and message are those of the last one.';
 
@@ -423,6 +439,7 @@ create table pgquorum.reference_check (
   missing text[] collate "C" not null,
   orphans bigint not null,
   since timestamptz,
+  last_parked bigint not null default 0,
   constraint reference_check_pkey primary key (collection, foreign_key),
   constraint reference_check_collection foreign key (collection) references pgquorum.collection (name) on delete cascade
 );
@@ -430,6 +447,8 @@ comment on table pgquorum.reference_check is
   'For each foreign key between two collections: how many rows had no parent on this node when it was last checked.';
 comment on column pgquorum.reference_check.writes is
   'The writes that the statistics of both tables had counted. The check is repeated when this differs, or is null.';
+comment on column pgquorum.reference_check.last_parked is
+  'The newest parked change at the time of the check. Changes up to this id may contain the missing parents.';
 comment on column pgquorum.reference_check.missing is
   'Hashes of some of the missing parents. Rows count as orphans only if one of these is still missing at the next'
   ' check.';

@@ -107,7 +107,7 @@ declare
   silent xid[];
 begin
   -- Reading pg_locks briefly stops the lock manager, so it is done only if a transaction stays prepared.
-  if not exists (select from pg_prepared_xacts p where p.prepared < clock_timestamp() - interval '1 second') then
+  if not exists (select from pg_prepared_xacts p where abs(date_part('epoch', clock_timestamp() - p.prepared)) > 1) then
     return pg_snapshot_xmin(seen);
   end if;
   with locks as materialized (select l.virtualtransaction, l.transactionid, l.relation, l.pid from pg_locks l)

@@ -148,12 +148,15 @@ create table pgquorum.reconciled (
   revision integer not null default 0,
   problem text collate "C",
   problem_since timestamptz,
+  unwatched text[] collate "C" not null default '{}',
   constraint reconciled_pkey primary key (collection)
 );
 comment on table pgquorum.reconciled is
   'How far each collection on this node is reconciled with the topology. The row stays after a drop.';
 comment on column pgquorum.reconciled.epoch is
   'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
+comment on column pgquorum.reconciled.unwatched is
+  'On a restored node: the vector columns whose texts it may have changed without the trigger of their embedder.';
 comment on column pgquorum.reconciled.problem is 'Why the next revision cannot be applied.';
 
 -- The dump of the database's owner

@@ -55,7 +55,7 @@ create function pgquorum.take_lease_lock() returns boolean
 declare
   failed_at timestamptz := nullif(current_setting('pgquorum.lock_failed_at', true), '');
   -- Any role can keep the lock. That must not cost the Raft member a second for each command.
-  is_kept boolean := coalesce(failed_at > clock_timestamp() - interval '1 minute', false);
+  is_kept boolean := coalesce(abs(date_part('epoch', clock_timestamp() - failed_at)) < 60, false);
 begin
   if not pgquorum.take_lock(pgquorum.lease_lock_key(), case when is_kept then 20 else 1000 end) then
     perform set_config('pgquorum.lock_failed_at', clock_timestamp()::text, false);

@@ -12,15 +12,20 @@ create table pgquorum.transaction_decision (
   body_hash text collate "C",
   is_finished boolean not null,
   stored_at timestamptz not null default clock_timestamp(),
-  finished_at timestamptz,
+  finished_index bigint,
+  redo_answer text collate "C",
   constraint transaction_decision_pkey primary key (id)
 );
 comment on table pgquorum.transaction_decision is
   'Whether a transaction with two phases commits. The first decision in the Raft log stands.';
 comment on column pgquorum.transaction_decision.reason is 'Why it was aborted.';
 comment on column pgquorum.transaction_decision.request is 'Made from its idempotency key, if it has one.';
+comment on column pgquorum.transaction_decision.redo_answer is
+  'A redo copies it to its marker. It names the patches on which a repeated commit must collect votes.';
 comment on column pgquorum.transaction_decision.is_finished is
   'Each part is committed on its node and has reached the replicas that were up, or is redone on all replicas.';
+comment on column pgquorum.transaction_decision.finished_index is
+  'The index in the Raft log at which this node learned that it is finished.';
 
 create table pgquorum.transaction_part (
   id uuid not null,
@@ -46,6 +51,7 @@ create table pgquorum.transaction_marker (
   is_committed boolean not null,
   answer text collate "C",
   expires_at timestamptz not null,
+  redo_answer text collate "C",
   constraint transaction_marker_pkey primary key (id, node)
 );
 create index transaction_marker_expires_at on pgquorum.transaction_marker (expires_at);
@@ -274,7 +280,7 @@ declare
 begin
   loop
     return query select * from pgquorum.transaction_decision d where d.id = of_id;
-    waited := date_part('epoch', clock_timestamp() - began);
+    waited := abs(date_part('epoch', clock_timestamp() - began));
     exit when found or waited * 1000 >= within_ms;
     perform pg_sleep(greatest(0.001, waited / 20));
   end loop;

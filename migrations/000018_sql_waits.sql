@@ -1,7 +1,7 @@
 -- Waiting for other nodes in SQL: docs/guides/durable-commits.md.
 --
 -- A session that waits for replicas draws a ticket. The replicator of the node reads the last ticket, and then takes a
--- barrier in the WAL. When enough replicas have applied the log up to the barrier, it stores the ticket in the sequence
+-- barrier in the WAL. When enough replicas have stored the log up to the barrier, it stores the ticket in the sequence
 -- of that level (libs/core/src/cluster/edges/sql-waits.pg.ts). So sessions write no rows, and share all the work.
 
 create unlogged sequence pgquorum.wait_ticket;
@@ -82,7 +82,7 @@ declare
 begin
   loop
     applied := pgquorum.applied_position(of_origin, edges_index);
-    exit when applied >= wanted or clock_timestamp() >= began + within_ms * interval '1 millisecond';
+    exit when applied >= wanted or abs(date_part('epoch', clock_timestamp() - began)) * 1000 >= within_ms;
     perform pgquorum.pause_since(began);
   end loop;
   -- A change is set aside before the position passes it, so this must be read afterwards.
@@ -93,6 +93,39 @@ $$;
 comment on function pgquorum.await_position(bigint, bigint, bigint, integer) is
   'Waits for a position of the origin. Unless it reports a problem, this node has all changes before the returned'
   ' position.';
+
+-- A parked change or dead letter is as safe as an applied change, with two exceptions. It may still lack its row. And a
+-- node deletes the parked changes of a collection when it replaces an older collection of that name.
+create function pgquorum.await_stored(
+  of_origin bigint, wanted bigint, edges_index bigint, topology_index bigint, within_ms integer,
+  out stored bigint, out problem text
+) language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  select a.applied, a.problem into stored, problem
+    from pgquorum.await_position(of_origin, wanted, edges_index, within_ms) a;
+  if stored is null or problem is null then return; end if;
+  -- This is one statement, because a parked change may become a dead letter at any time.
+  select least(stored, o.position - 1), o.problem into stored, problem from (select) always left join (
+    select 0 as position, format('has missed changes of collection %s', u.collection) as problem
+      from pgquorum.pause u where u.origin = of_origin and u.missed
+    union all
+    select 0, 'does not have the newest collections yet' from pgquorum.topology t
+      where t.index < topology_index or exists (
+        select from pgquorum.topology_collection c left join pgquorum.reconciled r on r.collection = c.name
+        where r.epoch is distinct from c.epoch
+          and exists (select from pgquorum.parked k where k.collection = c.name and k.origin = of_origin))
+    union all
+    (select coalesce(k.position, 0), format('lacks values of a parked change in collection %s', k.collection)
+      from pgquorum.parked k where k.origin = of_origin and k.lacks_row order by k.position nulls first limit 1)
+    union all
+    (select coalesce(d.position, 0), format('lacks values of a dead letter in collection %s', d.collection)
+      from pgquorum.dead_letter d where d.origin = of_origin and d.lacks_row order by d.position nulls first limit 1)
+  ) o on o.position <= wanted order by o.position limit 1;
+end
+$$;
+comment on function pgquorum.await_stored(bigint, bigint, bigint, bigint, integer) is
+  'Waits for a position of the origin. This node has all values of all changes before the returned position, applied or'
+  ' not. The problem says why that position is null, or less than the wanted one.';
 
 -- Waiting for replicas
 -- -----------------------------------------------------------------------------
@@ -126,7 +159,8 @@ declare
 begin
   loop
     if pg_sequence_last_value(answer) >= of_ticket then return true; end if;
-    if clock_timestamp() >= due then
+    -- A clock that was set back ends the wait too, because it may not reach the deadline for years.
+    if clock_timestamp() >= due or clock_timestamp() < statement_timestamp() - interval '1 second' then
       raise exception 'the commits of this session have not reached % in time',
         case level when 'all' then 'all replicas' else 'a majority of the replicas' end
         using errcode = 'PQ070', detail = coalesce(
@@ -246,7 +280,7 @@ begin
           from pgquorum.await_position(one.origin, one.wanted, one.edges_index, least(timeout_ms, 100)) a;
         exit when applied >= one.wanted and problem is null;
       end if;
-      if (clock_timestamp() < began + timeout_ms * interval '1 millisecond') is not true then
+      if (abs(date_part('epoch', clock_timestamp() - began)) * 1000 < timeout_ms) is not true then
         raise exception 'this node does not have the writes of the token yet' using errcode = 'PQ071',
           detail = format('It %s.', coalesce(problem, 'is behind the node that wrote them')),
           hint = 'Try again, or read on the node that wrote them.';

@@ -9,15 +9,14 @@
 -- Every update of a row calls it. So it has no queries, and keeps the search path that the trigger has set.
 create function pgquorum.columns_after(
   crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb,
-  me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_dot bigint
+  me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_start bigint
 ) returns jsonb
-  language plpgsql immutable as $$
+  language plpgsql stable as $$
 declare
   state jsonb := crdt -> 'columns';
   changed text;
   amount jsonb;
   name text;
-  cell jsonb;
 begin
   if changes is null then return crdt; end if;
   if state ->> 'of' is distinct from concat(origin, '.', counter) then
@@ -32,14 +31,14 @@ begin
         state := jsonb_set(state, array['set', changed], to_jsonb(concat(me, '.', drawn, '.', new_hlc)));
         continue;
       end if;
-      name := concat(split_part(state ->> 'base', '.', 1), '.', split_part(state ->> 'base', '.', 2), ' ', me, ' ',
-        changed);
-      cell := coalesce(state -> 'cells' -> name, '[0, "0"]');
+      if not pgquorum.may_count() then
+        raise exception 'a trigger changes a counter, so the gateway must first rule out other tries of its request'
+          using errcode = 'PQ032';
+      end if;
+      name := concat(split_part(state ->> 'base', '.', 1), '.', split_part(state ->> 'base', '.', 2),
+        '@' || unconfirmed_start::text, ' ', me, ' ', changed);
       state := jsonb_set(state, array['cells', name],
-        jsonb_build_array(drawn, ((cell ->> 1)::numeric + amount::numeric)::text) || case
-          when unconfirmed_dot is null then '[]'
-          when cell -> 2 is not null and (cell -> 0)::bigint > unconfirmed_dot then cell - 0 - 0
-          else cell - 3 - 2 end);
+        jsonb_build_array(drawn, (coalesce((state -> 'cells' -> name ->> 1)::numeric, 0) + amount::numeric)::text));
     end loop;
   end loop;
   return coalesce(crdt, '{}') || jsonb_build_object('columns',
@@ -76,8 +75,7 @@ comment on function pgquorum.planned_columns_fingerprint(regclass) is
   'Like columns_fingerprint, but free once a statement is planned. Postgres plans again when the table is altered.';
 
 create function pgquorum.renumbered_columns(
-  crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, since_hlc bigint,
-  me smallint, drawn bigint
+  crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, me smallint, drawn bigint
 ) returns jsonb
   language plpgsql immutable set search_path = pg_catalog, pg_temp as $$
 declare
@@ -86,17 +84,11 @@ declare
   name text;
 begin
   if state ->> 'of' is distinct from concat(origin, '.', counter) then return crdt; end if;
-  for one in
-    select c.key, c.value, regexp_match(c.key, '^([^ ]+) ([0-9]+) (.*)$') as parts from jsonb_each(state -> 'cells') c
-    where split_part(c.key, ' ', 2)::smallint = any (numbers) and c.value -> 2 is not null
-      and (c.value -> 0)::bigint > unconfirmed_dot
+  for name in
+    select c.key from jsonb_each(state -> 'cells') c
+    where split_part(c.key, ' ', 2)::smallint = any (numbers) and (c.value -> 0)::bigint > unconfirmed_dot
   loop
-    name := concat_ws(' ', one.parts[1], me, one.parts[3]);
-    state := jsonb_set(state, array['cells', name], jsonb_build_array(drawn,
-      (coalesce((state -> 'cells' -> name ->> 1)::numeric, 0) + (one.value ->> 1)::numeric
-        - (one.value ->> 3)::numeric)::text));
-    state := case when one.value ->> 2 = '0' then state #- array['cells', one.key]
-      else jsonb_set(state, array['cells', one.key], one.value - 0 - 0) end;
+    state := jsonb_set(state, array['cells', name, '2'], to_jsonb(concat(me, '.', drawn)));
   end loop;
   for one in
     select s.path, p.parts from (
@@ -106,21 +98,15 @@ begin
       from jsonb_array_elements_text(state -> 'rivals') with ordinality e (stamp, place)
     ) s (path, stamp), string_to_array(s.stamp, '.') p (parts)
     where p.parts[1]::smallint = any (numbers) and p.parts[2]::bigint > unconfirmed_dot
-      and p.parts[3]::bigint >= since_hlc
   loop
     state := jsonb_set(state, one.path, to_jsonb(concat_ws('.', me, drawn, one.parts[3])));
-    continue when one.path[1] = 'set';
-    name := concat(one.parts[1], '.', one.parts[2], ' ');
-    state := state || jsonb_build_object('cells', (select coalesce(jsonb_object_agg(case
-        when starts_with(c.key, name) then concat(me, '.', drawn, substr(c.key, length(name))) else c.key end,
-      c.value), '{}') from jsonb_each(state -> 'cells') c));
   end loop;
   return crdt || jsonb_build_object('columns', state || jsonb_build_object('of', concat(me, '.', drawn)));
 end
 $$;
-comment on function pgquorum.renumbered_columns(jsonb, smallint, bigint, smallint[], bigint, bigint, smallint, bigint)
-  is 'Moves what a restored node has written and counted under its old numbers to its new one. The other nodes may have'
-  ' later cells of the old numbers, which would replace these.';
+comment on function pgquorum.renumbered_columns(jsonb, smallint, bigint, smallint[], bigint, smallint, bigint)
+  is 'Gives the unconfirmed changes of a restored node a dot of its new number. Cells keep their names and sums,'
+  ' because the other nodes may have the same increments from the lost history.';
 
 -- Which columns can merge
 -- ---------------------------------------------------------------------------------------------------------------------

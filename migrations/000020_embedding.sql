@@ -19,6 +19,19 @@ comment on column pgquorum.embedding_queue.due_at is 'The text is not sent to th
 comment on column pgquorum.embedding_queue.error is
   'Why this text got no embedding, if the cause is the text. Only the node that has tried it knows that.';
 
+create table pgquorum.embedding_offer (
+  collection text collate "C" not null,
+  key text collate "C" not null,
+  column_name text collate "C" not null,
+  digest text collate "C" not null,
+  embedding text collate "C" not null,
+  since timestamptz not null default clock_timestamp(),
+  constraint embedding_offer_pkey primary key (collection, key, column_name)
+);
+comment on table pgquorum.embedding_offer is
+  'Embeddings that the embedder could not store, because users keep writing their rows. The next update stores them.';
+comment on column pgquorum.embedding_offer.digest is 'The SHA-256 of the text from which the embedding was made.';
+
 create table pgquorum.embedding_scan (
   collection text collate "C" not null,
   source text collate "C" not null,
@@ -51,7 +64,9 @@ select c.name as collection,
   (select count(*) from (select from pgquorum.embedding_queue q
     where q.collection = c.name and q.error is not null limit 100000) f) as failed,
   one.key as failed_key, one.error,
-  coalesce(s.is_done and s.source = pgquorum.embedding_source(c), false) as is_scanned, s.problem
+  -- A pending embedder counts like an unfinished scan, so its problem is shown even if no row waits.
+  coalesce(s.is_done and s.source = pgquorum.embedding_source(c) and not c.definition @? '$.*.isPending', false)
+    as is_scanned, s.problem
 from pgquorum.collection c
 left join pgquorum.embedding_scan s on s.collection = c.name
 left join lateral (

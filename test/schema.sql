@@ -23,40 +23,31 @@ SET row_security = off;
 CREATE SCHEMA pgquorum;
 
 --
--- Name: abandon_if_outdated(integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: search_plan; Type: TYPE; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.abandon_if_outdated(edition integer) RETURNS boolean
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-  found_state text;
-  rows_max bigint;
-  in_graph bigint := pg_stat_get_live_tuples(to_regclass('pgquorum.index_graph_' || edition));
-begin
-  select g.state, g.rows into found_state, rows_max from pgquorum.index_edition g where g.number = edition;
-  if found_state = 'abandoned' or (in_graph > 10 * rows_max + 1000) is not true then
-    return found_state is not distinct from 'abandoned';
-  end if;
-  begin
-    -- Writers must not wait for each other here. Until this commits, the others go on adding entries.
-    update pgquorum.index_edition u set state = 'abandoned' where u.number = (
-      select g.number from pgquorum.index_edition g join pgquorum.collection c on c.name = g.collection
-      where g.number = edition and in_graph > 10 * (select a.rows from pgquorum.table_activity(c) a) + 1000
-      for no key update of g skip locked);
-    return found;
-  exception when serialization_failure then
-    return false;
-  end;
-end
-$$;
+CREATE TYPE pgquorum.search_plan AS (
+	relation regclass,
+	rows text,
+	vector text,
+	type text,
+	metric text,
+	operator text,
+	keys text,
+	id text,
+	has_key text,
+	dimension integer,
+	edition integer,
+	entries bigint,
+	indexed text,
+	candidates_per_row integer
+);
 
 --
--- Name: FUNCTION abandon_if_outdated(edition integer); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: TYPE search_plan; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.abandon_if_outdated(edition integer) IS 'For a trigger that would insert into a graph. With ten entries for each row, the edition is abandoned: it gets no more entries, and searches compare all rows until a replicator has replaced it. Returns whether it is abandoned.';
+COMMENT ON TYPE pgquorum.search_plan IS 'The pieces of SQL for a search in the table t. has_key compares with the text e.key. indexed is the order of an index of pgvector, as a format for the vector and the question. All names are qualified.';
 
 --
 -- Name: advance_dot(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -156,7 +147,8 @@ CREATE TABLE pgquorum.transaction_decision (
     body_hash text COLLATE pg_catalog."C",
     is_finished boolean NOT NULL,
     stored_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    finished_at timestamp with time zone
+    finished_index bigint,
+    redo_answer text COLLATE pg_catalog."C"
 );
 
 --
@@ -184,6 +176,18 @@ COMMENT ON COLUMN pgquorum.transaction_decision.request IS 'Made from its idempo
 COMMENT ON COLUMN pgquorum.transaction_decision.is_finished IS 'Each part is committed on its node and has reached the replicas that were up, or is redone on all replicas.';
 
 --
+-- Name: COLUMN transaction_decision.finished_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_decision.finished_index IS 'The index in the Raft log at which this node learned that it is finished.';
+
+--
+-- Name: COLUMN transaction_decision.redo_answer; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_decision.redo_answer IS 'A redo copies it to its marker. It names the patches on which a repeated commit must collect votes.';
+
+--
 -- Name: await_decision(uuid, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -197,7 +201,7 @@ declare
 begin
   loop
     return query select * from pgquorum.transaction_decision d where d.id = of_id;
-    waited := date_part('epoch', clock_timestamp() - began);
+    waited := abs(date_part('epoch', clock_timestamp() - began));
     exit when found or waited * 1000 >= within_ms;
     perform pg_sleep(greatest(0.001, waited / 20));
   end loop;
@@ -223,7 +227,7 @@ declare
 begin
   loop
     applied := pgquorum.applied_position(of_origin, edges_index);
-    exit when applied >= wanted or clock_timestamp() >= began + within_ms * interval '1 millisecond';
+    exit when applied >= wanted or abs(date_part('epoch', clock_timestamp() - began)) * 1000 >= within_ms;
     perform pgquorum.pause_since(began);
   end loop;
   -- A change is set aside before the position passes it, so this must be read afterwards.
@@ -279,6 +283,44 @@ $$;
 COMMENT ON PROCEDURE pgquorum.await_replicas(IN level text, IN timeout_ms integer) IS 'Call this after a commit. It returns when a majority of the replicas, or all, have the commits on disk.';
 
 --
+-- Name: await_stored(bigint, bigint, bigint, bigint, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.await_stored(of_origin bigint, wanted bigint, edges_index bigint, topology_index bigint, within_ms integer, OUT stored bigint, OUT problem text) RETURNS record
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  select a.applied, a.problem into stored, problem
+    from pgquorum.await_position(of_origin, wanted, edges_index, within_ms) a;
+  if stored is null or problem is null then return; end if;
+  -- This is one statement, because a parked change may become a dead letter at any time.
+  select least(stored, o.position - 1), o.problem into stored, problem from (select) always left join (
+    select 0 as position, format('has missed changes of collection %s', u.collection) as problem
+      from pgquorum.pause u where u.origin = of_origin and u.missed
+    union all
+    select 0, 'does not have the newest collections yet' from pgquorum.topology t
+      where t.index < topology_index or exists (
+        select from pgquorum.topology_collection c left join pgquorum.reconciled r on r.collection = c.name
+        where r.epoch is distinct from c.epoch
+          and exists (select from pgquorum.parked k where k.collection = c.name and k.origin = of_origin))
+    union all
+    (select coalesce(k.position, 0), format('lacks values of a parked change in collection %s', k.collection)
+      from pgquorum.parked k where k.origin = of_origin and k.lacks_row order by k.position nulls first limit 1)
+    union all
+    (select coalesce(d.position, 0), format('lacks values of a dead letter in collection %s', d.collection)
+      from pgquorum.dead_letter d where d.origin = of_origin and d.lacks_row order by d.position nulls first limit 1)
+  ) o on o.position <= wanted order by o.position limit 1;
+end
+$$;
+
+--
+-- Name: FUNCTION await_stored(of_origin bigint, wanted bigint, edges_index bigint, topology_index bigint, within_ms integer, OUT stored bigint, OUT problem text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.await_stored(of_origin bigint, wanted bigint, edges_index bigint, topology_index bigint, within_ms integer, OUT stored bigint, OUT problem text) IS 'Waits for a position of the origin. This node has all values of all changes before the returned position, applied or not. The problem says why that position is null, or less than the wanted one.';
+
+--
 -- Name: await_token(text, integer); Type: PROCEDURE; Schema: pgquorum; Owner: -
 --
 
@@ -314,7 +356,7 @@ begin
           from pgquorum.await_position(one.origin, one.wanted, one.edges_index, least(timeout_ms, 100)) a;
         exit when applied >= one.wanted and problem is null;
       end if;
-      if (clock_timestamp() < began + timeout_ms * interval '1 millisecond') is not true then
+      if (abs(date_part('epoch', clock_timestamp() - began)) * 1000 < timeout_ms) is not true then
         raise exception 'this node does not have the writes of the token yet' using errcode = 'PQ071',
           detail = format('It %s.', coalesce(problem, 'is behind the node that wrote them')),
           hint = 'Try again, or read on the node that wrote them.';
@@ -813,20 +855,6 @@ $$;
 COMMENT ON FUNCTION pgquorum.claim_requests(requests uuid[], body_hashes text[], locks bigint[]) IS 'Locks and records idempotency keys. Raises an error if this node knows one of them with another body.';
 
 --
--- Name: clamped(real[]); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.clamped(value real[]) RETURNS real[]
-    LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE
-    RETURN ARRAY(SELECT LEAST(GREATEST(v.x, ('-65504'::integer)::real), (65504)::real) AS "least" FROM unnest(clamped.value) WITH ORDINALITY v(x, place) ORDER BY v.place);
-
---
--- Name: FUNCTION clamped(value real[]); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.clamped(value real[]) IS 'Limits the elements to what half precision can hold.';
-
---
 -- Name: clear_seen(text, text, jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -886,15 +914,14 @@ COMMENT ON FUNCTION pgquorum.clock_join(a jsonb, b jsonb) IS 'The clock that has
 -- Name: columns_after(jsonb, smallint, bigint, bigint, jsonb, smallint, bigint, bigint, boolean, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_dot bigint) RETURNS jsonb
-    LANGUAGE plpgsql IMMUTABLE
+CREATE FUNCTION pgquorum.columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_start bigint) RETURNS jsonb
+    LANGUAGE plpgsql STABLE
     AS $$
 declare
   state jsonb := crdt -> 'columns';
   changed text;
   amount jsonb;
   name text;
-  cell jsonb;
 begin
   if changes is null then return crdt; end if;
   if state ->> 'of' is distinct from concat(origin, '.', counter) then
@@ -909,14 +936,14 @@ begin
         state := jsonb_set(state, array['set', changed], to_jsonb(concat(me, '.', drawn, '.', new_hlc)));
         continue;
       end if;
-      name := concat(split_part(state ->> 'base', '.', 1), '.', split_part(state ->> 'base', '.', 2), ' ', me, ' ',
-        changed);
-      cell := coalesce(state -> 'cells' -> name, '[0, "0"]');
+      if not pgquorum.may_count() then
+        raise exception 'a trigger changes a counter, so the gateway must first rule out other tries of its request'
+          using errcode = 'PQ032';
+      end if;
+      name := concat(split_part(state ->> 'base', '.', 1), '.', split_part(state ->> 'base', '.', 2),
+        '@' || unconfirmed_start::text, ' ', me, ' ', changed);
       state := jsonb_set(state, array['cells', name],
-        jsonb_build_array(drawn, ((cell ->> 1)::numeric + amount::numeric)::text) || case
-          when unconfirmed_dot is null then '[]'
-          when cell -> 2 is not null and (cell -> 0)::bigint > unconfirmed_dot then cell - 0 - 0
-          else cell - 3 - 2 end);
+        jsonb_build_array(drawn, (coalesce((state -> 'cells' -> name ->> 1)::numeric, 0) + amount::numeric)::text));
     end loop;
   end loop;
   return coalesce(crdt, '{}') || jsonb_build_object('columns',
@@ -925,10 +952,10 @@ end
 $$;
 
 --
--- Name: FUNCTION columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_dot bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_start bigint); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_dot bigint) IS 'The column crdt of a version after an update. changes has a pair for each time that the statement has updated the row: the changed columns, and the differences of the counters. With assigns, counters are set like other columns.';
+COMMENT ON FUNCTION pgquorum.columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_start bigint) IS 'The column crdt of a version after an update. changes has a pair for each time that the statement has updated the row: the changed columns, and the differences of the counters. With assigns, counters are set like other columns.';
 
 --
 -- Name: columns_fingerprint(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1532,6 +1559,7 @@ declare
   version record;
   canonical text;
   me smallint;
+  is_unconfirmed boolean;
   last_own bigint;
   changed jsonb;
 begin
@@ -1554,7 +1582,8 @@ begin
   end if;
   perform pgquorum.write_shards(c.name, array[version.shard]) from pgquorum.collection c
     where c.name = crdt_execute.collection and c.definition ->> 'writes' = 'leased';
-  select n.number into strict me from pgquorum.identity n;
+  select i.number, n.started is distinct from pg_postmaster_start_time() and n.former is null
+    into strict me, is_unconfirmed from pgquorum.identity i, pgquorum.node n;
   if crdt_execute.request is not null then
     -- A request may both write the row and operate on its fields. Operations have hlc 0: they order nothing.
     select r.origin, r.counter into crdt_execute.origin, crdt_execute.counter from pgquorum.request r
@@ -1573,15 +1602,24 @@ begin
       return;
     end if;
   end if;
+  if pg_trigger_depth() > 0 and not pgquorum.may_count() then
+    raise exception 'a trigger changes CRDT fields, so the gateway must first rule out other tries of its request'
+      using errcode = 'PQ032';
+  end if;
   crdt_execute.origin := me;
   crdt_execute.counter := nextval('pgquorum.dot');
   last_own := coalesce((version.seen ->> me::text)::bigint, 0);
+  if is_unconfirmed then
+    insert into pgquorum.unconfirmed_field (collection, key, origin, last_confirmed, last_seen, crdt)
+      select crdt_execute.collection, canonical, me, d.last_value, last_own, version.crdt
+      from pgquorum.unconfirmed_dot d on conflict do nothing;
+  end if;
   if crdt_execute.counter <= last_own then
     -- The sequence has gone back.
     perform pgquorum.advance_dot(last_own);
     crdt_execute.counter := nextval('pgquorum.dot');
   end if;
-  crdt_execute.hlc := pgquorum.now_hlc();
+  crdt_execute.hlc := pgquorum.transaction_hlc();
   crdt_execute.repeated := false;
   if wanted is null then
     changed := pgquorum.crdt_apply(version.crdt, target.fields, operations,
@@ -2027,7 +2065,7 @@ begin
   loop
     execute format('lock table only %s in share update exclusive mode', one);
   end loop;
-  select n.number, greatest(pgquorum.now_hlc(), (n.floors ->> here.name)::bigint) into strict me, floor
+  select n.number, greatest(pgquorum.transaction_hlc(), (n.floors ->> here.name)::bigint) into strict me, floor
     from pgquorum.identity n;
   execute format('select pgquorum.advance_dot(max((coalesce(v.seen, v.clock) ->> $1::text)::bigint)) from %s v',
     version) using me;
@@ -2281,7 +2319,7 @@ declare
   silent xid[];
 begin
   -- Reading pg_locks briefly stops the lock manager, so it is done only if a transaction stays prepared.
-  if not exists (select from pg_prepared_xacts p where p.prepared < clock_timestamp() - interval '1 second') then
+  if not exists (select from pg_prepared_xacts p where abs(date_part('epoch', clock_timestamp() - p.prepared)) > 1) then
     return pg_snapshot_xmin(seen);
   end if;
   with locks as materialized (select l.virtualtransaction, l.transactionid, l.relation, l.pid from pg_locks l)
@@ -2952,6 +2990,50 @@ $$;
 COMMENT ON FUNCTION pgquorum.hold_shards(of_collection text, wanted integer[]) IS 'The roles of this node for these shards. They stay the same until the end of the transaction.';
 
 --
+-- Name: index_cutoff(double precision[], double precision, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.index_cutoff(costs double precision[], deviation double precision, recall double precision) RETURNS double precision
+    LANGUAGE sql IMMUTABLE
+    RETURN (SELECT CASE WHEN ((index_cutoff.deviation = (0)::double precision) OR (abs(l.last) = 'Infinity'::double precision)) THEN l.last ELSE (l.last + ((index_cutoff.deviation / (2)::double precision) * GREATEST((0)::double precision, ln(((SELECT avg(exp(GREATEST(('-50'::integer)::double precision, (((2)::double precision * (c.c - l.last)) / index_cutoff.deviation)))) AS avg FROM unnest(index_cutoff.costs) c(c)) / ((1)::double precision - index_cutoff.recall)))))) END AS "case" FROM (SELECT (index_cutoff.costs)[cardinality(index_cutoff.costs)] AS last) l);
+
+--
+-- Name: FUNCTION index_cutoff(costs double precision[], deviation double precision, recall double precision); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.index_cutoff(costs double precision[], deviation double precision, recall double precision) IS 'The estimate up to which entries must be ranked, so that rows with these sorted costs are found with this recall.';
+
+--
+-- Name: index_question(real[], real[], text, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.index_question(near real[], centre real[], metric text, noise double precision, OUT plane0 bit varying, OUT plane1 bit varying, OUT plane2 bit varying, OUT plane3 bit varying, OUT step double precision, OUT shift double precision, OUT weight double precision, OUT square double precision, OUT spread double precision) RETURNS record
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  weight := 1;
+  if metric = 'inner-product' then
+    select -sum(n * c), greatest(1e-6, sum(n * c) / nullif(sum(c * c), 0)) into shift, weight
+      from unnest(near::float8[], centre::float8[]) v(n, c);
+  end if;
+  select max(abs(n - weight * c)) / 8, sum((n - weight * c) ^ 2) into step, square from unnest(near, centre) v(n, c);
+  shift := coalesce(shift, square / 2);
+  spread := sqrt(noise ^ 2 * square + cardinality(near) * step ^ 2 / 12);
+  select string_agg((level >> 3)::text, ''), string_agg((level >> 2 & 1)::text, ''),
+      string_agg((level >> 1 & 1)::text, ''), string_agg((level & 1)::text, '') into plane0, plane1, plane2, plane3
+    from (select least(15, floor((n - weight * c) / nullif(step, 0))::integer + 8) as level
+      from unnest(near, centre) v(n, c) offset 0) l;
+end
+$$;
+
+--
+-- Name: FUNCTION index_question(near real[], centre real[], metric text, noise double precision, OUT plane0 bit varying, OUT plane1 bit varying, OUT plane2 bit varying, OUT plane3 bit varying, OUT step double precision, OUT shift double precision, OUT weight double precision, OUT square double precision, OUT spread double precision); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.index_question(near real[], centre real[], metric text, noise double precision, OUT plane0 bit varying, OUT plane1 bit varying, OUT plane2 bit varying, OUT plane3 bit varying, OUT step double precision, OUT shift double precision, OUT weight double precision, OUT square double precision, OUT spread double precision) IS 'Prepares a vector for the comparison with binary codes. Each plane has one of four bits of every element.';
+
+--
 -- Name: wanted_vectors(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3129,6 +3211,24 @@ $$;
 COMMENT ON FUNCTION pgquorum.key_of(of_table oid) IS 'The columns of the primary key, each with the widest type of its kind.';
 
 --
+-- Name: key_part_text(anyelement); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.key_part_text(part anyelement) RETURNS text
+    LANGUAGE sql STABLE
+    SET "DateStyle" TO 'ISO, YMD'
+    SET "TimeZone" TO 'UTC'
+    SET bytea_output TO 'hex'
+    SET extra_float_digits TO '1'
+    AS $$select part::pg_catalog.text$$;
+
+--
+-- Name: FUNCTION key_part_text(part anyelement); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.key_part_text(part anyelement) IS 'The text of a key column, whatever the session has set.';
+
+--
 -- Name: key_text(text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3155,29 +3255,6 @@ CREATE FUNCTION pgquorum.key_type(of_type oid) RETURNS oid
 --
 
 COMMENT ON FUNCTION pgquorum.key_type(of_type oid) IS 'The type in which version tables hold a key column of this type: the widest one of its kind.';
-
---
--- Name: largest_elements(anyelement, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.largest_elements(sparse anyelement, count integer) RETURNS anyelement
-    LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET extra_float_digits TO '1'
-    AS $$
-declare
-  parts text[] := string_to_array(sparse::text, '/');
-begin
-  return '{' || array_to_string(array(select e from unnest(string_to_array(btrim(parts[1], '{}'), ',')) e
-    order by abs(split_part(e, ':', 2)::float8) desc, e collate "C" limit count), ',') || '}/' || parts[2];
-end
-$$;
-
---
--- Name: FUNCTION largest_elements(sparse anyelement, count integer); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.largest_elements(sparse anyelement, count integer) IS 'Keeps only as many elements of a sparse vector as an HNSW index accepts.';
 
 --
 -- Name: lease_lock_key(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3395,6 +3472,20 @@ $$;
 COMMENT ON FUNCTION pgquorum.mark_transaction(id uuid, answer text, kept_ms double precision, confirmed_as smallint, writers text[]) IS 'Writes the marker of a transaction. Returns the index of the decisions that this node has.';
 
 --
+-- Name: may_count(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.may_count() RETURNS boolean
+    LANGUAGE sql STABLE
+    RETURN ((COALESCE(current_setting('pgquorum.request'::text, true), ''::text) = ''::text) OR (((current_setting('pgquorum.may_count'::text, true) = 'on'::text) OR (current_setting('pgquorum.revive'::text, true) = 'on'::text)) IS TRUE));
+
+--
+-- Name: FUNCTION may_count(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.may_count() IS 'False while a gateway writes for a request whose triggers may also count in another try.';
+
+--
 -- Name: merge_patch(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3573,13 +3664,13 @@ COMMENT ON FUNCTION pgquorum.next_schema_change(tag text) IS 'An empty schema ch
 
 CREATE FUNCTION pgquorum.now_hlc() RETURNS bigint
     LANGUAGE sql PARALLEL SAFE
-    RETURN (((EXTRACT(epoch FROM clock_timestamp()) * (1000)::numeric))::bigint << 16);
+    RETURN ((date_part('epoch'::text, clock_timestamp()) * ((1000 * 65536))::double precision))::bigint;
 
 --
 -- Name: FUNCTION now_hlc(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.now_hlc() IS 'The time of the server as an hlc.';
+COMMENT ON FUNCTION pgquorum.now_hlc() IS 'The time of the server as an hlc: the milliseconds since 1970, followed by 16 bits for their fraction.';
 
 --
 -- Name: number_cache_value(smallint, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3813,6 +3904,81 @@ $_$;
 COMMENT ON FUNCTION pgquorum.place_wait_triggers() IS 'Puts wait_while_closed on the collections of replicated schemas, and on no other table.';
 
 --
+-- Name: plan_search(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.plan_search(collection text) RETURNS pgquorum.search_plan
+    LANGUAGE plpgsql STABLE SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $_$
+declare
+  c pgquorum.collection;
+  vectors jsonb;
+  plan pgquorum.search_plan;
+begin
+  select * into c from pgquorum.collection l where l.name = plan_search.collection;
+  if not found then
+    raise exception 'there is no collection %', left(plan_search.collection, 80) using errcode = 'PQ001';
+  end if;
+  if c.definition ? 'replicationFactor' then
+    perform pgquorum.refuse_part(c.name, 'a search');
+  end if;
+  vectors := pgquorum.indexed_vectors(c.definition);
+  if vectors -> 'dimension' = '0' then
+    raise exception 'collection % has no vector column of a fixed dimension', c.name using errcode = '0A000';
+  end if;
+  plan.relation := c.relation;
+  select format('%s.%I', r.relnamespace::regnamespace, r.relname) into plan.rows from pg_class r
+    where r.oid = c.relation;
+  if not found then
+    raise exception 'the table of collection % was dropped', c.name using errcode = '42P01';
+  end if;
+  plan.vector := format('t.%I', vectors ->> 'column');
+  plan.type := format(case vectors ->> 'vectorType' when 'bit' then 'pg_catalog.%I' else 'public.%I' end,
+    vectors ->> 'vectorType');
+  plan.dimension := vectors ->> 'dimension';
+  plan.metric := vectors ->> 'metric';
+  plan.operator := '{"cosine": "<=>", "l2": "<->", "inner-product": "<#>", "l1": "<+>", "hamming": "<~>",
+    "jaccard": "<%>"}'::jsonb ->> plan.metric;
+  select string_agg(format('t.%I', n.name), ', ' order by n.place),
+      format('pgquorum.key_text(%s)', string_agg(format('pgquorum.key_part_text(%s)', format(
+        case when t.typname = 'numeric' then 'pg_catalog.trim_scale(t.%I)'
+          when t.typname in ('float4', 'float8') then 't.%I + 0::real' else 't.%I' end, n.name)),
+        ', ' order by n.place)),
+      string_agg(format('t.%I operator(pg_catalog.=) (%s)::%s.%I', n.name, case cardinality(c.key_columns)
+          when 1 then 'e.key' else format('e.key::pg_catalog.jsonb operator(pg_catalog.->>) %s', n.place - 1) end,
+        t.typnamespace::regnamespace, t.typname), ' and ')
+    into plan.keys, plan.id, plan.has_key from unnest(c.key_columns) with ordinality n(name, place)
+    join pg_attribute a on a.attrelid = c.relation and a.attname = n.name::name
+    join pg_type t on t.oid = pgquorum.key_type(pgquorum.base_type(a.atttypid));
+  -- An old snapshot may name an edition that was retired since. That lacks the caller's own rows, or is dropped.
+  select s.number, s.entries into plan.edition, plan.entries from pgquorum.serving_edition(c.name) s
+    where strpos(pg_get_functiondef(to_regproc(format('pgquorum.%I', 'bump_insert_' || c.name))),
+      format('index_log_%s ', s.number)) > 0;
+  if found then return plan; end if;
+  select format(f.expression, '%1$s', plan.dimension) || ' operator(public.' || replace(f.operator, '%', '%%')
+      || ') ' || format(f.expression, '%2$s', plan.dimension), f.candidates
+    into plan.indexed, plan.candidates_per_row
+    from pg_index i join pg_opclass o on o.oid = i.indclass[0]
+    join pg_amop m on m.amopfamily = o.opcfamily and m.amoppurpose = 'o' join pg_operator p on p.oid = m.amopopr
+    join (values (null, '%s', plan.operator, 1), ('halfvec', '%s::public.halfvec(%s)', plan.operator, 2),
+      ('bit', 'public.binary_quantize(%s)::bit(%s)', '<~>', 20)) f(type, expression, operator, candidates)
+      on p.oprname = f.operator and coalesce(o.opcname ^@ f.type, true) and (f.type is null) = (i.indexprs is null)
+    where i.indrelid = c.relation and i.indisvalid and i.indpred is null and exists (
+      select from pg_depend d join pg_attribute a on a.attrelid = d.refobjid and a.attnum = d.refobjsubid
+      where d.classid = 'pg_class'::regclass and d.objid = i.indexrelid and a.attname = vectors ->> 'column')
+    order by f.candidates limit 1;
+  return plan;
+end
+$_$;
+
+--
+-- Name: FUNCTION plan_search(collection text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.plan_search(collection text) IS 'How to search a collection. It tells nothing of the rows.';
+
+--
 -- Name: planned_columns_fingerprint(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3901,15 +4067,44 @@ CREATE FUNCTION pgquorum.range_of(s pg_sequence) RETURNS numeric
 COMMENT ON FUNCTION pgquorum.range_of(s pg_sequence) IS 'The range from which this node draws. Null if the sequence uses steps instead of ranges.';
 
 --
--- Name: received(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: rank_rows(pgquorum.search_plan, text, integer, text, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.received(previous jsonb) RETURNS jsonb
+CREATE FUNCTION pgquorum.rank_rows(plan pgquorum.search_plan, target text, k integer, rows text, keys text[], OUT ids text[], OUT distances double precision[]) RETURNS record
+    LANGUAGE plpgsql STABLE
+    AS $_$
+begin
+  -- The sum keeps an index of pgvector out, which might return fewer rows.
+  execute format('select coalesce(array_agg(%s), ''{}''), array_agg(t.__distance) from (
+      select %s, (%s operator(public.%s) %s) + 0 as __distance from (%s) t order by __distance, %2$s limit %7$s) t
+    where t.__distance <> ''NaN''', plan.id, plan.keys, plan.vector, plan.operator, target, rows, k)
+    into ids, distances using keys;
+end
+$_$;
+
+--
+-- Name: FUNCTION rank_rows(plan pgquorum.search_plan, target text, k integer, rows text, keys text[], OUT ids text[], OUT distances double precision[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.rank_rows(plan pgquorum.search_plan, target text, k integer, rows text, keys text[], OUT ids text[], OUT distances double precision[]) IS 'The k nearest of the rows that a query returns. The query gets the keys as $1.';
+
+--
+-- Name: received(jsonb, numeric, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.received(previous jsonb, sent_ms numeric, clock_errors jsonb) RETURNS jsonb
     LANGUAGE plpgsql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET jit TO 'off'
     AS $$
+declare
+  error_ms constant numeric := coalesce(case when sent_ms is null then previous ->> 'clockErrorMs'
+    else clock_errors ->> (select n.name from pgquorum.node n) end::numeric, 0);
+  now_ms numeric := ceil(extract(epoch from clock_timestamp()) * 1000) - error_ms;
+  -- Two clocks that count as right can be this far apart.
+  apart_ms constant numeric := 5000;
 begin
+  if abs(now_ms - sent_ms) > apart_ms then now_ms := sent_ms; end if;
   return (
     with recursive parked as (
       (select p.collection, p.origin, p.commit_time as at from pgquorum.parked p
@@ -3940,19 +4135,29 @@ begin
       union all
       select u.origin, u.collection, 'missed', null from pgquorum.pause u where u.missed
     ), timed as (
-      select o.name, f.collection, f.obstacle, coalesce(floor(extract(epoch from f.at) * 1000), (
+      select o.name, f.collection, f.obstacle, coalesce(case when c.ms <= now_ms + apart_ms then c.ms end, (
           select (e ->> case when f.collection is null then 'readMs' else 'appliedMs' end)::numeric
           from jsonb_array_elements(previous -> 'origins') e where e ->> 'origin' = o.name
         ), (previous ->> 'atMs')::numeric, 0) as ms
       from facts f left join pgquorum.member m on m.number = f.origin,
-        coalesce(m.name, 'node ' || f.origin) o(name)
-    ), clock as (
-      select ceil(extract(epoch from clock_timestamp()) * 1000) as ms
+        coalesce(m.name, 'node ' || f.origin) o(name),
+        floor(extract(epoch from f.at) * 1000 - coalesce((clock_errors ->> o.name)::numeric, 0)) c(ms)
+    ), covered as (
+      select a.backup, l.names, case when l.names = '{}' then least(now_ms, (select min(t.ms) from timed t))
+        else coalesce((previous -> 'backups' -> a.backup ->> 'coveredMs')::numeric,
+          floor(extract(epoch from a.first_at) * 1000)) end as ms
+      from pgquorum.archive a cross join lateral (
+        select array(select c.name from pgquorum.collection c
+          except select jsonb_object_keys(a.fingerprints -> 'collections') order by 1 limit 10)) l(names)
+      where a.fingerprints is not null and a.ended is null
     )
-    select jsonb_build_object('atMs', (select c.ms from clock c), 'origins', coalesce(jsonb_agg(x.origin), '[]'))
+    select jsonb_build_object('atMs', now_ms, 'sentMs', coalesce(sent_ms, (previous ->> 'sentMs')::numeric, 0),
+      'clockErrorMs', error_ms, 'origins', coalesce(jsonb_agg(x.origin), '[]'),
+      'backups', (select jsonb_object_agg(c.backup, jsonb_build_object('lacks', c.names, 'coveredMs', c.ms))
+        from covered c))
     from (
       select jsonb_build_object('origin', t.name, 'appliedMs', min(t.ms),
-        'readMs', coalesce(min(t.ms) filter (where t.collection is null), (select c.ms from clock c)),
+        'readMs', coalesce(min(t.ms) filter (where t.collection is null), now_ms),
         'obstacle', (array_agg(t.obstacle order by t.ms, t.collection nulls last))[1],
         -- Heartbeats go to all peers, so they must stay small.
         'collections', case when count(distinct t.collection) <= 10
@@ -3965,10 +4170,10 @@ end
 $$;
 
 --
--- Name: FUNCTION received(previous jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION received(previous jsonb, sent_ms numeric, clock_errors jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.received(previous jsonb) IS 'For each origin: up to which time this node has all its writes, and what it has not applied.';
+COMMENT ON FUNCTION pgquorum.received(previous jsonb, sent_ms numeric, clock_errors jsonb) IS 'For each origin: up to which time this node has all its writes, and what it has not applied. For each backup with an archive: the collections that it lacks.';
 
 --
 -- Name: reconcile_dump_rights(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4530,30 +4735,24 @@ $_$;
 COMMENT ON FUNCTION pgquorum.renew_sequence(s pg_sequence, event jsonb, places integer) IS 'If the statement has restarted the sequence or changed its increment, makes it like a new one that starts above the numbers of all nodes, and returns true. Postgres does not list the options, so this reads the text.';
 
 --
--- Name: renumbered_columns(jsonb, smallint, bigint, smallint[], bigint, bigint, smallint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: renumbered_columns(jsonb, smallint, bigint, smallint[], bigint, smallint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.renumbered_columns(crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, since_hlc bigint, me smallint, drawn bigint) RETURNS jsonb
+CREATE FUNCTION pgquorum.renumbered_columns(crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, me smallint, drawn bigint) RETURNS jsonb
     LANGUAGE plpgsql IMMUTABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $_$
+    AS $$
 declare
   state jsonb := crdt -> 'columns';
   one record;
   name text;
 begin
   if state ->> 'of' is distinct from concat(origin, '.', counter) then return crdt; end if;
-  for one in
-    select c.key, c.value, regexp_match(c.key, '^([^ ]+) ([0-9]+) (.*)$') as parts from jsonb_each(state -> 'cells') c
-    where split_part(c.key, ' ', 2)::smallint = any (numbers) and c.value -> 2 is not null
-      and (c.value -> 0)::bigint > unconfirmed_dot
+  for name in
+    select c.key from jsonb_each(state -> 'cells') c
+    where split_part(c.key, ' ', 2)::smallint = any (numbers) and (c.value -> 0)::bigint > unconfirmed_dot
   loop
-    name := concat_ws(' ', one.parts[1], me, one.parts[3]);
-    state := jsonb_set(state, array['cells', name], jsonb_build_array(drawn,
-      (coalesce((state -> 'cells' -> name ->> 1)::numeric, 0) + (one.value ->> 1)::numeric
-        - (one.value ->> 3)::numeric)::text));
-    state := case when one.value ->> 2 = '0' then state #- array['cells', one.key]
-      else jsonb_set(state, array['cells', one.key], one.value - 0 - 0) end;
+    state := jsonb_set(state, array['cells', name, '2'], to_jsonb(concat(me, '.', drawn)));
   end loop;
   for one in
     select s.path, p.parts from (
@@ -4563,24 +4762,18 @@ begin
       from jsonb_array_elements_text(state -> 'rivals') with ordinality e (stamp, place)
     ) s (path, stamp), string_to_array(s.stamp, '.') p (parts)
     where p.parts[1]::smallint = any (numbers) and p.parts[2]::bigint > unconfirmed_dot
-      and p.parts[3]::bigint >= since_hlc
   loop
     state := jsonb_set(state, one.path, to_jsonb(concat_ws('.', me, drawn, one.parts[3])));
-    continue when one.path[1] = 'set';
-    name := concat(one.parts[1], '.', one.parts[2], ' ');
-    state := state || jsonb_build_object('cells', (select coalesce(jsonb_object_agg(case
-        when starts_with(c.key, name) then concat(me, '.', drawn, substr(c.key, length(name))) else c.key end,
-      c.value), '{}') from jsonb_each(state -> 'cells') c));
   end loop;
   return crdt || jsonb_build_object('columns', state || jsonb_build_object('of', concat(me, '.', drawn)));
 end
-$_$;
+$$;
 
 --
--- Name: FUNCTION renumbered_columns(crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, since_hlc bigint, me smallint, drawn bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION renumbered_columns(crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, me smallint, drawn bigint); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.renumbered_columns(crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, since_hlc bigint, me smallint, drawn bigint) IS 'Moves what a restored node has written and counted under its old numbers to its new one. The other nodes may have later cells of the old numbers, which would replace these.';
+COMMENT ON FUNCTION pgquorum.renumbered_columns(crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, me smallint, drawn bigint) IS 'Gives the unconfirmed changes of a restored node a dot of its new number. Cells keep their names and sums, because the other nodes may have the same increments from the lost history.';
 
 --
 -- Name: repartition(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4693,7 +4886,8 @@ declare
 begin
   loop
     if pg_sequence_last_value(answer) >= of_ticket then return true; end if;
-    if clock_timestamp() >= due then
+    -- A clock that was set back ends the wait too, because it may not reach the deadline for years.
+    if clock_timestamp() >= due or clock_timestamp() < statement_timestamp() - interval '1 second' then
       raise exception 'the commits of this session have not reached % in time',
         case level when 'all' then 'all replicas' else 'a majority of the replicas' end
         using errcode = 'PQ070', detail = coalesce(
@@ -4950,125 +5144,165 @@ CREATE FUNCTION pgquorum.same_key_sql(here pgquorum.collection, other text, is_v
 COMMENT ON FUNCTION pgquorum.same_key_sql(here pgquorum.collection, other text, is_version boolean) IS 'SQL: the version v has the same key as other, which is a row or another version.';
 
 --
--- Name: search(text, anycompatible, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: search(text, anycompatible, integer, text, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.search(collection text, near anycompatible, k integer DEFAULT 10) RETURNS TABLE(id text, distance double precision)
-    LANGUAGE sql STABLE
-    AS $$select * from pgquorum.search_near(collection, near::pg_catalog.text, k)$$;
-
---
--- Name: FUNCTION search(collection text, near anycompatible, k integer); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.search(collection text, near anycompatible, k integer) IS 'The k rows of this node that are nearest to a vector, by the metric of the collection. Uses its asynchronous index.';
-
---
--- Name: search_near(text, text, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.search_near(collection text, near text, k integer) RETURNS TABLE(id text, distance double precision)
-    LANGUAGE plpgsql STABLE SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
+CREATE FUNCTION pgquorum.search(collection text, near anycompatible, k integer DEFAULT 10, filter text DEFAULT NULL::text, recall double precision DEFAULT 0.99) RETURNS TABLE(id text, distance double precision)
+    LANGUAGE plpgsql STABLE
     SET jit TO 'off'
-    SET enable_sort TO 'off'
     SET enable_memoize TO 'off'
-    SET "DateStyle" TO 'ISO, YMD'
-    SET "TimeZone" TO 'UTC'
-    SET bytea_output TO 'hex'
-    SET extra_float_digits TO '1'
     AS $_$
 declare
-  c pgquorum.collection;
-  g pgquorum.index_edition;
-  vectors jsonb;
-  rows text;
-  target text;
-  shown text;
-  has_key text;
+  plan constant pgquorum.search_plan := pgquorum.plan_search(collection);
+  target constant text := format('%L::%s', near::text, plan.type);
+  has_filter constant boolean := coalesce(filter ~ '\S', false);
+  is_filtered constant boolean := has_filter or row_security_active(plan.relation);
+  passing constant text := format(E'select %s, %s from %s t where (%s\n)', plan.keys, plan.vector, plan.rows,
+    case when has_filter then filter else 'true' end);
   has_no_direction boolean;
-  candidates integer;
-  times integer;
+  uses_index boolean := recall < 1 and (plan.edition is not null or plan.indexed is not null);
   ids text[];
   distances double precision[];
-  settings text[] := '{hnsw.ef_search, hnsw.iterative_scan, hnsw.max_scan_tuples, hnsw.scan_mem_multiplier}';
-  before text[];
 begin
-  select * into c from pgquorum.collection l where l.name = search_near.collection;
-  if not found then
-    raise exception 'there is no collection %', left(search_near.collection, 80) using errcode = 'PQ001';
-  end if;
-  perform pgquorum.require_rights(c, false);
-  if c.definition ? 'replicationFactor' then
-    perform pgquorum.refuse_part(c.name, 'a search');
-  end if;
-  vectors := pgquorum.indexed_vectors(c.definition);
-  if vectors -> 'dimension' = '0' then
-    raise exception 'collection % has no vector column of a fixed dimension', c.name using errcode = '0A000';
-  elsif near is null or (k between 1 and 10000) is not true then
+  if near is null or (k between 1 and 10000) is not true then
     raise exception 'near must be a vector, and k must be from 1 to 10000' using errcode = '22023';
+  elsif (recall between 0.5 and 1) is not true then
+    raise exception 'recall must be from 0.5 to 1' using errcode = '22023';
+  elsif filter ~ '^\s*\{' then
+    raise exception 'filter must be an SQL condition, not JSON' using errcode = '22023',
+      hint = $hint$For example: filter => format('metadata @> %L', '{"lang": "en"}').$hint$;
   end if;
-  rows := format('%I.%I', c.table_schema, c.table_name);
-  target := format(case vectors ->> 'vectorType' when 'bit' then '%L::pg_catalog.%I' else '%L::public.%I' end,
-    near, vectors ->> 'vectorType');
-  if vectors ->> 'metric' = 'cosine' then
-    execute format('select %1$s operator(public.<=>) %1$s = ''NaN''', target) into has_no_direction;
-    if has_no_direction then
-      raise exception 'near must not be a zero vector, because the metric of collection % is cosine', c.name
-        using errcode = '22023';
-    end if;
+  -- This also checks the dimension, and loads pgvector, whose settings are unknown before.
+  execute format('select %1$s(%3$s) operator(public.%2$s) %1$s = ''NaN''', target, plan.operator, plan.dimension)
+    into has_no_direction;
+  if has_no_direction then
+    raise exception 'near must not be a zero vector, because the metric of collection % is cosine', collection
+      using errcode = '22023';
   end if;
-  select format('pgquorum.key_text(%s) as id, t.%I operator(public.%s) %s as distance',
-      string_agg(format(case pgquorum.base_type(a.atttypid)::regtype::text when 'numeric' then 'trim_scale(t.%I)::text'
-        when 'real' then '(t.%I + 0::real)::text' when 'double precision' then '(t.%I + 0::real)::text'
-        else 't.%I::text' end, n.name), ', ' order by n.place), vectors ->> 'column',
-      '{"cosine": "<=>", "l2": "<->", "inner-product": "<#>", "l1": "<+>", "hamming": "<~>", "jaccard": "<%>"}'::jsonb
-        ->> (vectors ->> 'metric'), target),
-    string_agg(format('t.%I = e.key%s', n.name, n.place - 1), ' and ')
-    into shown, has_key from unnest(c.key_columns) with ordinality n(name, place)
-    join pg_attribute a on a.attrelid = c.relation and a.attname = n.name;
-  -- An old snapshot may name an edition that was retired since. That lacks the caller's own rows, or is dropped.
-  select * into g from pgquorum.serving_edition(c.name) s
-    where strpos(pg_get_functiondef(to_regproc(format('pgquorum.%I', 'bump_insert_' || c.name))),
-      format('index_graph_%s ', s.number)) > 0;
-  if found then
-    -- The gateway searches in the same way (libs/core/src/data/search/entries.ts).
-    candidates := case g.quantization when 'binary' then ceil(g.candidates * (greatest(k, 10) / 10.0) ^ 0.75) end;
-    candidates := greatest(candidates, ceil(1.2 * k) + 4);
-    -- This also loads pgvector, whose settings are unknown before.
-    execute 'select ' || target;
-    before := array(select current_setting(s, true) from unnest(settings) s);
-    perform set_config(s, value, true) from unnest(settings,
-      array[least(1000, greatest(candidates, 128))::text, 'relaxed_order', '200000', '12']) v(s, value);
-    foreach times in array '{1, 4}'::integer[] loop
-      execute format('select array_agg(f.id), array_agg(f.distance) from (select distinct * from (
-          select %1$s from pgquorum.index_nearest_%2$s(%3$s, %4$s) e,
-            lateral (select * from %5$s t where %6$s offset 0) t
-          where pgquorum.index_code_%2$s(t.%7$I) operator(%8$I.=) e.code limit %9$s) f) f',
-        shown, g.number, target, 8 * times * candidates, rows, has_key, vectors ->> 'column',
-        case when g.quantization = 'binary' or vectors ->> 'vectorType' = 'bit' then 'pg_catalog' else 'public' end,
-        times * candidates) into ids, distances;
-      exit when cardinality(ids) >= greatest(k, 0.7 * candidates);
-      ids := null;
-    end loop;
-    perform set_config(s, value, true) from unnest(settings, before) v(s, value);
+  if uses_index and is_filtered then
+    -- If few rows pass, comparing them all is faster than reading the codes of all others.
+    execute format('select exists (%s offset %s)', passing, greatest(1000, plan.entries / 20)) into uses_index;
   end if;
-  if ids is not null then
-    return query select f.id, f.distance from unnest(ids, distances) f(id, distance) where f.distance <> 'NaN'
-      order by f.distance, f.id collate "C" limit k;
-  else
-    -- The sum keeps an index of pgvector out, which might return fewer rows.
-    return query execute format('select * from (select f.id, f.distance + 0 from (select %s from %s t) f
-      order by 2, f.id collate "C" limit %s) f (id, distance) where f.distance <> ''NaN''', shown, rows, k);
+  if uses_index and plan.edition is not null then
+    perform set_config('pgquorum.near', near::text, true);
+    select * into ids, distances from pgquorum.search_codes(plan, target, k, passing, recall);
+  elsif uses_index then
+    select * into ids, distances from pgquorum.search_index(plan, target, k, passing,
+      least(10, sqrt(0.01 / (1 - recall))) * case when is_filtered then 3 else 1 end);
   end if;
+  if cardinality(ids) is distinct from k then
+    select * into ids, distances from pgquorum.rank_rows(plan, target, k, passing, null);
+  end if;
+  return query select * from unnest(ids, distances);
 end
 $_$;
 
 --
--- Name: FUNCTION search_near(collection text, near text, k integer); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION search(collection text, near anycompatible, k integer, filter text, recall double precision); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.search_near(collection text, near text, k integer) IS 'Does the work of search, as pgquorum''s own role.';
+COMMENT ON FUNCTION pgquorum.search(collection text, near anycompatible, k integer, filter text, recall double precision) IS 'The k rows of this node that are nearest to a vector, among those that the caller may read and that pass the filter. The filter is an SQL condition on the columns of the table: quote the values in it with format and %L.';
+
+--
+-- Name: search_codes(pgquorum.search_plan, text, integer, text, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.search_codes(plan pgquorum.search_plan, target text, k integer, passing text, recall double precision, OUT ids text[], OUT distances double precision[]) RETURNS record
+    LANGUAGE plpgsql STABLE
+    SET work_mem TO '64MB'
+    AS $_$
+declare
+  by_key constant text := format(
+    'select t.* from (select distinct unnest($1) as key) e, lateral (%s and %s offset 0) t', passing, plan.has_key);
+  entry record;
+  keys text[] := '{}';
+  ranked integer := 0;
+  squares double precision := 0;
+  cutoff double precision;
+begin
+  for entry in execute format('select * from pgquorum.index_nearest_%s', plan.edition) loop
+    if entry.estimate > cutoff or cardinality(keys) >= greatest(4 * k, ranked) then
+      select * into ids, distances from pgquorum.rank_rows(plan, target, k, by_key, ids || keys);
+      ranked := ranked + cardinality(keys);
+      keys := '{}';
+      if cardinality(ids) = k then
+        cutoff := pgquorum.index_cutoff(
+          array(select case plan.metric when 'l2' then d * d / 2 else d end from unnest(distances) d),
+          sqrt(squares / ranked), recall);
+        if entry.estimate >= cutoff then return; end if;
+      end if;
+      if ranked > 2000 + plan.entries / 4 then
+        ids := null;
+        return;
+      end if;
+    end if;
+    keys := keys || entry.key;
+    squares := squares + entry.deviation ^ 2;
+  end loop;
+  select * into ids, distances from pgquorum.rank_rows(plan, target, k, by_key, ids || keys);
+exception when undefined_table then
+  -- The edition was dropped after the search was planned.
+  ids := null;
+end
+$_$;
+
+--
+-- Name: FUNCTION search_codes(plan pgquorum.search_plan, target text, k integer, passing text, recall double precision, OUT ids text[], OUT distances double precision[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.search_codes(plan pgquorum.search_plan, target text, k integer, passing text, recall double precision, OUT ids text[], OUT distances double precision[]) IS 'Ranks rows in the order of their codes until the recall is reached. Returns no ids if all rows must be compared.';
+
+--
+-- Name: search_index(pgquorum.search_plan, text, integer, text, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.search_index(plan pgquorum.search_plan, target text, k integer, passing text, effort double precision, OUT ids text[], OUT distances double precision[]) RETURNS record
+    LANGUAGE plpgsql STABLE
+    SET enable_sort TO 'off'
+    AS $$
+declare
+  candidates constant integer := greatest(k, ceil(plan.candidates_per_row * greatest(k, 10) * effort));
+  settings constant text[] := '{hnsw.ef_search, hnsw.iterative_scan, hnsw.max_scan_tuples, hnsw.scan_mem_multiplier,
+    ivfflat.probes, ivfflat.iterative_scan}';
+  before constant text[] := array(select current_setting(s, true) from unnest(settings) s);
+begin
+  perform set_config(s, value, true) from unnest(settings, array[
+    least(1000, greatest(candidates, ceil(128 * effort)))::text, 'relaxed_order', '200000', '12',
+    least(32768, ceil(10 * effort))::text, 'relaxed_order']) v(s, value);
+  select * into ids, distances from pgquorum.rank_rows(plan, target, k,
+    format('%s order by %s limit %s', passing, format(plan.indexed, plan.vector, target), candidates), null);
+  perform set_config(s, value, true) from unnest(settings, before) v(s, value);
+end
+$$;
+
+--
+-- Name: FUNCTION search_index(plan pgquorum.search_plan, target text, k integer, passing text, effort double precision, OUT ids text[], OUT distances double precision[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.search_index(plan pgquorum.search_plan, target text, k integer, passing text, effort double precision, OUT ids text[], OUT distances double precision[]) IS 'Ranks the rows that an index of pgvector finds. An effort of 1 gives the defaults of the gateway.';
+
+--
+-- Name: sees_row(pgquorum.search_plan, text, bigint, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.sees_row(plan pgquorum.search_plan, key text, digest bigint, digest_sql text) RETURNS boolean
+    LANGUAGE plpgsql STABLE STRICT
+    SET client_min_messages TO 'error'
+    AS $_$
+declare
+  is_seen boolean;
+begin
+  execute pg_catalog.format('select %s operator(pg_catalog.=) $2 from (select $1 as key) e, %s t where %s',
+    digest_sql, plan.rows, plan.has_key) into is_seen using key, digest;
+  return is_seen is true;
+end
+$_$;
+
+--
+-- Name: FUNCTION sees_row(plan pgquorum.search_plan, key text, digest bigint, digest_sql text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.sees_row(plan pgquorum.search_plan, key text, digest bigint, digest_sql text) IS 'Whether the caller may read the row of an entry, and the row still has the vector of the entry. An earlier vector may have been hidden from the caller.';
 
 --
 -- Name: send_made_values(pgquorum.collection, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5271,32 +5505,41 @@ COMMENT ON FUNCTION pgquorum.server_start_us() IS 'When this server was started,
 
 CREATE TABLE pgquorum.index_edition (
     number integer NOT NULL,
+    id uuid DEFAULT gen_random_uuid() NOT NULL,
     collection text COLLATE pg_catalog."C",
     relation regclass NOT NULL,
     vectors jsonb NOT NULL,
     source text NOT NULL COLLATE pg_catalog."C",
-    quantization text NOT NULL COLLATE pg_catalog."C",
-    candidates integer NOT NULL,
-    measured_rows bigint NOT NULL,
+    noise double precision NOT NULL,
+    measured_at bigint NOT NULL,
     state text DEFAULT 'filling'::text NOT NULL COLLATE pg_catalog."C",
     filled_to jsonb,
     rows bigint NOT NULL,
     entries bigint DEFAULT 0 NOT NULL,
+    removed bigint DEFAULT 0 NOT NULL,
     writes bigint NOT NULL,
-    CONSTRAINT index_edition_state CHECK ((state = ANY (ARRAY['filling'::text, 'building'::text, 'ready'::text, 'abandoned'::text])))
+    has_plain_searches boolean DEFAULT false NOT NULL,
+    centre real[],
+    CONSTRAINT index_edition_state CHECK ((state = ANY (ARRAY['filling'::text, 'filled'::text, 'ready'::text])))
 );
 
 --
 -- Name: TABLE index_edition; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.index_edition IS 'The editions of the asynchronous vector indexes of this node. The triggers of a collection write to each of its editions.';
+COMMENT ON TABLE pgquorum.index_edition IS 'The editions of the indexes async of this node. The triggers of a collection write to each of its editions.';
+
+--
+-- Name: COLUMN index_edition.id; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_edition.id IS 'Unlike the number, it is not used again after a restore.';
 
 --
 -- Name: COLUMN index_edition.collection; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_edition.collection IS 'Null if the edition is retired. Its tables are dropped when no older transaction can write to them.';
+COMMENT ON COLUMN pgquorum.index_edition.collection IS 'Null if the edition is retired. Its log is dropped when no older transaction can write to it.';
 
 --
 -- Name: COLUMN index_edition.vectors; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -5311,16 +5554,22 @@ COMMENT ON COLUMN pgquorum.index_edition.vectors IS 'The result of indexed_vecto
 COMMENT ON COLUMN pgquorum.index_edition.source IS 'The result of index_source when the edition began.';
 
 --
--- Name: COLUMN index_edition.candidates; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN index_edition.noise; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_edition.candidates IS 'How many binary codes a search for ten rows needs. It was measured when the table had measured_rows vectors.';
+COMMENT ON COLUMN pgquorum.index_edition.noise IS 'The standard deviation of an estimate, for an entry of scale 1 and a centred question of length 1.';
+
+--
+-- Name: COLUMN index_edition.measured_at; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_edition.measured_at IS 'The last number in the log when the noise was measured, plus the marks of updates that were deleted since.';
 
 --
 -- Name: COLUMN index_edition.state; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_edition.state IS 'filling: older rows still lack an entry. building: every row has one, but there is no graph yet. abandoned: see abandon_if_outdated.';
+COMMENT ON COLUMN pgquorum.index_edition.state IS 'filling: older rows still lack an entry. filled: every row has one. ready: it has replaced the earlier editions.';
 
 --
 -- Name: COLUMN index_edition.filled_to; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -5341,10 +5590,28 @@ COMMENT ON COLUMN pgquorum.index_edition.rows IS 'The vectors in the table at th
 COMMENT ON COLUMN pgquorum.index_edition.entries IS 'The entries at the last count, with the outdated ones.';
 
 --
+-- Name: COLUMN index_edition.removed; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_edition.removed IS 'How many outdated entries were deleted so far. Gateways read the log again when this has grown by much.';
+
+--
 -- Name: COLUMN index_edition.writes; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
 COMMENT ON COLUMN pgquorum.index_edition.writes IS 'The result of table_activity at the last count.';
+
+--
+-- Name: COLUMN index_edition.has_plain_searches; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_edition.has_plain_searches IS 'Applications have lately read the whole table to order it by distance. Health reports this.';
+
+--
+-- Name: COLUMN index_edition.centre; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_edition.centre IS 'A code has the signs of its vector minus this mean of the vectors. Null if the codes are whole vectors.';
 
 --
 -- Name: serving_edition(text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5354,21 +5621,24 @@ CREATE FUNCTION pgquorum.serving_edition(of_collection text) RETURNS SETOF pgquo
     LANGUAGE sql STABLE
     BEGIN ATOMIC
  SELECT g.number,
+     g.id,
      g.collection,
      g.relation,
      g.vectors,
      g.source,
-     g.quantization,
-     g.candidates,
-     g.measured_rows,
+     g.noise,
+     g.measured_at,
      g.state,
      g.filled_to,
      g.rows,
      g.entries,
-     g.writes
+     g.removed,
+     g.writes,
+     g.has_plain_searches,
+     g.centre
     FROM (pgquorum.index_edition g
       JOIN pgquorum.collection c ON ((c.name = g.collection)))
-   WHERE ((g.collection = serving_edition.of_collection) AND (g.state = ANY (ARRAY['building'::text, 'ready'::text])) AND (g.vectors = pgquorum.indexed_vectors(c.definition)) AND pgquorum.has_vectors(c.relation, g.vectors))
+   WHERE ((g.collection = serving_edition.of_collection) AND (g.state <> 'filling'::text) AND (g.vectors = pgquorum.indexed_vectors(c.definition)) AND pgquorum.has_vectors(c.relation, g.vectors))
    ORDER BY (g.state = 'ready'::text) DESC
   LIMIT 1;
 END;
@@ -5767,7 +6037,7 @@ CREATE FUNCTION pgquorum.take_lease_lock() RETURNS boolean
 declare
   failed_at timestamptz := nullif(current_setting('pgquorum.lock_failed_at', true), '');
   -- Any role can keep the lock. That must not cost the Raft member a second for each command.
-  is_kept boolean := coalesce(failed_at > clock_timestamp() - interval '1 minute', false);
+  is_kept boolean := coalesce(abs(date_part('epoch', clock_timestamp() - failed_at)) < 60, false);
 begin
   if not pgquorum.take_lock(pgquorum.lease_lock_key(), case when is_kept then 20 else 1000 end) then
     perform set_config('pgquorum.lock_failed_at', clock_timestamp()::text, false);
@@ -5982,6 +6252,20 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.token_positions(token text) IS 'A part of pgquorum.await_token: decodes a token.';
+
+--
+-- Name: transaction_hlc(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.transaction_hlc() RETURNS bigint
+    LANGUAGE sql
+    RETURN (set_config('pgquorum.transaction_hlc'::text, (GREATEST((0)::bigint, LEAST((NULLIF(current_setting('pgquorum.transaction_hlc'::text, true), ''::text))::bigint, pgquorum.now_hlc())))::text, true))::bigint;
+
+--
+-- Name: FUNCTION transaction_hlc(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.transaction_hlc() IS 'The time of the first write of this transaction. All its rows compete with it, so that they win or lose together.';
 
 --
 -- Name: tree_of(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6943,13 +7227,13 @@ CREATE TABLE pgquorum.conflict (
 -- Name: TABLE conflict; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.conflict IS 'The writes that lost against a concurrent write, with their rows. Records are replicated: there is one for each losing write, and its state only advances.';
+COMMENT ON TABLE pgquorum.conflict IS 'The writes that lost against a concurrent write, with their rows. Records are replicated: there is one for each losing write and list of lost columns, and its state only advances.';
 
 --
 -- Name: COLUMN conflict.kind; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.conflict.kind IS 'What the winner and the loser did. returned: a write from before the purge horizon. replaced: the row that a restore has overwritten. clash: the row was deleted or changed to resolve a clash of unique values.';
+COMMENT ON COLUMN pgquorum.conflict.kind IS 'What the winner and the loser did. returned: a write from before the purge horizon. replaced: the row that a restore or retry has overwritten. clash: the row was deleted or changed to resolve a clash of unique values.';
 
 --
 -- Name: COLUMN conflict.loser_row; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -6994,7 +7278,9 @@ CREATE TABLE pgquorum.dead_letter (
     payload bytea NOT NULL,
     at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     tries integer DEFAULT 0 NOT NULL,
-    tried_at timestamp with time zone
+    tried_at timestamp with time zone,
+    lacks_row boolean DEFAULT false NOT NULL,
+    whole_state bytea
 );
 
 --
@@ -7020,6 +7306,18 @@ COMMENT ON COLUMN pgquorum.dead_letter.change IS 'Names the change, however ofte
 --
 
 COMMENT ON COLUMN pgquorum.dead_letter.tries IS 'How many replays have failed. code, sqlstate and message are those of the last one.';
+
+--
+-- Name: COLUMN dead_letter.lacks_row; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.dead_letter.lacks_row IS 'As in pgquorum.parked.';
+
+--
+-- Name: COLUMN dead_letter.whole_state; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.dead_letter.whole_state IS 'As in pgquorum.parked.';
 
 --
 -- Name: dead_letter_id_seq; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -7227,6 +7525,31 @@ UNION ALL
 COMMENT ON VIEW pgquorum.dump_obstacle IS 'Why the owner of the database may not read the tables of this schema, so that its pg_dump fails.';
 
 --
+-- Name: embedding_offer; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.embedding_offer (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    key text NOT NULL COLLATE pg_catalog."C",
+    column_name text NOT NULL COLLATE pg_catalog."C",
+    digest text NOT NULL COLLATE pg_catalog."C",
+    embedding text NOT NULL COLLATE pg_catalog."C",
+    since timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+);
+
+--
+-- Name: TABLE embedding_offer; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.embedding_offer IS 'Embeddings that the embedder could not store, because users keep writing their rows. The next update stores them.';
+
+--
+-- Name: COLUMN embedding_offer.digest; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.embedding_offer.digest IS 'The SHA-256 of the text from which the embedding was made.';
+
+--
 -- Name: embedding_queue; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -7315,7 +7638,7 @@ CREATE VIEW pgquorum.embedding_state AS
                  LIMIT 100000) f) AS failed,
     one.key AS failed_key,
     one.error,
-    COALESCE((s.is_done AND (s.source = pgquorum.embedding_source(c.*))), false) AS is_scanned,
+    COALESCE((s.is_done AND (s.source = pgquorum.embedding_source(c.*)) AND (NOT (c.definition @? '$.*."isPending"'::jsonpath))), false) AS is_scanned,
     s.problem
    FROM ((pgquorum.collection c
      LEFT JOIN pgquorum.embedding_scan s ON ((s.collection = c.name)))
@@ -7525,7 +7848,7 @@ COMMENT ON TABLE pgquorum.horizon IS 'The purge horizon of each shard. If this c
 -- Name: COLUMN horizon.hlc; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.horizon.hlc IS 'Later than every tombstone that was purged. New writes get a later time.';
+COMMENT ON COLUMN pgquorum.horizon.hlc IS 'Later than every tombstone that was deleted. New writes get a later time.';
 
 --
 -- Name: node; Type: TABLE; Schema: pgquorum; Owner: -
@@ -7540,6 +7863,7 @@ CREATE TABLE pgquorum.node (
     number smallint NOT NULL,
     spare smallint,
     former smallint,
+    former_spare smallint,
     continues boolean DEFAULT false NOT NULL,
     system_identifier text NOT NULL COLLATE pg_catalog."C",
     timeline text NOT NULL COLLATE pg_catalog."C",
@@ -7585,6 +7909,12 @@ COMMENT ON COLUMN pgquorum.node.spare IS 'The number that the node takes next, w
 --
 
 COMMENT ON COLUMN pgquorum.node.former IS 'The number that the node had before. Set while the writes that it made under that number are checked.';
+
+--
+-- Name: COLUMN node.former_spare; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.former_spare IS 'The spare number that went with former. A promoted server has made its unconfirmed writes under it.';
 
 --
 -- Name: COLUMN node.continues; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7728,104 +8058,6 @@ CREATE SEQUENCE pgquorum.index_number
 --
 
 COMMENT ON SEQUENCE pgquorum.index_number IS 'The numbers of the editions of vector indexes.';
-
---
--- Name: index_progress; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.index_progress (
-    edition integer NOT NULL,
-    round bigint NOT NULL,
-    watermark bigint NOT NULL,
-    linked bigint NOT NULL,
-    waiting_max bigint NOT NULL
-);
-
---
--- Name: TABLE index_progress; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.index_progress IS 'How far the entries of an edition have moved from its tail to its graph.';
-
---
--- Name: COLUMN index_progress.watermark; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.index_progress.watermark IS 'The tail has no entry up to this number, and no running transaction can add one.';
-
---
--- Name: COLUMN index_progress.linked; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.index_progress.linked IS 'How many of the numbers drawn so far are not in the tail.';
-
---
--- Name: COLUMN index_progress.waiting_max; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.index_progress.waiting_max IS 'While the tail has this many entries, the triggers insert into the graph, and writers wait for that.';
-
---
--- Name: index_state; Type: VIEW; Schema: pgquorum; Owner: -
---
-
-CREATE VIEW pgquorum.index_state AS
- SELECT g.number,
-    g.collection,
-    g.relation,
-    g.vectors,
-    g.source,
-    g.quantization,
-    g.candidates,
-    g.measured_rows,
-    g.state,
-    g.filled_to,
-    g.rows,
-    g.entries,
-    g.writes,
-    p.round,
-    p.watermark,
-    p.linked,
-    p.waiting_max,
-    COALESCE(pg_sequence_last_value(to_regclass((('pgquorum.index_tail_'::text || g.number) || '_number'::text))), (0)::bigint) AS appended,
-    b.phase,
-    ((b.blocks_done)::double precision / (NULLIF(b.blocks_total, 0))::double precision) AS phase_progress
-   FROM ((pgquorum.index_edition g
-     CROSS JOIN LATERAL ( SELECT p_1.edition,
-            p_1.round,
-            p_1.watermark,
-            p_1.linked,
-            p_1.waiting_max
-           FROM pgquorum.index_progress p_1
-          WHERE (p_1.edition = g.number)
-          ORDER BY p_1.round DESC
-         LIMIT 1) p)
-     LEFT JOIN LATERAL ( SELECT b_1.pid,
-            b_1.datid,
-            b_1.datname,
-            b_1.relid,
-            b_1.index_relid,
-            b_1.command,
-            b_1.phase,
-            b_1.lockers_total,
-            b_1.lockers_done,
-            b_1.current_locker_pid,
-            b_1.blocks_total,
-            b_1.blocks_done,
-            b_1.tuples_total,
-            b_1.tuples_done,
-            b_1.partitions_total,
-            b_1.partitions_done
-           FROM pg_stat_progress_create_index b_1
-          WHERE ((g.state = 'building'::text) AND (b_1.datname = current_database()) AND (b_1.relid = (to_regclass(('pgquorum.index_graph_'::text || g.number)))::oid))
-         LIMIT 1) b ON (true))
-  WHERE (g.collection IS NOT NULL);
-
---
--- Name: VIEW index_state; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON VIEW pgquorum.index_state IS 'The editions that are not retired, with their tails and their builds.';
 
 --
 -- Name: just_made; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8071,6 +8303,7 @@ COMMENT ON TABLE pgquorum.new_sequence IS 'The sequences that CREATE SEQUENCE ha
 
 CREATE TABLE pgquorum.nonce (
     nonce uuid NOT NULL,
+    lsn bigint DEFAULT ((pg_current_wal_insert_lsn() - '0/0'::pg_lsn))::bigint NOT NULL,
     at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     mirrored boolean DEFAULT false NOT NULL
 );
@@ -8080,6 +8313,12 @@ CREATE TABLE pgquorum.nonce (
 --
 
 COMMENT ON TABLE pgquorum.nonce IS 'Random values that this node gave to the others. A database that lacks the latest one is an older copy of the node.';
+
+--
+-- Name: COLUMN nonce.lsn; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.nonce.lsn IS 'The end of the WAL when the nonce was drawn. It orders the nonces.';
 
 --
 -- Name: COLUMN nonce.mirrored; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8113,7 +8352,10 @@ CREATE TABLE pgquorum.parked (
     at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     transaction bigint DEFAULT 0 NOT NULL,
     behind bigint DEFAULT 0 NOT NULL,
-    commit_time timestamp with time zone
+    commit_time timestamp with time zone,
+    "position" bigint,
+    lacks_row boolean DEFAULT false NOT NULL,
+    whole_state bytea
 );
 
 --
@@ -8141,6 +8383,24 @@ COMMENT ON COLUMN pgquorum.parked.behind IS 'The transaction is not tried while 
 COMMENT ON COLUMN pgquorum.parked.commit_time IS 'By the clock of the origin. Null for a state that was copied.';
 
 --
+-- Name: COLUMN parked."position"; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.parked."position" IS 'Where the origin committed the change, in its WAL.';
+
+--
+-- Name: COLUMN parked.lacks_row; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.parked.lacks_row IS 'The payload leaves out values, and whole_state is not stored yet. The change could be lost with its origin.';
+
+--
+-- Name: COLUMN parked.whole_state; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.parked.whole_state IS 'If the payload leaves out values: a state of the key that has seen the change, encoded like the payload.';
+
+--
 -- Name: parked_id_seq; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
@@ -8152,6 +8412,61 @@ ALTER TABLE pgquorum.parked ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
     NO MAXVALUE
     CACHE 1
 );
+
+--
+-- Name: patch_reservation; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.patch_reservation (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    key text NOT NULL COLLATE pg_catalog."C",
+    writer smallint NOT NULL,
+    leads boolean NOT NULL,
+    is_claim boolean DEFAULT false NOT NULL,
+    is_locking boolean DEFAULT false NOT NULL,
+    generation integer DEFAULT 0 NOT NULL,
+    until_ms bigint NOT NULL,
+    seen jsonb,
+    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+);
+
+ALTER TABLE ONLY pgquorum.patch_reservation REPLICA IDENTITY FULL;
+
+--
+-- Name: TABLE patch_reservation; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.patch_reservation IS 'The node with the number writer may patch the key with a timestamp before until_ms, once it has the writes in seen. Kept as long as requests, so that a repeated patch gets the same votes. Not replicated.';
+
+--
+-- Name: COLUMN patch_reservation.leads; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.patch_reservation.leads IS 'Whether other gateways should use this writer too.';
+
+--
+-- Name: COLUMN patch_reservation.is_claim; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.patch_reservation.is_claim IS 'Whether it is for a transaction, which cannot change nodes.';
+
+--
+-- Name: COLUMN patch_reservation.is_locking; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.patch_reservation.is_locking IS 'Whether that transaction runs under a transaction lease.';
+
+--
+-- Name: COLUMN patch_reservation.generation; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.patch_reservation.generation IS 'The patch may raise the epoch of the key to this writer generation.';
+
+--
+-- Name: COLUMN patch_reservation.seen; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.patch_reservation.seen IS 'Null in a copy from another node. A copy raises the timestamps of later patches, and makes earlier ones unsure.';
 
 --
 -- Name: pause; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8515,7 +8830,8 @@ CREATE TABLE pgquorum.reconciled (
     epoch bigint DEFAULT 0 NOT NULL,
     revision integer DEFAULT 0 NOT NULL,
     problem text COLLATE pg_catalog."C",
-    problem_since timestamp with time zone
+    problem_since timestamp with time zone,
+    unwatched text[] DEFAULT '{}'::text[] NOT NULL COLLATE pg_catalog."C"
 );
 
 --
@@ -8535,6 +8851,12 @@ COMMENT ON COLUMN pgquorum.reconciled.epoch IS 'Changes with a lower epoch belon
 --
 
 COMMENT ON COLUMN pgquorum.reconciled.problem IS 'Why the next revision cannot be applied.';
+
+--
+-- Name: COLUMN reconciled.unwatched; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.reconciled.unwatched IS 'On a restored node: the vector columns whose texts it may have changed without the trigger of their embedder.';
 
 --
 -- Name: record_shape; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8562,7 +8884,8 @@ CREATE TABLE pgquorum.reference_check (
     writes bigint,
     missing text[] NOT NULL COLLATE pg_catalog."C",
     orphans bigint NOT NULL,
-    since timestamp with time zone
+    since timestamp with time zone,
+    last_parked bigint DEFAULT 0 NOT NULL
 );
 
 --
@@ -8582,6 +8905,12 @@ COMMENT ON COLUMN pgquorum.reference_check.writes IS 'The writes that the statis
 --
 
 COMMENT ON COLUMN pgquorum.reference_check.missing IS 'Hashes of some of the missing parents. Rows count as orphans only if one of these is still missing at the next check.';
+
+--
+-- Name: COLUMN reference_check.last_parked; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.reference_check.last_parked IS 'The newest parked change at the time of the check. Changes up to this id may contain the missing parents.';
 
 --
 -- Name: remembered; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8656,6 +8985,23 @@ COMMENT ON COLUMN pgquorum.request.clock IS 'What the write had seen, in collect
 --
 
 COMMENT ON COLUMN pgquorum.request.came_superseded IS 'When the write arrived at this node, the winner here was a write that had not seen it. Not replicated.';
+
+--
+-- Name: request_fence; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.request_fence (
+    request uuid NOT NULL,
+    key text NOT NULL COLLATE pg_catalog."C",
+    permit uuid NOT NULL,
+    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+);
+
+--
+-- Name: TABLE request_fence; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.request_fence IS 'Names the only try of a request whose triggers may count when it writes a key on this node. Not replicated.';
 
 --
 -- Name: request_horizon; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -9278,7 +9624,8 @@ CREATE TABLE pgquorum.transaction_marker (
     node text NOT NULL COLLATE pg_catalog."C",
     is_committed boolean NOT NULL,
     answer text COLLATE pg_catalog."C",
-    expires_at timestamp with time zone NOT NULL
+    expires_at timestamp with time zone NOT NULL,
+    redo_answer text COLLATE pg_catalog."C"
 );
 
 --
@@ -9441,6 +9788,37 @@ CREATE SEQUENCE pgquorum.unconfirmed_dot
 COMMENT ON SEQUENCE pgquorum.unconfirmed_dot IS 'The last counter that was drawn before the first of these writes. The start of the server alone does not tell which writes these are: a standby was started long before it is promoted.';
 
 --
+-- Name: unconfirmed_field; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.unconfirmed_field (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    key text NOT NULL COLLATE pg_catalog."C",
+    origin smallint NOT NULL,
+    last_confirmed bigint NOT NULL,
+    last_seen bigint NOT NULL,
+    crdt jsonb
+);
+
+--
+-- Name: TABLE unconfirmed_field; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.unconfirmed_field IS 'The CRDT fields of a key before its first operation on an unconfirmed server. If the node takes a new number, it moves the difference to that number. The confirmation empties the table. Not replicated.';
+
+--
+-- Name: COLUMN unconfirmed_field.last_confirmed; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.unconfirmed_field.last_confirmed IS 'The value of pgquorum.unconfirmed_dot.';
+
+--
+-- Name: COLUMN unconfirmed_field.last_seen; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.unconfirmed_field.last_seen IS 'The highest counter of the origin that the key had seen.';
+
+--
 -- Name: unconfirmed_lsn; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
@@ -9495,43 +9873,28 @@ COMMENT ON TABLE pgquorum.unfolded IS 'Keys with counters that still list increm
 
 CREATE VIEW pgquorum.vector_index AS
  SELECT c.name AS collection,
-    s.quantization,
         CASE
-            WHEN (s.number IS NULL) THEN GREATEST(a.rows, n.rows)
-            ELSE (GREATEST((0)::bigint, (s.appended - s.linked)) +
-            CASE s.state
-                WHEN 'ready'::text THEN (0)::bigint
-                ELSE s.entries
-            END)
-        END AS waiting,
-        CASE s.state
-            WHEN 'ready'::text THEN s.waiting_max
-            ELSE NULL::bigint
-        END AS waiting_max,
+            WHEN (s.centre IS NOT NULL) THEN 'binary'::text
+            WHEN (s.number IS NOT NULL) THEN 'none'::text
+            ELSE NULL::text
+        END AS quantization,
+    COALESCE(s.rows, a.rows) AS rows,
         CASE
-            WHEN (n.state = 'filling'::text) THEN ((0.1)::double precision * LEAST((1)::double precision, ((n.entries)::double precision / (GREATEST(n.rows, (1)::bigint))::double precision)))
-            WHEN (n.phase ~~ 'building%'::text) THEN ((0.1)::double precision + ((0.85)::double precision * COALESCE(n.phase_progress, (0)::double precision)))
-            WHEN ((n.phase ~~ '%validation%'::text) OR (n.phase = 'waiting for old snapshots'::text)) THEN (0.95)::double precision
-            WHEN (n.state = 'building'::text) THEN (0.1)::double precision
+            WHEN (n.number IS NOT NULL) THEN LEAST((1)::double precision, ((n.entries)::double precision / (GREATEST(n.rows, (1)::bigint))::double precision))
             ELSE NULL::double precision
         END AS build_progress,
-    COALESCE((n.phase ~~ 'waiting%'::text), false) AS build_waits,
-    COALESCE(c.index_problem, ( SELECT 'most of its entries are outdated, so searches compare all rows'::text
-           FROM pgquorum.index_edition g
-          WHERE ((g.collection = c.name) AND (g.state = 'abandoned'::text))
-         LIMIT 1)) AS problem
+    c.index_problem AS problem
    FROM (((pgquorum.collection c
      CROSS JOIN LATERAL pgquorum.table_activity(c.*) a(writes, rows))
-     LEFT JOIN pgquorum.index_state s ON ((s.number = ( SELECT g.number
-           FROM pgquorum.serving_edition(c.name) g(number, collection, relation, vectors, source, quantization, candidates, measured_rows, state, filled_to, rows, entries, writes)))))
-     LEFT JOIN pgquorum.index_state n ON (((n.collection = c.name) AND (n.state = ANY (ARRAY['filling'::text, 'building'::text])))))
+     LEFT JOIN LATERAL pgquorum.serving_edition(c.name) s(number, id, collection, relation, vectors, source, noise, measured_at, state, filled_to, rows, entries, removed, writes, has_plain_searches, centre) ON (true))
+     LEFT JOIN pgquorum.index_edition n ON (((n.collection = c.name) AND (n.state <> 'ready'::text))))
   WHERE ((c.definition #>> '{index,type}'::text[]) = 'async'::text);
 
 --
 -- Name: VIEW vector_index; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON VIEW pgquorum.vector_index IS 'The asynchronous vector index of each collection that has one, on this node.';
+COMMENT ON VIEW pgquorum.vector_index IS 'The index async of each collection that has one, on this node.';
 
 --
 -- Name: COLUMN vector_index.quantization; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -9540,28 +9903,16 @@ COMMENT ON VIEW pgquorum.vector_index IS 'The asynchronous vector index of each 
 COMMENT ON COLUMN pgquorum.vector_index.quantization IS 'What the index holds of each vector. Null while searches compare all rows, as they do in a small collection.';
 
 --
--- Name: COLUMN vector_index.waiting; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN vector_index.rows; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.vector_index.waiting IS 'About how many rows are not in the graph yet. Searches find them too, but have to read them all.';
-
---
--- Name: COLUMN vector_index.waiting_max; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.vector_index.waiting_max IS 'While this many rows wait, writers insert into the graph themselves, which slows them down.';
+COMMENT ON COLUMN pgquorum.vector_index.rows IS 'About how many vectors the table has.';
 
 --
 -- Name: COLUMN vector_index.build_progress; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.vector_index.build_progress IS 'From 0 to 1 while a new graph is built, otherwise null.';
-
---
--- Name: COLUMN vector_index.build_waits; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.vector_index.build_waits IS 'The build waits for older transactions, such as pg_dump.';
+COMMENT ON COLUMN pgquorum.vector_index.build_progress IS 'From 0 to 1 while new codes are made, otherwise null.';
 
 --
 -- Name: verified; Type: TABLE; Schema: pgquorum; Owner: -
@@ -9774,6 +10125,13 @@ ALTER TABLE ONLY pgquorum.difference
     ADD CONSTRAINT difference_pkey PRIMARY KEY (collection, shard, in_rows);
 
 --
+-- Name: embedding_offer embedding_offer_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.embedding_offer
+    ADD CONSTRAINT embedding_offer_pkey PRIMARY KEY (collection, key, column_name);
+
+--
 -- Name: embedding_queue embedding_queue_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -9856,13 +10214,6 @@ ALTER TABLE ONLY pgquorum.index_check
 
 ALTER TABLE ONLY pgquorum.index_edition
     ADD CONSTRAINT index_edition_pkey PRIMARY KEY (number);
-
---
--- Name: index_progress index_progress_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.index_progress
-    ADD CONSTRAINT index_progress_pkey PRIMARY KEY (edition, round);
 
 --
 -- Name: install_template install_template_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
@@ -10082,6 +10433,13 @@ ALTER TABLE ONLY pgquorum.replaced_statement
     ADD CONSTRAINT replaced_statement_pkey PRIMARY KEY (number);
 
 --
+-- Name: request_fence request_fence_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.request_fence
+    ADD CONSTRAINT request_fence_pkey PRIMARY KEY (request, key);
+
+--
 -- Name: request request_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -10215,6 +10573,13 @@ ALTER TABLE ONLY pgquorum.transaction_writers
     ADD CONSTRAINT transaction_writers_pkey PRIMARY KEY (id);
 
 --
+-- Name: unconfirmed_field unconfirmed_field_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.unconfirmed_field
+    ADD CONSTRAINT unconfirmed_field_pkey PRIMARY KEY (collection, key, origin, last_confirmed);
+
+--
 -- Name: unfolded unfolded_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -10309,6 +10674,18 @@ CREATE INDEX dead_letter_by_key ON pgquorum.dead_letter USING btree (collection,
 CREATE UNIQUE INDEX dead_letter_change ON pgquorum.dead_letter USING btree (origin, change, sha256(payload));
 
 --
+-- Name: dead_letter_lacking; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX dead_letter_lacking ON pgquorum.dead_letter USING btree (origin, "position" NULLS FIRST) WHERE lacks_row;
+
+--
+-- Name: dead_letter_lacking_by_id; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX dead_letter_lacking_by_id ON pgquorum.dead_letter USING btree (id) WHERE lacks_row;
+
+--
 -- Name: dead_letter_listing; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
@@ -10393,6 +10770,18 @@ CREATE INDEX parked_collection ON pgquorum.parked USING btree (collection, origi
 CREATE INDEX parked_key ON pgquorum.parked USING btree (collection, origin, hashtextextended(key, (0)::bigint), transaction) WHERE (transaction > 0);
 
 --
+-- Name: parked_lacking; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX parked_lacking ON pgquorum.parked USING btree (origin, "position" NULLS FIRST) WHERE lacks_row;
+
+--
+-- Name: parked_lacking_by_id; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX parked_lacking_by_id ON pgquorum.parked USING btree (id) WHERE lacks_row;
+
+--
 -- Name: parked_oldest; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
@@ -10411,10 +10800,34 @@ CREATE INDEX parked_queue ON pgquorum.parked USING btree (origin, behind, transa
 CREATE INDEX parked_transaction ON pgquorum.parked USING btree (transaction);
 
 --
+-- Name: patch_reservation_at; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX patch_reservation_at ON pgquorum.patch_reservation USING btree (at);
+
+--
+-- Name: patch_reservation_generation; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX patch_reservation_generation ON pgquorum.patch_reservation USING btree (collection, key, generation) WHERE (generation > 0);
+
+--
+-- Name: patch_reservation_key; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX patch_reservation_key ON pgquorum.patch_reservation USING btree (collection, key, until_ms);
+
+--
 -- Name: quiesce_one_permit; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
 CREATE UNIQUE INDEX quiesce_one_permit ON pgquorum.quiesce USING btree ((true)) WHERE (state <> 'closed'::text);
+
+--
+-- Name: request_fence_at; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX request_fence_at ON pgquorum.request_fence USING btree (at);
 
 --
 -- Name: request_keyed_at; Type: INDEX; Schema: pgquorum; Owner: -
@@ -10564,13 +10977,6 @@ ALTER TABLE ONLY pgquorum.index_check
 
 ALTER TABLE ONLY pgquorum.index_edition
     ADD CONSTRAINT index_edition_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE SET NULL;
-
---
--- Name: index_progress index_progress_edition; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.index_progress
-    ADD CONSTRAINT index_progress_edition FOREIGN KEY (edition) REFERENCES pgquorum.index_edition(number) ON DELETE CASCADE;
 
 --
 -- Name: reference_check reference_check_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -

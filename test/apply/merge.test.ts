@@ -159,4 +159,22 @@ test('requests are remembered on every replica, and a repeat on another node is 
       ]),
     ).toEqual([{ origin: 1 }, { origin: 2 }]);
   }
+
+  // The first try of a patch has the value of an earlier write, which the second try lacks.
+  await cluster.edges.stop();
+  await cluster.query(0, `update docs set embedding = '[4,5,6]'`);
+  for (const place of [0, 1]) {
+    const client = await cluster.session(place);
+    await client.query(
+      `set pgquorum.request = '${request.replace('abcd', 'abce')}'; update docs set metadata = '{"n":2}';
+       select pg_sleep(0.01)`,
+    );
+  }
+  cluster.edges.startAll();
+  await settled(cluster);
+  await expectAlike(cluster);
+  for (const place of [0, 1])
+    expect((await conflicts(cluster, place)).filter(({ kind }) => kind === 'replaced')).toMatchObject([
+      { state: 'superseded', row: { embedding: '[4,5,6]' } },
+    ]);
 });

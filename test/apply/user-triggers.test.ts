@@ -193,6 +193,20 @@ test.each([false, true])(
   },
 );
 
+test('a delete is not given up before the deletes that it waits for have tried to cascade', async () => {
+  await using cluster = await startCluster({ count: 2, collections: ['folders'], started: 'nodes' });
+  await cluster.everywhere('alter table folders add parent text references folders on delete cascade');
+  cluster.edges.start(0, 1, { otherWithinMs: 0 });
+  await cluster.query(0, `insert into folders (id, parent) values ('a', null), ('b', 'a'), ('c', 'b')`);
+  await cluster.edges.applied();
+  await cluster.query(1, `insert into folders (id, parent) values ('late', 'c')`);
+  await cluster.query(0, 'delete from folders');
+  await cluster.edges.caughtUp();
+  await eventually('nothing waits', async () => (await parked(cluster)) === 0);
+  expect((await deadLetters(cluster)).map(({ key }) => key)).toEqual([]);
+  expect(await ids(cluster, 1, 'folders')).toEqual([]);
+});
+
 test('after a long lag, a delete cascades before the other node gives up the rows that wait for it', async () => {
   await using cluster = await startCluster({ count: 3, collections: ['folders', 'files'], started: 'nodes' });
   await cluster.everywhere('alter table files add folder text references folders on delete cascade');

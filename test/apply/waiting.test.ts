@@ -125,6 +125,35 @@ test('a row that a unique index refuses waits for the other row to move, or beco
   );
 });
 
+test('a waiting row becomes a dead letter although later changes are parked all the time', async () => {
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  await cluster.everywhere('alter table docs add slug text unique');
+  cluster.edges.start(0, 1, { otherWithinMs: 500 });
+  const users = [await cluster.session(1), await cluster.session(1)];
+  let turn = 0;
+  /** Parks a new change behind a lock, and only then releases the change before it. */
+  const parkNext = async (): Promise<void> => {
+    turn += 1;
+    const insert = `insert into docs (id) values ('hot ${turn}')`;
+    await users[turn % 2]!.query(`begin; ${insert}`);
+    await cluster.query(0, insert);
+    await cluster.edges.caughtUp();
+    await users[(turn + 1) % 2]!.query('rollback');
+  };
+  await parkNext();
+  await cluster.query(1, `insert into docs (id, slug) values ('two', 'same')`);
+  await cluster.query(0, `insert into docs (id, slug) values ('one', 'same')`);
+  await eventually('the row outwaits its time, because the earlier change might free the value', async () => {
+    const sql = `select from pgquorum.parked where key = 'one' and at < now() - interval '2 seconds'`;
+    return (await cluster.query(1, sql)).length > 0;
+  });
+  await eventually('the dead letter', async () => {
+    await parkNext();
+    return (await deadLetters(cluster)).length > 0;
+  });
+  expect(await deadLetters(cluster)).toMatchObject([{ key: 'one' }]);
+});
+
 test('a row whose foreign key waits for the parent arrives with it', async () => {
   await using cluster = await startCluster({ count: 2, collections: ['parents', 'docs'], started: 'nodes' });
   await cluster.everywhere('alter table docs add parent text references parents');

@@ -1,10 +1,11 @@
 /** The columns that a move to another model adds and drops, while users write, and nodes fail or join. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
+import { EmbeddingEndpoint, vectorOf } from '#testing/embedding-endpoint.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { baseBackup, copyFolder, identityOf } from '../identity/copies.ts';
 import { embedded } from './rows.ts';
 
 let endpoint: EmbeddingEndpoint;
@@ -141,6 +142,33 @@ test('a move does not drop the column that an abandoned move has left in an atta
   expect(await move()).toMatchObject({ state: 'done' });
   await expectColumns('owned', 'body embedding embedding_2 id mine');
   await client.collections.detach('owned');
+});
+
+test('a text that is changed on a node restored from before the embedder gets its own embedding', async () => {
+  const server = cluster.servers[2]!;
+  const backup = `${server.dataDir}-backup`;
+  const { spare } = await identityOf(server);
+  await client.collections.put('early', { dimension: 4 });
+  const row = { id: 'k', embedding: vectorOf('old', 'first-4'), metadata: { text: 'old' } };
+  await client.vectors.upsert('early', [row], { consistency: 'all' });
+  await baseBackup(server, backup, []);
+  await client.collections.change('early', { embedder: { field: 'text' } });
+  await cluster.query(2, `insert into early (id) values ('lost here')`);
+  await cluster.caughtUp();
+  await cluster.replicator.stop();
+  await server.stop();
+  await copyFolder(backup, server.dataDir);
+  await server.start();
+  await cluster.query(2, `update early set metadata = '{"text": "new"}'`);
+  await cluster.replicator.start();
+  await eventually(
+    'it has its spare number',
+    async () => (await identityOf(server)).number === spare,
+    longWait,
+  );
+  await cluster.ready();
+  await embedded(cluster, 'early');
+  expect(await client.vectors.get('early', 'k')).toMatchObject({ embedding: vectorOf('new', 'first-4') });
 });
 
 test('a node that joins during the move of a sharded collection gets its columns, also one added by hand', async () => {

@@ -236,6 +236,34 @@ describe('rows of SQL', () => {
     expect([timesSent('title 2: body'), await openConflicts(cluster, 'paper')]).toEqual([1, []]);
   });
 
+  test('rows that all nodes write without a pause get their embedding, which defeats no new text', async () => {
+    await attachTable(cluster, 'post', {
+      columns: 'id int primary key, body text, views int not null default 0, vec halfvec(4)',
+      conflicts: { merge: 'columns', counters: ['views'] },
+    });
+    await client.collections.change('post', { embedder: { column: 'body' } });
+    const gate = Promise.withResolvers<void>();
+    endpoint.before = () => gate.promise;
+    await cluster.query(0, `${insert('hot', 'hot')}; insert into post values (1, 'viewed'), (2, 'viewed')`);
+    await cluster.caughtUp();
+    const touch = `with d as (update docs set metadata = metadata where id = 'hot' returning embedding),
+        p as (update post set views = views + 1 returning body, vec)
+      select from d, p where p.body = 'viewed' and (d.embedding is null or p.vec is null)`;
+    await using stack = new AsyncDisposableStack();
+    const users = [];
+    for (const place of cluster.places) users.push(stack.use(await cluster.session(place)));
+    for (const user of users) await user.query(`begin; ${touch}`);
+    await users[0]!.query(`update post set body = 'edited' where id = 2`);
+    gate.resolve();
+    for (const user of users)
+      await eventually('an update adds the embeddings', async () => (await user.query(touch)).rowCount === 0);
+    for (const user of users) await user.query('commit');
+    await embedded(cluster, 'docs');
+    await embedded(cluster, 'post', { text: 'body', column: 'vec::vector' });
+    expect(await cluster.query(1, 'select body from post where id = 2')).toEqual([{ body: 'edited' }]);
+    expect([timesSent('hot'), await openConflicts(cluster, 'post')]).toEqual([1, []]);
+  });
+
   test('health shows a text that is refused, and an endpoint that is down, which loses nothing', async () => {
     endpoint.before = ({ input }) => (input.includes('refused') ? { status: 413 } : undefined);
     await cluster.query(1, `${insert('bad', 'refused')}; ${insert('good', 'accepted')}`);

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
-import { indexedRowsMin } from '#core/schema/indexes/tail-plan.ts';
+import { indexedRowsMin } from '#core/collections/vector-index.ts';
 import { EmbeddingEndpoint, vectorOf } from '#testing/embedding-endpoint.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/index.ts';
@@ -83,7 +83,7 @@ describe('on three nodes with two gateways', () => {
       stdout: expect.stringContaining('docs uses second-24 now'),
     });
     const { explain } = await client.vectors.search('docs', { text: 'stable 1', explain: true });
-    expect(explain).toMatchObject([{ quantization: expect.any(String) }]);
+    expect(explain).toMatchObject([{ codes: expect.any(String) }]);
     await embedded(cluster, 'docs', { column: 'embedding_2', model: 'second-24' });
     const rows = await client.vectors.getAll('docs', [...last.keys()]);
     expect(rows).toMatchObject([...last.values()].map((text) => ({ metadata: { text } })));

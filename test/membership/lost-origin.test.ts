@@ -47,12 +47,14 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
   const parked = async (): Promise<string[]> =>
     (await cluster.query<{ key: string }>(1, 'select key from pgquorum.parked')).map(({ key }) => key);
 
-  // A user of the second node locks the rows, and replaces vectors before and after the patches.
+  // Two users of the second node lock the rows. One replaces vectors before the patches, and one after them.
   const user = await cluster.session(1);
-  const embed = (id: string) =>
-    user.query('update docs set embedding = $2 where id = $1', [id, textOf(other)]);
+  const lateUser = await cluster.session(1);
+  const embed = (id: string, session = user) =>
+    session.query('update docs set embedding = $2 where id = $1', [id, textOf(other)]);
   await user.query('begin');
-  await user.query('select from docs where id = any($1) for update', [ids]);
+  await user.query('select from docs where id = any($1) for update', [[kept, winning, unsafe]]);
+  await lateUser.query(`begin; select from docs where id = '${losing}' for update`);
   await embed(winning);
   await embed(unsafe);
   for (const id of [kept, winning, losing])
@@ -66,9 +68,13 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
       ]);
       return status === 200 && own.length === 1;
     });
-  // No other node acknowledges this write, and only the second node gets its delta.
+  // No other node acknowledges this write, and only the second node gets its delta. The table lock keeps that node
+  // from fetching the whole row.
   await first!.stop();
-  await cluster.query(2, `update docs set metadata = '{"alone": true}' where id = $1`, [unsafe]);
+  const writer = await cluster.session(2);
+  await writer.query(
+    `begin; update docs set metadata = '{"alone": true}' where id = '${unsafe}'; commit and chain; lock table docs`,
+  );
   await eventually('all are parked', async () => new Set(await parked()).size === ids.length);
   await cluster.servers[2]!.kill9();
   await third!.stop();
@@ -82,9 +88,11 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
     );
     return ended.length === 0;
   });
-  await embed(losing);
-  await user.query('commit');
-  await user.end();
+  await embed(losing, lateUser);
+  for (const session of [user, lateUser]) {
+    await session.query('commit');
+    await session.end();
+  }
 
   // The acknowledged writes arrive before anybody declares the node lost.
   await eventually(

@@ -191,13 +191,16 @@ describe('on servers of their own', () => {
     // No node holds all shards of this collection, so a restore must use the dumps of all nodes.
     await api.collections.put('spread', { dimension: 1, replicationFactor: 2, shards: 4 });
     await api.backups.setSchedule({ everyMs: 3_600_000, keep: { count: 2 }, verify: 'off' });
+    await cluster.query(0, 'insert into account values (3)');
+    await convergedRows(cluster, 'account');
     await archivedPast(0);
     for (const region of ['n1', 'n2']) cluster.regions.cutOff(region);
     await concurrently(
       cluster,
-      `${add(1)}; update account set name = 'a'`,
-      add(2),
-      `${add(4)}; update account set city = 'b'`,
+      `${add(1)}; update account set name = 'a'; delete from account where id = 3`,
+      // This is the greatest version of row 3, but it changes nothing, so the delete wins.
+      `${add(2)}; update account set name = name`,
+      `${add(4)}; update account set city = 'b' where id < 3`,
     );
     const apart = await cluster.everywhere('select balance::int from account where id = 1');
     expect(apart).toEqual([101, 102, 104].map((balance) => [{ balance }]));

@@ -4,6 +4,7 @@ import { freePorts } from '#embedded/ports.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
+import { runVerify } from '../verify/run-verify.ts';
 import { attachTable, concurrently as atOnce, openConflicts, convergedRows } from './tables.ts';
 
 let cluster: Cluster;
@@ -341,6 +342,41 @@ describe('merged columns', () => {
     expect((await conflictsOf('page', 7)).length).toBeGreaterThan(0);
   });
 
+  test('an insert wins against a merge of the delete that it has seen', async () => {
+    // The row was last written by a node whose clock is 10 s ahead.
+    await concurrently(
+      `${set(15, 'views = 1')}; update pgquorum.version_page set hlc = hlc + (10000 << 16) where id = 15`,
+    );
+    await convergedRows(cluster, 'page');
+    await using first = await cluster.session(0);
+    await using second = await cluster.session(1);
+    await second.query(`begin; ${'update page set title = title where id = 15;'.repeat(3)}`);
+    await first.query('delete from page where id = 15');
+    await first.query(`begin; insert into page (id, title) values (15, 'again')`);
+    await second.query('commit');
+    const isGone = async () => (await second.query('select from page where id = 15')).rowCount === 0;
+    await eventually('n2 has merged the delete', isGone);
+    await first.query('commit');
+    expect(await rowOf('page', 15, 'title')).toBe('(15,again)');
+    expect(await conflictsOf('page', 15)).toEqual([]);
+  });
+
+  test('verify compares the lost columns, and a restore of many takes all records of a write', async () => {
+    await concurrently(set(16, `title = 'first', extra = '1'`), set(16, `title = 'second', extra = '2'`));
+    await convergedRows(cluster, 'page');
+    const listing = (column: string) => `jsonb_set(loser_crdt, '{columns,lost}', '["${column}"]')`;
+    const shorten = `update pgquorum.conflict set loser_crdt = ${listing('title')}, applied = true where key = '16'`;
+    await cluster.query(0, shorten);
+    expect((await runVerify(cluster, { collection: 'page' })).listed).toMatchObject([{ kind: 'conflicts' }]);
+    // The write has two records, as if it had lost its columns against two other writes.
+    await cluster.everywhere(`${shorten}; insert into pgquorum.conflict select r.* from pgquorum.conflict c,
+      jsonb_populate_record(c, jsonb_build_object('id', md5(c.id::text), 'loser_crdt', ${listing('extra')})) r
+      where c.key = '16'`);
+    const { job } = await cluster.client().conflicts.restoreMany({ collection: 'page', key: '16' });
+    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+    expect(await rowOf('page', 16, 'title, extra')).toBe('(16,first,1)');
+  });
+
   test('a write of the API and an increment both stay', async () => {
     const upsert = (embedding: number[]) =>
       cluster.client().vectors.upsert('page', [{ id: '8', embedding }], { consistency: 'one' });
@@ -353,9 +389,9 @@ describe('merged columns', () => {
     expect(await rowOf('page', 8, 'embedding, views')).toBe('(8,"[3,4]",1)');
   });
 
-  test('a request that is repeated on another node sets a counter once, and keeps earlier increments', async () => {
+  test('a restore that is repeated on another node sets a counter once, and keeps earlier increments', async () => {
     const request = `select set_config('pgquorum.request', '0b0e7a52-51a7-4c3a-9c57-3f1c9a3f0001', true);
-      update page set views = 5, title = 'asked' where id = 9`;
+      set local pgquorum.revive = on; update page set views = 5, title = 'asked' where id = 9`;
     await concurrently(`update page set low = 1 where id = 9; ${request}`, request);
     expect(await rowOf('page', 9, 'views, title, low')).toBe('(9,5,asked,1)');
     expect(await conflictsOf('page', 9)).toEqual([]);
@@ -410,4 +446,25 @@ test('health proposes counters for a table that loses writes, and they apply to 
   expect((await change('stock', { counters: [] })).status).toBe(200);
   await concurrently(add, add);
   expect(await convergedRows(cluster, 'stock', 'distinct quantity')).toEqual(['(5)']);
+});
+
+test('a patch competes with its own timestamp even if the column has its value already', async () => {
+  await attachTable(cluster, 'note', {
+    columns: 'id int primary key, embedding vector(2), metadata jsonb',
+    rows: `values (1, '[0,0]', '{"a": 1}')`,
+    conflicts: { merge: 'columns' },
+  });
+  const path = '/v1/collections/note/vectors/1?consistency=all';
+  expect(await cluster.gateway.send('PATCH', path, { body: { metadata: { a: 1 } } })).toMatchObject({
+    status: 200,
+  });
+  const sql = `select crdt #>> '{columns,set,metadata}' = concat_ws('.', origin, counter, hlc) as "isOwn"
+    from pgquorum.version_note`;
+  for (const rows of await cluster.everywhere(sql)) expect(rows).toEqual([{ isOwn: true }]);
+
+  const body = { operations: [{ op: 'patch', collection: 'note', id: '1', metadata: { a: 1 } }] };
+  expect(await cluster.gateway.send('POST', '/v1/transactions/run?consistency=all', { body })).toMatchObject({
+    status: 200,
+  });
+  for (const rows of await cluster.everywhere(sql)) expect(rows).toEqual([{ isOwn: true }]);
 });

@@ -1,6 +1,12 @@
 /** Other folders import changelog/ through this file. These parts talk to servers. */
 export { readStart, setLogId, setProblem, type EdgeStart } from './progress.pg.ts';
-export { copyRecords, insertRecords, readRecords, recordColumnsSql } from './request-records.pg.ts';
+export {
+  copyRecords,
+  copyReservations,
+  insertRecords,
+  readRecords,
+  recordColumnsSql,
+} from './request-records.pg.ts';
 export {
   beginResync,
   beginResyncWithin,

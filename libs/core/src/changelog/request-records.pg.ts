@@ -1,6 +1,7 @@
 /**
  * The table pgquorum.request_record on one node. Its rows never change, and every node gets all of them. So storing a
- * row again, in any order, is safe. data/writes/records.ts says what they are for.
+ * row again, in any order, is safe. data/writes/records.ts says what they are for. Reservations of patches
+ * are copied along with them.
  */
 import type { RequestRecord } from '../model/changes/change.ts';
 import { textArray, uuidArray } from '../postgres/binary-array.ts';
@@ -80,8 +81,51 @@ const pageSql = `select p.request, p.kind, p.name from (
 const lackingSql = `select u.request, u.kind, u.name from ${keysSql}
   where not exists (select from pgquorum.request_record r where ${isSameSql})`;
 
-/** Copies to the target the records that only the source has. */
+/** Selects a page with the last bound of each key and writer. */
+const boundsSql = (condition: string): string =>
+  `select r.collection, r.key, r.writer, max(r.until_ms)::text as until_ms, to_jsonb(max(r.at)) as at,
+    max(r.generation) as generation, bool_and(r.is_locking) as is_locking
+  from pgquorum.patch_reservation r where (r.collection, r.key, r.writer) > ($1, $2, $3) and ${condition}
+  group by 1, 2, 3 order by 1, 2, 3 limit ${pageKeys}`;
+
+/**
+ * A copy keeps the age of its original, so that further copies do not keep it alive. The target's own reservation
+ * cannot replace a copy: it may have seen a patch that an earlier reservation has outvoted.
+ */
+const insertBoundsSql = `insert into pgquorum.patch_reservation
+    (collection, key, writer, leads, until_ms, at, generation, is_locking)
+  select u.collection, u.key, u.writer, false, u.until_ms, u.at, u.generation, u.is_locking
+  from jsonb_populate_recordset(null::pgquorum.patch_reservation, $1) u
+  where not exists (select from pgquorum.patch_reservation r where r.seen is null
+    and (r.collection, r.key, r.writer) = (u.collection, u.key, u.writer) and r.until_ms >= u.until_ms
+    and r.generation >= u.generation and (u.is_locking or not r.is_locking) offset 0)`;
+
+/**
+ * Tells a new replica which timestamps the writers of patches have reserved (data/writes/patch-reservations.ts). The
+ * next majority may include none of the nodes that have granted them. `conditionSql` selects the reservations `r`.
+ */
+export async function copyReservations(
+  source: Querying,
+  target: Querying,
+  signal: AbortSignal,
+  conditionSql = 'true',
+): Promise<void> {
+  for (let after = ['', '', 0]; ;) {
+    signal.throwIfAborted();
+    const { rows: page } = await source.query<{ collection: string; key: string; writer: number }>(
+      boundsSql(conditionSql),
+      after,
+    );
+    const last = page.at(-1);
+    if (last === undefined) return;
+    await target.query(insertBoundsSql, [JSON.stringify(page)]);
+    after = [last.collection, last.key, last.writer];
+  }
+}
+
+/** Copies to the target the records and reservations that only the source has. */
 export async function copyRecords(source: Querying, target: Querying, signal: AbortSignal): Promise<void> {
+  await copyReservations(source, target, signal);
   for (let after = ['00000000-0000-0000-0000-000000000000', '', '']; ;) {
     signal.throwIfAborted();
     const { rows: page } = await source.query<RecordKey>(pageSql, after);

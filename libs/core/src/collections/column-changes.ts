@@ -14,6 +14,7 @@ import {
 } from '../postgres/identifier.ts';
 import type { ConflictRules } from './conflict-rules.ts';
 import type { CollectionTable } from './definition.ts';
+import { isFromOfferSql } from './embedder-sql.ts';
 import { keyColumnsSql, sameKeySql } from './key-sql.ts';
 import { block } from './sql-block.ts';
 import { writeStep } from '../model/versioning/derived.ts';
@@ -37,14 +38,23 @@ export const isShapeCurrentSql = ({ schema, table }: CollectionTable, { fingerpr
  * compared as bytes, so their type needs no equality operator. If `shape` is null, the rows are compared as JSON, which
  * is several times slower.
  */
-export function changesSql({ counters = [] }: ConflictRules, shape: TableShape | null): string {
+export function changesSql(
+  table: CollectionTable,
+  { counters = [] }: ConflictRules,
+  shape: TableShape | null,
+): string {
+  const embedded = table.embedded?.columns.map(({ name }) => name) ?? [];
   if (shape === null)
     return block`
-      pgquorum.changes_between(to_jsonb(o.*) - '__nth', to_jsonb(n.*) - '__nth',
+      pgquorum.changes_between(to_jsonb(o.*) - '__nth', to_jsonb(n.*) - '__nth'${embedded.map(minusOfferSql).join('')},
         array[${counters.map(quoteTextInBody).join(', ')}]::text[])`;
   const changed = shape.columns.map((name) => {
     const [before, after] = ['o', 'n'].map((row) => `row(${row}.${quoteNameInBody(name)})::record`);
-    return `case when ${before} *<> ${after} then ${quoteTextInBody(name)} end`;
+    const column = quoteNameInBody(name);
+    const byUser = embedded.includes(name)
+      ? ` and ${isFromOfferSql(`o.${column}`, `n.${column}`)} is not true`
+      : '';
+    return `case when ${before} *<> ${after}${byUser} then ${quoteTextInBody(name)} end`;
   });
   const differences = counters
     .filter((name) => shape.numbers.includes(name))
@@ -58,6 +68,13 @@ export function changesSql({ counters = [] }: ConflictRules, shape: TableShape |
         ${changed.join(',\n')}
       ]::text[], null),
       jsonb_build_object(${differences.join(', ')}))`;
+}
+
+/** SQL: removes a vector column from the JSON of the new row, if its value was taken from an offer. */
+function minusOfferSql(name: string): string {
+  const column = quoteTextInBody(name);
+  const isFromOffer = isFromOfferSql(`(to_jsonb(o.*) ->> ${column})`, `(to_jsonb(n.*) ->> ${column})`);
+  return ` - case when ${isFromOffer} then ${column} else '' end`;
 }
 
 /**
@@ -87,17 +104,16 @@ export function pairedSql(table: CollectionTable, changes: string): string {
 }
 
 /**
- * SQL: the new value of the column `crdt` of the version `v` after these changes. A write through a gateway counts as
- * setting a counter, not as adding to it, because the request gives an absolute value and may be repeated on another
- * node.
+ * SQL: the new value of the column `crdt` of the version `v` after these changes. If the condition `assigns` holds, the
+ * write sets its counters, and does not add to them.
  */
 export const columnsAfterSql = (
   changes: string,
-  { counter, hlc, request }: Readonly<Record<'counter' | 'hlc' | 'request', string>>,
+  { counter, hlc, assigns }: Readonly<Record<'counter' | 'hlc' | 'assigns', string>>,
 ): string => block`
   pgquorum.columns_after( -- adds the changes of this write to the state of the columns
     v.crdt, v.origin, v.counter, v.hlc,
     ${changes},
     __me, ${counter}, greatest(${hlc}, v.hlc + ${writeStep}),
-    ${request} is not null, -- a gateway's request sets a counter, and SQL adds to it
+    ${assigns}, -- a restore sets counters
     __unconfirmed)`;

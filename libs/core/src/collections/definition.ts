@@ -7,7 +7,7 @@ import type { Consistency } from '../platform/config/choices.ts';
 import { choice } from '../platform/requests/fields.ts';
 import type { TableName } from '../postgres/identifier.ts';
 import type { ConflictRules } from './conflict-rules.ts';
-import type { Embedder, NextEmbedder, TextSource } from './embedder.ts';
+import { givesSameVectors, type Embedder, type NextEmbedder, type TextSource } from './embedder.ts';
 
 export const vectorTypeSchema = choice(['vector', 'halfvec', 'sparsevec', 'bit']).meta({ id: 'VectorType' });
 export type VectorType = z.infer<typeof vectorTypeSchema>;
@@ -21,8 +21,10 @@ export const quantizationSchema = choice(['none', 'halfvec', 'binary']).meta({ i
 export type Quantization = z.infer<typeof quantizationSchema>;
 
 export type IndexDefinition =
-  /** `async`: an HNSW index beside the table (vector-index.ts). `hnsw`: pgvector's index on the table. */
-  | { readonly type: 'async' | 'hnsw'; readonly m: number; readonly efConstruction: number }
+  /** Codes beside the table, which gateways compare (vector-index.ts). */
+  | { readonly type: 'async' }
+  /** pgvector's index on the table. */
+  | { readonly type: 'hnsw'; readonly m: number; readonly efConstruction: number }
   | { readonly type: 'none' };
 
 /** The columns of an attached table that the gateway uses. Null: the table has no such column. */
@@ -188,6 +190,13 @@ export function embeddedOf(definition: CollectionDefinition): Embedded | undefin
   const { field, column } = columns[0].embedder;
   return { text: { field, column }, columns };
 }
+
+export const embeddedColumns = (definition: CollectionDefinition): readonly EmbeddedColumn[] =>
+  embeddedOf(definition)?.columns ?? [];
+
+/** Whether one of `columns` has the name of `column`, and gets the same vectors. */
+export const isEmbeddedAlike = (column: EmbeddedColumn, columns: readonly EmbeddedColumn[] = []): boolean =>
+  columns.some(({ name, embedder }) => name === column.name && givesSameVectors(embedder, column.embedder));
 
 /** The columns that the API calls embedding and metadata. Null if an attached table has no such column. */
 export const embeddingColumn = ({

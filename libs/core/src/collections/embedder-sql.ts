@@ -7,6 +7,10 @@
  *
  * pgquorum.embedding_queue is only an index of the rows that wait. Each node keeps its own, also for the rows that
  * replication writes. Invariant: once the node has scanned the table, each row that waits has an entry.
+ *
+ * The embedder's own write gives way to every concurrent write of a user, so it may never last in a row that is written
+ * all the time. For such a row, each replica gets the embedding as an offer, in pgquorum.embedding_offer. The trigger
+ * adds it to each update that leaves the text alone. All concurrent writes then have the embedding, whichever wins.
  */
 import {
   quoteName,
@@ -18,6 +22,7 @@ import {
 import { metadataColumn, tableNameOf, type CollectionTable, type Embedded } from './definition.ts';
 import { textTriggerName } from './guard-trigger.ts';
 import { keyColumnsSql, sameKeySql } from './key-sql.ts';
+import { keyFormats } from './key-types.ts';
 
 /** The table must have an embedder. */
 const embeddedOf = (table: CollectionTable): Embedded => table.embedded!;
@@ -35,10 +40,16 @@ export function textSql(table: CollectionTable, alias: string): string {
   return `((${text}) collate "C")`;
 }
 
+export const digestSql = (text: string): string => `encode(sha256(convert_to(${text}, 'UTF8')), 'base64')`;
+
+/** SQL: whether the row with this alias has a text that is not blank. */
+export const hasTextSql = (table: CollectionTable, alias: string): string =>
+  `${textSql(table, alias)} ~ E'[^ \\t-\\r]'`;
+
 /** SQL: whether the row with this alias has a text but lacks an embedding. */
 export function waitsSql(table: CollectionTable, alias: string): string {
   const lacking = embeddedOf(table).columns.map(({ name }) => `${alias}.${quoteNameInBody(name)} is null`);
-  return `((${lacking.join(' or ')}) and ${textSql(table, alias)} ~ E'[^ \\t-\\r]')`;
+  return `((${lacking.join(' or ')}) and ${hasTextSql(table, alias)})`;
 }
 
 const relationSql = (table: CollectionTable): string =>
@@ -63,34 +74,77 @@ export function hasColumnsSql(table: CollectionTable): string {
 export const textFunctionName = ({ collection }: Pick<CollectionTable, 'collection'>): string =>
   `pgquorum.${quoteName(`watch_text_${collection}`)}`;
 
+/** The setting lists the hashes of the embeddings that this transaction has taken from offers. */
+const takenSql = `current_setting('pgquorum.taken_offers', true)`;
+/**
+ * Each offer that a transaction takes copies the setting, so their number is limited. The other rows go on waiting for
+ * the embedder or for the next update.
+ */
+export const offersTakenMax = 500;
+const digestLength = 44;
+
+/**
+ * SQL: whether a vector column has changed only because the trigger has taken an offer. A table with merged columns
+ * must not count that as a change by the user, which could win against a concurrent change of the text.
+ */
+export const isFromOfferSql = (before: string, after: string): string =>
+  `(${before} is null and ${takenSql} <> '' and strpos(${takenSql}, ${digestSql(`${after}::text`)}) > 0)`;
+
+function takeOfferSql(table: CollectionTable, name: string, oldKey: string): string {
+  const column = quoteNameInBody(name);
+  return `  if old.${column} is null and new.${column} is null then
+    select o.digest, o.embedding into __offer from pgquorum.embedding_offer o
+    where o.collection = ${quoteText(table.collection)} and o.key = ${oldKey}
+      and o.column_name = ${quoteTextInBody(name)};
+    if found and __offer.digest = ${digestSql(textSql(table, 'old'))}
+      and octet_length(concat(${takenSql})) < ${offersTakenMax * digestLength} then
+      new.${column} := __offer.embedding;
+      perform set_config('pgquorum.taken_offers', concat(${takenSql}, ${digestSql('__offer.embedding')}), true);
+    end if;
+  end if;`;
+}
+
 /**
  * Creates or replaces the trigger that removes an embedding when its text changes, unless the statement also sets a new
  * embedding. The statements wait for open transactions that have written to the table. If the text is a generated
  * column, the trigger compares its source columns instead, because Postgres computes it only after BEFORE triggers.
+ * `oldKey` is the SQL for the text of the key of the row `old`.
  */
-export function textTriggerStatements(table: CollectionTable, ownRole: string): string[] {
+export function textTriggerStatements(
+  table: CollectionTable,
+  { ownRole, oldKey }: Readonly<Record<'ownRole' | 'oldKey', string>>,
+): string[] {
   const name = textFunctionName(table);
   if (table.embedded === undefined) return [`drop function if exists ${name}() cascade`];
   const removals = table.embedded.columns.map((column) => {
     const [before, after] = ['old', 'new'].map((row) => `${row}.${quoteNameInBody(column.name)}`);
-    return `  if row(${after})::record *= row(${before})::record then ${after} := null; end if;`;
+    return `    if row(${after})::record *= row(${before})::record then ${after} := null; end if;`;
   });
   return [
     `create or replace function ${name}() returns trigger
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+set enable_seqscan = off${keyFormats(table.key.map(({ type }) => type))} as $body$
+declare
+  __has_new_text boolean;
+  __offer record;
 begin
   if current_setting('pgquorum.apply', true) = 'on' and session_user = ${quoteText(ownRole)} then return new; end if;
   if not (${hasColumnsSql(table)}) then return new; end if;
   if cardinality(${sourcesSql(table)}) = 0 then
-    if ${textSql(table, 'new')} is not distinct from ${textSql(table, 'old')} then return new; end if;
-  elsif not exists (select from to_jsonb(old) o, to_jsonb(new) n, unnest(${sourcesSql(table)}) s
-    where o -> s <> n -> s) then return new;
+    __has_new_text := ${textSql(table, 'new')} is distinct from ${textSql(table, 'old')};
+  else
+    __has_new_text := exists (select from to_jsonb(old) o, to_jsonb(new) n, unnest(${sourcesSql(table)}) s
+      where o -> s <> n -> s);
   end if;
+  if __has_new_text then
 ${removals.join('\n')}
+    return new;
+  end if;
+${table.embedded.columns.map((column) => takeOfferSql(table, column.name, oldKey)).join('\n')}
   return new;
 end
 $body$`,
-    `comment on function ${name}() is 'Removes an embedding of collection ${table.collection} when its text changes.'`,
+    `comment on function ${name}() is 'Keeps the embeddings of collection ${table.collection} true to their texts.'`,
     `revoke execute on function ${name}() from public`,
     `create or replace trigger ${quoteName(textTriggerName)} before update on ${quoteTable(tableNameOf(table))}
       for each row execute function ${name}()`,

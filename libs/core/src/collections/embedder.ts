@@ -16,6 +16,8 @@ export interface Embedder extends TextSource {
   readonly passagePrefix?: string | undefined;
   readonly queryPrefix?: string | undefined;
   readonly dimensions?: number | undefined;
+  /** Set until every node has committed the trigger that watches the texts. No embedding is stored meanwhile. */
+  readonly isPending?: true | undefined;
 }
 
 /**

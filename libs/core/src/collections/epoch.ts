@@ -28,6 +28,13 @@ export const versionEpoch = (collectionEpoch: number, generation = 0): bigint =>
 /** SQL: `versionEpoch` of a collection on this node. */
 export const versionEpochSql = (name: string): string => `(${epochSql(name)} << ${generationBits})`;
 
+const generationMask = (1n << generationBits) - 1n;
+
+export const generationIn = ({ epoch }: Pick<Version, 'epoch'>): number => Number(epoch & generationMask);
+
+/** SQL: `generationIn` for the version `v`. */
+export const generationSql = `(v.epoch & ${generationMask})`;
+
 export const collectionEpochOf = ({ epoch }: Pick<Version, 'epoch'>): bigint => epoch >> generationBits;
 
 /**

@@ -5,13 +5,16 @@ import { quoteText } from '../postgres/identifier.ts';
 const progressTables = [
   'request',
   'lost_write',
+  'patch_reservation',
   'unfolded',
+  'unconfirmed_field',
   'parked',
   'pause',
   'dead_letter',
   'horizon',
   'gap',
   'embedding_queue',
+  'embedding_offer',
 ];
 
 const deleteSql = (table: string, name: string): string =>

@@ -1,13 +1,11 @@
 /** The state of a node's asynchronous vector indexes and of its queue for embeddings, as SQL text. Pure. */
-import type { Quantization } from './definition.ts';
+import type { CollectionDefinition, Quantization } from './definition.ts';
 
 /** A row of the view pgquorum.vector_index. The SQL comments on the view's columns explain the fields. */
 export interface IndexState {
   readonly quantization: Quantization | null;
-  readonly waiting: number;
-  readonly waitingMax: number | null;
+  readonly rows: number;
   readonly buildProgress: number | null;
-  readonly buildWaits: boolean;
   readonly problem: string | null;
 }
 
@@ -16,13 +14,44 @@ export interface NodeIndexState extends IndexState {
 }
 
 /** SQL: the columns of `IndexState`, from the view as `i`. */
-export const indexStateColumns = `i.quantization, i.waiting::float8, i.waiting_max::float8 as "waitingMax",
-  round(i.build_progress::numeric, 3)::float8 as "buildProgress", i.build_waits as "buildWaits", i.problem`;
+export const indexStateColumns = `i.quantization, i.rows::float8,
+  round(i.build_progress::numeric, 3)::float8 as "buildProgress", i.problem`;
 
 /** SQL: the size in bytes of all editions of a collection's asynchronous index. `collection` is its name, as SQL. */
 export const editionBytesSql = (collection: string): string =>
-  `(select coalesce(sum(pg_total_relation_size(to_regclass(format('pgquorum.index_%s_%s', part, g.number)))), 0)
-    from pgquorum.index_edition g, unnest('{graph, tail}'::text[]) part where g.collection = ${collection})`;
+  `(select coalesce(sum(pg_total_relation_size(to_regclass('pgquorum.index_log_' || g.number))), 0)
+    from pgquorum.index_edition g where g.collection = ${collection})`;
+
+/** A collection that applications search by plain SQL, without an index for that. */
+export interface PlainSearches {
+  readonly collection: string;
+  readonly rows: number;
+  readonly definition: CollectionDefinition;
+  /** The names of the table and of its vector column, quoted for SQL. */
+  readonly table: string;
+  readonly column: string;
+  readonly isPartitioned: boolean;
+}
+
+/** The codes of one collection in a gateway's memory. */
+export interface CodesInMemory {
+  readonly collection: string;
+  readonly bytes: number;
+  readonly codes: number;
+  /** The nodes whose codes are in memory. Searches on other nodes let Postgres scan the codes. */
+  readonly nodes: readonly string[];
+  /** About how much the collection needs, if it does not fit. */
+  readonly neededBytes: number | null;
+  /** Why the attempts to read the codes from a node keep failing. */
+  readonly problem: string | null;
+}
+
+export interface SearchMemoryState {
+  readonly bytes: number;
+  readonly bytesMax: number;
+  /** The collections that were searched lately. */
+  readonly collections: readonly CodesInMemory[];
+}
 
 /** A row of the view pgquorum.embedding_state. libs/api/features/collections.ts explains the fields. */
 export interface EmbeddingState {

@@ -196,7 +196,9 @@ function watchStatements(
     `alter table ${version} replica identity full`,
     ...versionTriggerStatements(table),
     ...triggerStatements(defined, definition.conflicts, ownRole),
-    ...(defined.embedded === undefined ? [] : textTriggerStatements(defined, ownRole)),
+    ...(defined.embedded === undefined
+      ? []
+      : textTriggerStatements(defined, { ownRole, oldKey: keyTextSql(defined, 'old.') })),
     `select pgquorum.place_partition_triggers(${relationSql(table)})`,
     ...(definition.replicationFactor === undefined ? publicationNames : [publicationName]).map(
       (name) => `alter publication ${name} add table ${quoteTable(tableNameOf(table))}, ${version}`,

@@ -10,7 +10,7 @@
  *
  *   origin, counter  The dot, which identifies the write: this node's number, and the next value of pgquorum.dot.
  *   clock            What the write has seen: for each node, the highest counter known for this key. With its own dot.
- *   hlc              Hybrid logical clock: the time of the write, but always above the hlc of the replaced version.
+ *   hlc              Hybrid logical clock: the time of the transaction, but always above the replaced version's hlc.
  *   epoch            Counts before the hlc. The triggers raise it only in a leased collection, for a newer writer.
  *   seen             Null. Replication sets it if the node knows more than `clock`, such as a write that has lost.
  *   deleted          Whether the row is gone. The version then stays as a tombstone.
@@ -172,7 +172,7 @@ const declareVariables = (trigger: Trigger): string => block`
   __highest bigint; -- the highest provisional counter
   __epochs jsonb; -- in a leased collection, the epoch of each written shard
   ${onlyIf(checksMetadata(trigger), '__unreadable boolean; -- whether metadata may be too long or too deep')}
-  ${onlyIf(tracksColumns(trigger), '__unconfirmed bigint; -- if __me is unconfirmed: the last confirmed counter')}`;
+  ${onlyIf(tracksColumns(trigger), '__unconfirmed bigint; -- if __me is unconfirmed: the start of the server')}`;
 
 /*
  * 1. Writes of replication get no new version.
@@ -203,6 +203,12 @@ const isOwnSession = ({ ownRole }: Trigger): string => `session_user = ${quoteTe
 /** pgquorum sets `pgquorum.revive` while it restores a loser or resolves a conflict. */
 const isNotRestoring = ({ ownRole }: Trigger): string =>
   `(session_user <> ${quoteText(ownRole)} or current_setting('pgquorum.revive', true) is distinct from 'on')`;
+
+/**
+ * Only the resolution of a conflict names values for counters. In all other requests, a counter changes because a
+ * user's trigger adds to it.
+ */
+const assignsCounters = `__request is not null and current_setting('pgquorum.revive', true) = 'on'`;
 
 /*
  * 2. The write is checked.
@@ -288,7 +294,7 @@ function requireWriterLease(trigger: Trigger): string {
 
 /** This usually needs no query: the node's number and the highest purge horizon are cached in sequences. */
 function readNodeAndTime(trigger: Trigger): string {
-  const readUnconfirmed = `__unconfirmed := coalesce(pg_sequence_last_value('pgquorum.unconfirmed_dot'), 0);`;
+  const readUnconfirmed = `__unconfirmed := pgquorum.server_start_us();`;
   return block`
     -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
     -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
@@ -302,8 +308,8 @@ function readNodeAndTime(trigger: Trigger): string {
       ${onlyIf(tracksColumns(trigger), readUnconfirmed)}
     end if;
 
-    -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
-    __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+    -- All rows of a transaction get the time of its first write, so that they win or lose together.
+    __floor := pgquorum.transaction_hlc();
     -- A write must be later than all purged tombstones, even if the clock of the server is behind.
     if __floor <= pg_sequence_last_value('pgquorum.floor') then
       select greatest(__floor, (n.floors ->> ${collectionName(trigger.table)})::bigint) into __floor
@@ -312,19 +318,28 @@ function readNodeAndTime(trigger: Trigger): string {
 }
 
 /**
- * If requests share the transaction, rows that a foreign key or a trigger changes get no request id.
+ * Rows that a user's trigger writes get no request id. The keys of one request may be written on several nodes, and the
+ * writes of their triggers to one row are not repeats of each other.
  * data/writes/earlier-tries.ts chooses `pgquorum.least_hlc`.
  */
 const readRequest = (trigger: Trigger): string => block`
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if ${isOwnSession(trigger)} then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    __request_setting := case pg_trigger_depth() when 1 then nullif(current_setting('pgquorum.request', true), '') end;
     if __request_setting like '{%' then
       __requests := __request_setting;
       __request := ${trigger.event === 'truncate' ? 'null' : `__requests ->> ${firstKeyText(trigger.table)}`};
     else
       __request := __request_setting;
+    end if;
+    -- A gateway's transaction asks for the keys that users' triggers write. One line per statement.
+    if pg_trigger_depth() > 1 and current_setting('pgquorum.triggered', true) <> '' then
+      perform set_config('pgquorum.triggered', current_setting('pgquorum.triggered') || chr(10) || (
+        select jsonb_build_array(${collectionName(trigger.table)},
+          coalesce(jsonb_agg(${keyTextSql(trigger.table, 'k.')}), '[]'))
+        from (${touchedKeys(trigger)}) k
+      ), true);
     end if;
   end if;`;
 
@@ -407,7 +422,7 @@ function updateOneVersion(trigger: Trigger): string {
   const columnState = columnsAfterSql(changes, {
     counter: '__new_counter',
     hlc: '__floor',
-    request: '__request',
+    assigns: assignsCounters,
   });
   // With merged columns, a key may have open conflicts although `seen` is null.
   const hasNoOpenConflict = block`
@@ -554,7 +569,7 @@ function nextCrdtState(trigger: Trigger): string | null {
     return columnsAfterSql(`case when not v.deleted then excluded.crdt -> 'columns' end`, {
       counter: 'excluded.counter',
       hlc: 'excluded.hlc',
-      request: 'excluded.request',
+      assigns: assignsCounters,
     });
   if (!hasCrdtFields(trigger)) return null;
   return block`
@@ -635,7 +650,7 @@ const limitOpenConflicts = (trigger: Trigger): string => block`
 function writeDerivedVersions({ table, rules }: Trigger): string {
   const keys = keyColumnsSql(table);
   const newDot = ownClock('k.__counter');
-  const columnState = columnsAfterSql(`'[]'`, { counter: 'k.__counter', hlc: '0', request: 'null' });
+  const columnState = columnsAfterSql(`'[]'`, { counter: 'k.__counter', hlc: '0', assigns: 'false' });
   const setColumnState = onlyIf(mergesColumns(rules), `,\ncrdt = ${columnState}`);
   return block`
     -- The embedder's version comes right after the old one, so it never makes the write of a user lose.
@@ -731,7 +746,9 @@ export const isKeyedSql = (id: string): string => `(get_byte(uuid_send(${id}), 6
 function feedIndexAndEmbedder({ table, event, editions = [] }: Trigger): string {
   if (event === 'truncate') return '';
   const statements =
-    event === 'delete' ? [] : editions.map((edition) => appendStatements(table, edition, event));
+    event === 'delete'
+      ? []
+      : editions.map((edition) => appendStatements(table, edition, { event, key: keyTextSql(table, 'n.') }));
   if (table.embedded !== undefined)
     statements.push(
       queueStatements(table, event, { text: keyTextSql(table, 'k.'), shard: shardSql(table, 'k.') }),
@@ -779,7 +796,7 @@ const clockAfterPurge = (table: CollectionTable, shard: string, counter: string)
 const newIncarnation = (counter: string): string =>
   `jsonb_build_object(__me || '.' || ${counter}, '{}'::jsonb)`;
 
-const columnChanges = ({ rules, shape = null }: Trigger): string => changesSql(rules, shape);
+const columnChanges = ({ table, rules, shape = null }: Trigger): string => changesSql(table, rules, shape);
 
 /*
  * SQL for tables and keys. The aliases are `t` for a row, `v` for a version, `k` for a touched key, and `c` for a

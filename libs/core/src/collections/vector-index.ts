@@ -1,32 +1,30 @@
 /**
- * The objects of the asynchronous vector index, as SQL text (docs/internals/vector-index.md). Pure.
+ * The objects of the index `async` on a node, as SQL text (docs/internals/vector-index.md). Pure.
  *
- * An entry is the key of a row and a code. The code is the row's vector, possibly quantized. The triggers append
- * entries to a table called the tail. The replicator moves them into the graph, a table with an HNSW index. No entry of
- * the graph is ever updated or deleted: a new edition replaces the whole index. So vacuum has nothing to do in a
- * graph.
+ * An entry is the key of a row and the code of its vector. The triggers append entries to a table, the log. An edition
+ * is one log, with the codebook by which its codes are made.
  *
- * Invariant: in every snapshot in which an edition is building or ready, each row that has a vector has an entry with
- * its present code, either in the graph's table or in the tail beyond the watermark, the position up to which the tail
- * has been moved into the graph.
+ * Invariant: in every snapshot in which an edition is filled, each row that has a vector has an entry for that vector.
+ * The log may have further entries, which are outdated.
+ *
+ * Each update also appends a mark: the key without a code. It tells gateways that the row may now pass other filters
+ * (data/search/codes/key-lists.ts).
  */
 import {
+  quoteName,
   quoteNameInBody,
   quoteTable,
   quoteText,
   quoteTextInBody,
-  type TableName,
 } from '../postgres/identifier.ts';
 import {
-  indexedNonZeroMax,
+  dimensionMax,
   metricOperators,
   tableNameOf,
   typeSql,
   type CollectionDefinition,
   type CollectionTable,
-  type Quantization,
 } from './definition.ts';
-import { indexedAs, quantizedSql } from './indexes.ts';
 import { keyColumnsSql } from './key-sql.ts';
 
 export type Vectors = Pick<CollectionDefinition, 'vectorType' | 'dimension' | 'metric'>;
@@ -37,193 +35,213 @@ export interface Edition {
   readonly vectors: Vectors & { readonly column: string };
 }
 
+/** How the codes of an edition are made. The comments on pgquorum.index_edition explain the fields. */
+export interface Codebook extends Edition {
+  readonly id: string;
+  readonly centre: readonly number[] | null;
+  readonly noise: number;
+}
+
+type Coding = Pick<Codebook, 'centre'> & { readonly vectors: Vectors };
+
+/** A smaller collection gets no edition, because comparing all its rows is as fast. */
+export const indexedRowsMin = 500;
+/** A whole vector serves as its own code only up to this dimension. */
+export const wholeDimensionMax = 2000;
+/** Each element of a question is rounded to this many bits. pgquorum.index_question has the same number. */
+export const questionBits = 4;
+/** Postgres moves a value that is larger than this out of its row, to TOAST. */
+const toastedBytes = 2000;
+
+/** Returns why the index cannot serve these vectors, or null. Signs estimate only inner products, not l1. */
+export function whyNoCodes({ vectorType, metric, dimension }: Vectors): string | null {
+  if (vectorType === 'sparsevec') return 'sparse vectors';
+  // An attached table may have longer bit strings. Their entries would not fit on a page, so writes would fail.
+  if (dimension > dimensionMax.bit) return `more than ${dimensionMax.bit} bits`;
+  return metric === 'l1' && dimension > wholeDimensionMax ? `l1 above ${wholeDimensionMax} dimensions` : null;
+}
+
 /** SQL: the editions of the collection with this name, as one JSON value. */
 export const editionsSql = (collection: string): string =>
   `(select coalesce(json_agg(json_build_object('number', g.number, 'vectors', g.vectors)
     order by g.number), '[]') from pgquorum.index_edition g where g.collection = ${collection})`;
 
-export const graphTableName = (number: number): TableName => ({
-  schema: 'pgquorum',
-  name: `index_graph_${number}`,
-});
-export const graphIndexName = (number: number): string => `index_graph_${number}_code`;
-export const graphTable = (number: number): string => `pgquorum.index_graph_${number}`;
-export const tailTable = (number: number): string => `pgquorum.index_tail_${number}`;
-export const codeFunction = (number: number): string => `pgquorum.index_code_${number}`;
-const digestFunction = (number: number): string => `pgquorum.index_digest_${number}`;
-export const nearestFunction = (number: number): string => `pgquorum.index_nearest_${number}`;
+export const logTable = (number: number): string => `pgquorum.index_log_${number}`;
+/** SQL: the log without its marks. */
+export const entriesSql = (number: number): string =>
+  `(select * from ${logTable(number)} where code is not null)`;
+/** SQL: how many entries and marks were ever appended to the log of the edition `s`. */
+export const appendedSql = `coalesce(
+  pg_sequence_last_value(to_regclass('pgquorum.index_log_' || s.number || '_number')), 0)`;
+const codeFunction = (number: number): string => `pgquorum.index_code_${number}`;
+const nearestView = (number: number): string => `pgquorum.index_nearest_${number}`;
 /** Matches the names of the tables of all editions. */
-export const editionTablePattern = '^index_(graph|tail)_[0-9]+$';
+export const editionTablePattern = '^index_log_[0-9]+$';
 
-/** The columns of an entry, for a key of `keyLength` columns. */
-export const entryColumnsSql = (keyLength: number): string =>
-  [...Array.from({ length: keyLength }, (_, at) => `key${at}`), 'code'].join(', ');
+export const isBitCode = ({ vectors, centre }: Coding): boolean =>
+  centre !== null || vectors.vectorType === 'bit';
 
-/** The approximate size of a code (a vector as the index stores it), in bytes. */
-export function codeBytes(vectors: Vectors, quantization: Quantization): number {
-  const { dimension } = vectors;
-  const bytes = { vector: 4 * dimension, halfvec: 2 * dimension, bit: dimension / 8, sparsevec: 1000 };
-  return bytes[indexedAs(vectors, quantization).vectorType];
+export const codeBytes = (coding: Coding): number =>
+  isBitCode(coding) ? Math.ceil(coding.vectors.dimension / 8) : 4 * coding.vectors.dimension;
+
+export const isToasted = ({ vectorType, dimension }: Vectors): boolean =>
+  dimension * { vector: 4, halfvec: 2, bit: 1 / 8, sparsevec: 0 }[vectorType] > toastedBytes;
+
+/** SQL: a value of the column as a `vector` or as bits, read from TOAST once. For cosine, its length is 1. */
+export function preparedSql({ vectorType, dimension, metric }: Vectors, value: string): string {
+  if (vectorType === 'bit') return `${value}::pg_catalog.varbit`;
+  const vector = `${value}::public.vector`;
+  return metric === 'cosine'
+    ? `public.l2_normalize(${vector})`
+    : `public.vector(${vector}, ${dimension}, true)`;
 }
 
-/**
- * With binary quantization, the number of candidates that a search needs grows with the row count raised to this power.
- */
-export const candidatesPower = 0.25;
-
-const halfMax = 65_504;
+/** SQL: identifies a key together with a prepared vector. It is the same on all nodes. */
+export const digestSql = ({ vectorType }: Vectors, key: string, vector: string): string =>
+  `pg_catalog.hashtextextended(${key} collate pg_catalog."C", pg_catalog.hash_array_extended(
+    array[${vectorType === 'bit' ? 'pg_catalog.varbit_send' : 'public.vector_send'}(${vector})], 0))`;
 
 /**
- * SQL: the code of a vector, which is what the index stores. Every vector that the column accepts can be converted, so
- * neither a write nor a build can fail.
+ * SQL: a query for the `base`, the `scale` and the `code` of a prepared vector. It accepts every vector, so that no
+ * write can fail. A vector without a direction is never a candidate, and one whose square overflows always is.
  */
-export function codeSql(vectors: Vectors, quantization: Quantization, vector: string): string {
-  const { vectorType, dimension, metric } = vectors;
-  if (vectorType === 'sparsevec')
-    return `case when octet_length(public.sparsevec_send(${vector})) <= ${12 + 8 * indexedNonZeroMax} then ${vector}
-      else pgquorum.largest_elements(${vector}, ${indexedNonZeroMax}) end`;
-  if (quantization !== 'halfvec') return quantizedSql(vector, dimension, quantization);
-  const fitting =
-    metric === 'cosine'
-      ? `public.l2_normalize(${vector})`
-      : `(case when public.vector_norm(${vector}) <= ${halfMax} then ${vector}
-        else pgquorum.clamped(${vector}::real[])::public.vector end)`;
-  return quantizedSql(fitting, dimension, quantization);
+export function codeSql({ metric }: Vectors, vector: string, centre: string | null): string {
+  const ifEmpty = `when ${metric === 'cosine' ? `public.vector_norm(${vector}) = 0` : 'false'} then 'Infinity'::float8`;
+  if (centre === null)
+    return `select case ${ifEmpty} else 0 end as base, 0::float8 as scale, ${vector} as code`;
+  const centred = `(${vector} operator(public.-) ${centre})`;
+  const base = metric === 'inner-product' ? `-public.inner_product(${centred}, ${centre})` : 'm.square / 2';
+  return `select case ${ifEmpty} when m.square = 'Infinity' then '-Infinity' else ${base} end as base,
+      case when m.square in (0, 'Infinity') then 0
+        else m.square / public.l1_distance(${vector}, ${centre}) end as scale,
+      public.binary_quantize(${centred})::pg_catalog.varbit as code
+    from (select public.vector_l2_squared_distance(${vector}, ${centre}) as square offset 0) m`;
 }
 
-/** The operator by which the graph sorts codes. */
-export const codeOperator = (vectors: Vectors, quantization: Quantization): string =>
-  `operator(public.${metricOperators[indexedAs(vectors, quantization).metric].operator})`;
+/** SQL: the cost (data/search/codes/question.ts) of two prepared vectors. */
+export const costSql = ({ metric }: Vectors, a: string, b: string): string =>
+  metric === 'cosine' || metric === 'l2'
+    ? `public.vector_l2_squared_distance(${a}, ${b}) / 2`
+    : `(${a} operator(public.${metricOperators[metric].operator}) ${b})`;
 
-/** SQL: the value of the column, fetched once. Otherwise each use of a large vector would read it from TOAST again. */
-export const fetchedSql = ({ vectorType, dimension }: Vectors, column: string): string =>
-  vectorType === 'bit' ? column : `public.${vectorType}(${column}, ${dimension}, true)`;
-
-/**
- * The HNSW index gets only this many copies of one code. With more, the copies would link only to each other, and a
- * search that reached one could not get out again. A search that finds the last indexed copy also returns the copies
- * that are not indexed.
- */
-const copiesMax = 10;
-
-/** SQL: the predicate of the partial HNSW index. It leaves out further copies of a code. */
-export const isLinkedSql = `copy <= ${copiesMax}`;
-
-/**
- * SQL: adds the entries that a query returns to the graph's table. `copy` numbers the entries that have the same code.
- * Concurrent writers may use a number twice.
- */
-export function intoGraphSql(number: number, keyLength: number, entries: string): string {
-  const graph = graphTable(number);
-  const entry = entryColumnsSql(keyLength);
-  return `insert into ${graph} (${entry}, digest, copy)
-    select ${entry}, e.digest, least(${copiesMax + 1}, row_number() over (partition by e.digest)
-      + coalesce((select g.copy from ${graph} g where g.digest = e.digest order by g.copy desc limit 1), 0))
-    from (select *, ${digestFunction(number)}(e.code) as digest from (${entries} offset 0) e (${entry}) offset 0) e`;
+/** SQL expressions for the parts of a question to binary codes. */
+export interface QuestionSql {
+  readonly planes: readonly string[];
+  readonly step: string;
+  readonly shift: string;
+  readonly weight: string;
 }
 
-const progressSql = (number: number, value: string): string =>
-  `(select ${value} from pgquorum.index_progress p where p.edition = ${number} order by p.round desc limit 1)`;
+/** The result of pgquorum.index_question, as `q`. */
+export const computedQuestion: QuestionSql = {
+  planes: Array.from({ length: questionBits }, (_, at) => `q.plane${at}`),
+  step: 'q.step',
+  shift: 'q.shift',
+  weight: 'q.weight',
+};
 
-/** Creates the tables and the functions of an edition. The graph gets its index later. Needs the collections lock. */
-export function createEditionSql(
-  table: CollectionTable,
-  { number, vectors }: Edition,
-  quantization: Quantization,
-): string {
-  const graph = graphTable(number);
-  const tail = tailTable(number);
-  const code = codeFunction(number);
-  const vectorType = typeSql[vectors.vectorType];
-  const coded = indexedAs(vectors, quantization).vectorType;
-  const send = `${coded === 'bit' ? 'pg_catalog' : 'public'}.${coded}_send`;
-  const codeType = `${typeSql[coded]}(${vectors.dimension})`;
-  const columns = [...table.key.map(({ type }, at) => `key${at} ${type}`), `code ${codeType}`].join(', ');
-  const entry = entryColumnsSql(table.key.length);
-  const nearestOf = (from: string, taken = entry): string =>
-    `(select ${taken}, code ${codeOperator(vectors, quantization)} (select ${code}(near)) as distance from ${from}
-      order by distance limit wanted)`;
-  const ofCopy = entry.split(', ').map((name) => `coalesce(c.${name}, g.${name}) as ${name}`);
-  const ofGraph = `(select ${ofCopy.join(', ')}, g.distance
-    from ${nearestOf(`${graph} where ${isLinkedSql}`, '*')} g left join lateral (select * from ${graph} c
-      where g.copy = ${copiesMax} and c.digest = g.digest and c.copy >= ${copiesMax} offset 0) c on true
-    order by g.distance)`;
-  // Keeps Postgres from moving codes to TOAST, as long as their rows fit on a page.
-  const options = 'toast_tuple_target = 8160';
-  const about = `a vector index of collection ${table.collection}. Only pgquorum writes this table.`;
+/** SQL: the estimate of the entry `e`. For whole vectors as codes, the question is a prepared vector. */
+export function estimateSql(vectors: Vectors, question: QuestionSql | string): string {
+  if (typeof question === 'string') return `(e.base + ${costSql(vectors, 'e.code', question)})`;
+  const { planes, step, shift, weight } = question;
+  const differing = planes
+    .map((plane) => `public.hamming_distance(e.code, ${plane})`)
+    .reduce((higher, lower) => `(2 * ${higher} + ${lower})`);
+  const most = (vectors.dimension * (2 ** questionBits - 1)) / 2;
+  return `(${shift} + ${weight} * e.base - e.scale * ${step} * (${most} - ${differing}))`;
+}
+
+/** Creates the log, the function and the view of an edition. Needs the collections lock. */
+export function createEditionSql(collection: string, codebook: Edition & Coding): string {
+  const { number, vectors, centre } = codebook;
+  const log = logTable(number);
+  const codeType = isBitCode(codebook) ? 'pg_catalog.varbit' : typeSql.vector;
+  const coded = codeSql(vectors, 'v.vector', centre && `'[${centre.join()}]'::public.vector`);
+  const entry = `select ${digestSql(vectors, '$1', 'v.vector')}, c.*
+    from (select ${preparedSql(vectors, '$2')} as vector offset 0) v, lateral (${coded}) c`;
   return [
-    `create table ${graph} (${columns}, digest bigint not null, copy smallint not null)
-      with (${options}, vacuum_index_cleanup = off)`,
-    `create index index_graph_${number}_copies on ${graph} (digest, copy)`,
-    `create table ${tail} (number bigint generated always as identity (sequence name ${tail}_number) primary key,
-      ${columns}) with (${options}, vacuum_truncate = off)`,
-    ...[graph, tail].map((relation) => `alter table ${relation} alter code set statistics 0`),
-    `comment on table ${graph} is 'The entries in the graph of ${about}'`,
-    `comment on table ${tail} is 'The entries that wait for the graph of ${about}'`,
-    `create function ${code}(${vectorType}) returns ${codeType} language sql immutable parallel safe
-      as ${quoteText(`select ${codeSql(vectors, quantization, '$1')}`)}`,
-    `create function ${digestFunction(number)}(${codeType}) returns bigint language sql immutable parallel safe
-      as 'select pg_catalog.hash_array_extended(array[${send}($1)], 0)'`,
-    // Postgres inlines this function, and merges the sorted results of the graph and the tail. So a caller reads only
-    // as much of the graph as it needs. The outer limit is needed: without it, distant entries of the tail would be
-    // returned after the last entry from the graph.
-    `create function ${nearestFunction(number)}(near ${vectorType}, wanted integer) returns table (${columns})
-      language sql stable as ${quoteText(
-        `select ${entry} from (${ofGraph}
-          union all ${nearestOf(`${tail} where number > ${progressSql(number, 'p.watermark')}`)}
-          order by distance limit wanted) e
-        where exists (select from pgquorum.index_edition g
-          where g.number = ${number} and g.collection is not null and g.state in ('building', 'ready'))`,
-      )}`,
-    `revoke execute on function ${code}, ${digestFunction(number)}, ${nearestFunction(number)} from public`,
+    `create table ${log} (xid xid8 not null default pg_current_xact_id(),
+      number bigint generated always as identity (sequence name ${log}_number), digest bigint,
+      base float8, scale float8, code ${codeType}, key text collate "C" not null,
+      primary key (xid, number)) with (vacuum_truncate = off)`,
+    // A plain value can be compared where it is. Any other is first copied.
+    `alter table ${log} alter code set statistics 0, alter code set storage plain`,
+    `comment on table ${log} is 'The codes of the vectors of collection ${collection}. Only pgquorum writes them.'`,
+    `create function ${codeFunction(number)}(text, ${typeSql[vectors.vectorType]})
+      returns table (digest bigint, base float8, scale float8, code ${codeType}) language sql stable
+      as ${quoteText(entry)}`,
+    `revoke execute on function ${codeFunction(number)} from public`,
+    `create view ${nearestView(number)} with (security_barrier) as ${nearestSql(collection, codebook)}`,
+    `grant select on ${nearestView(number)} to public`,
     'select pgquorum.reconcile_dump_rights()',
   ].join(';\n');
 }
 
+/**
+ * For pgquorum.search: the entries in the order of their estimates for the vector in the setting pgquorum.near. This is
+ * a view, because a view reads the log with the rights of its owner, but calls functions with those of its reader. So
+ * it can leave out the keys of rows that the reader may not see. Without the last `offset 0`, Postgres would test the
+ * reader's own conditions first, and the work that follows would show whether a hidden entry has passed them.
+ */
+function nearestSql(collection: string, { number, vectors, centre }: Edition & Coding): string {
+  const near = preparedSql(vectors, `current_setting('pgquorum.near')::${typeSql[vectors.vectorType]}`);
+  const estimated =
+    centre === null
+      ? `${estimateSql(vectors, `(select ${near})`)} as estimate, 0::float8 as deviation from ${entriesSql(number)} e`
+      : `e.estimate, e.deviation from pgquorum.index_edition g,
+          pgquorum.index_question(${near}::real[], g.centre, '${vectors.metric}', g.noise) q,
+          lateral (select e.key, e.digest,
+            ${estimateSql(vectors, computedQuestion)} as estimate, e.scale * q.spread as deviation
+            from ${entriesSql(number)} e offset 0) e
+        where g.number = ${number}`;
+  const ofPlan = (value: string): string =>
+    `(select ${value} from pgquorum.plan_search(${quoteText(collection)}) p where p.edition = ${number})`;
+  const digest = digestSql(vectors, 'e.key', preparedSql(vectors, `t.${quoteName(vectors.column)}`));
+  return `select e.key, e.estimate, e.deviation
+    from (select e.key collate "default", e.digest, ${estimated} order by estimate offset 0) e
+    where case when ${ofPlan(`has_table_privilege(p.relation, 'select') and not row_security_active(p.relation)`)}
+      then true else pgquorum.sees_row(${ofPlan('p')}, e.key, e.digest, ${quoteText(digest)}) end offset 0`;
+}
+
 export const dropEditionSql = (number: number): string =>
-  `drop function if exists ${nearestFunction(number)}, ${digestFunction(number)}, ${codeFunction(number)};
-   drop table if exists ${graphTable(number)}, ${tailTable(number)};
-   delete from pgquorum.index_edition where number = ${number}`;
+  `drop view if exists ${nearestView(number)}; drop function if exists ${codeFunction(number)};
+   drop table if exists ${logTable(number)}; delete from pgquorum.index_edition where number = ${number}`;
 
 /** Marks a collection's editions as unused. The transaction must also replace or drop the trigger functions. */
 export const retireEditionsSql = (collection: string): string =>
   `update pgquorum.index_edition set collection = null where collection = ${quoteText(collection)}`;
 
-/** SQL: the entries for the rows of a relation. */
-export function entriesOfSql(table: CollectionTable, { number, vectors }: Edition, relation: string): string {
+/** SQL: the entries for the rows `n` of a relation. `key` is the text of a row's key. */
+export function entriesOfSql({ number, vectors }: Edition, key: string, relation: string): string {
   const vector = `n.${quoteNameInBody(vectors.column)}`;
-  return `select ${keyColumnsSql(table, 'n.')}, ${codeFunction(number)}(${vector}) from ${relation} n
+  return `select c.*, ${key} from ${relation} n, ${codeFunction(number)}(${key}, ${vector}) c
     where ${vector} is not null`;
 }
 
+export const appendSql = (number: number, entries: string): string =>
+  `insert into ${logTable(number)} (digest, base, scale, code, key) ${entries}`;
+
 /**
- * The part of a trigger function that adds index entries for new or changed vectors. It finds them with `except`, which
+ * The part of a trigger function that adds entries for new or changed vectors. It finds them with `except`, which
  * sorts. A join could keep a plan that was made for one row, and would then take quadratic time.
  */
 export function appendStatements(
   table: CollectionTable,
   edition: Edition,
-  event: 'insert' | 'update',
+  { event, key }: { readonly event: 'insert' | 'update'; readonly key: string },
 ): string {
   const { number, vectors } = edition;
   const entries =
-    entriesOfSql(table, edition, 'new_rows') +
-    (event === 'update' ? ` except ${entriesOfSql(table, edition, 'old_rows')}` : '');
+    entriesOfSql(edition, key, 'new_rows') +
+    (event === 'update' ? ` except ${entriesOfSql(edition, key, 'old_rows')}` : '');
   const relation = `${quoteTextInBody(quoteTable(tableNameOf(table)))}::regclass`;
-  const append = `if ${progressSql(number, 'p.linked + p.waiting_max')}
-      > coalesce(pg_sequence_last_value('${tailTable(number)}_number'), 0) then
-      insert into ${tailTable(number)} (${entryColumnsSql(table.key.length)}) ${entries};
-    elsif not pgquorum.abandon_if_outdated(${number}) then
-      ${intoGraphSql(number, table.key.length, entries)};
-    end if;`;
-  const isToasted = event === 'update' && codeBytes(vectors, 'none') > toastedBytes;
+  const append = `${appendSql(number, entries)};`;
+  const mark = `insert into ${logTable(number)} (key) select ${key} from new_rows n;`;
+  const ofUpdate = `${mark}\n    ${isToasted(vectors) ? unlessSameToast(table, edition, append) : append}`;
   return `  if pgquorum.has_vectors(${relation}, ${quoteTextInBody(JSON.stringify(vectors))}) then
-    ${isToasted ? unlessSameToast(table, edition, append) : append}
+    ${event === 'update' ? ofUpdate : append}
   end if;\n`;
 }
-
-/** Postgres moves a value that is larger than this out of its row, to TOAST. */
-const toastedBytes = 2000;
 
 /**
  * Skips `statements` if an update has kept the TOAST pointer of each vector, which means that no vector has changed.

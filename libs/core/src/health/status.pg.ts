@@ -3,6 +3,7 @@
  * that polling is cheap.
  */
 import type { BreakerState } from '../cluster/nodes/index.ts';
+import type { SearchMemoryState } from '../collections/index-state.ts';
 import { monotonicMs, setTimer, wallClockMs } from '../platform/runtime.ts';
 import { connectionProblem } from '../postgres/connect.pg.ts';
 import type { HealthLimits } from './problems/evidence.ts';
@@ -55,10 +56,16 @@ export interface ClusterStatus {
   readonly readAtMs: number;
 }
 
+interface BoardOptions {
+  readonly keptMs?: number;
+  readonly searchMemory?: { readonly state: SearchMemoryState };
+}
+
 export class StatusBoard {
   readonly #nodes: Nodes;
   readonly #limits: HealthLimits;
   readonly #keptMs: number;
+  readonly #searchMemory: BoardOptions['searchMemory'];
   #kept: { readonly status: ClusterStatus; readonly untilMs: number } | null = null;
   #reading: Promise<ClusterStatus> | null = null;
   /** The nodes that have answered in the newest reading. */
@@ -70,7 +77,12 @@ export class StatusBoard {
   /** `untilMs` is infinite while the answer is being computed. */
   #health: { readonly answer: Promise<Health>; untilMs: number } | null = null;
 
-  constructor(nodes: Nodes, limits: HealthLimits, keptMs = keptDefaultMs) {
+  constructor(
+    nodes: Nodes,
+    limits: HealthLimits,
+    { keptMs = keptDefaultMs, searchMemory }: BoardOptions = {},
+  ) {
+    this.#searchMemory = searchMemory;
     this.#nodes = nodes;
     this.#keptMs = keptMs;
     this.#limits = limits;
@@ -130,7 +142,7 @@ export class StatusBoard {
     const answer = this.read()
       .then(({ reports, edges }) => {
         untilMs = this.#kept!.untilMs;
-        return this.#examiner.examine(reports, edges);
+        return this.#examiner.examine(reports, edges, this.#searchMemory?.state);
       })
       .finally(() => (this.#health!.untilMs = untilMs));
     this.#health = { answer, untilMs: Infinity };

@@ -2,9 +2,12 @@
 export { applyInParts, applyTogether, type Obstacle } from './apply/parking/apply-in-parts.pg.ts';
 export {
   decodeParked,
+  parkedAgeSql,
   oneTransactionLimit,
   park,
+  readSetAside,
   recordMissed,
+  setAsideTables,
   type ParkedChange,
   type ParkedRow,
 } from './apply/parking/parking.pg.ts';
@@ -13,6 +16,7 @@ export { readSchemaNumber, schemaNumberSql } from './apply/schema/run.pg.ts';
 export { shareSigningKeys } from './apply/schema/signature.pg.ts';
 
 export { runCopy } from './apply/target/copy-statement.pg.ts';
+export { prepareTagging, type Tagging } from './apply/target/origin.pg.ts';
 export { ApplySession } from './apply/target/session.pg.ts';
 
 export { applyTransaction, type ApplyRequest } from './apply/transaction/transaction.pg.ts';
@@ -20,6 +24,7 @@ export { applyTransaction, type ApplyRequest } from './apply/transaction/transac
 export { NodeCopy } from './copy/copy.pg.ts';
 export { keyValuesSql, loadableTable, loadStates } from './copy/load.pg.ts';
 export { NodeSource } from './copy/node-source.pg.ts';
+export { copySetAside } from './copy/set-aside.pg.ts';
 
 export {
   beatSql,
@@ -52,10 +57,11 @@ export { runResyncedFeed } from './resync/resynced-feed.pg.ts';
 export { syncJob, syncWork, type SyncJob } from './resync/sync-job.pg.ts';
 export { dropClosedSlots } from './resync/unused-slots.pg.ts';
 
-export { findBlockingRow, noteClash } from './unparking/blocking-row.pg.ts';
+export { findBlockingRow, noteClash, textsOfRow } from './unparking/blocking-row.pg.ts';
 export { ParkedApplier } from './unparking/parked-applier.pg.ts';
 export { drainParked } from './unparking/parked-drain.pg.ts';
 export { StateFetcher } from './unparking/state-fetcher.pg.ts';
+export { readWholeStates } from './unparking/whole-states.pg.ts';
 
 export { verifyDue } from './verify/anti-entropy.pg.ts';
 export { CollectionPass } from './verify/collection-pass.pg.ts';

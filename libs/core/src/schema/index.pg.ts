@@ -24,6 +24,7 @@ export {
 
 export {
   changeCollection,
+  confirmEmbedders,
   changing,
   createCollection,
   dropCollection,
@@ -32,6 +33,7 @@ export {
   type CreateOptions,
   type DefinitionCheck,
 } from './create/change.pg.ts';
+export { recoverEmbedders } from './create/restored-embedders.pg.ts';
 export { dropLoaded, markLoaded, readLoaded } from './create/loaded.pg.ts';
 export { readReconciled, reconcileCollection, takesCollections } from './create/reconcile-collection.pg.ts';
 
@@ -39,8 +41,9 @@ export { indexJob, indexWork, type IndexArguments } from './ddl/index-job.pg.ts'
 export { failedOn, waitForOthers, withCurrentNodes, withNodes, type OpenNode } from './ddl/nodes.pg.ts';
 
 export { deferredIndexes } from './indexes/deferred.pg.ts';
-export { hasNextGraph, readIndexProgress } from './indexes/editions.pg.ts';
+export { hasNextEdition, readIndexProgress } from './indexes/editions.pg.ts';
 export { runIndexer } from './indexes/indexer.pg.ts';
+export { plainSearchesSql, PlainSearchWatch } from './indexes/plain-searches.pg.ts';
 export { reconcileIndexes, type ReconcileOptions } from './indexes/reconcile.pg.ts';
 
 export { correctSequences } from './tables/correct-sequences.pg.ts';

@@ -13,7 +13,6 @@ export {
 } from './attach/attach-request.ts';
 export type { RowReport } from './attach/row-report.ts';
 
-export { indexedRowsMin } from './indexes/tail-plan.ts';
 export { wantedIndexes } from './indexes/wanted.ts';
 
 export {

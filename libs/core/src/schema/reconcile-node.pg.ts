@@ -64,7 +64,7 @@ const isOwnStateNewSql = `exists (select from pgquorum.node n, pgquorum.topology
 const isSchemaAheadSql = `exists (select from pgquorum.schema_change s, pgquorum.node n
   where s.number = 1 + coalesce((select (p.value ->> 'value')::bigint from pgquorum.topology_part p
     where p.kind = 'settings' and p.name = '${followedSetting}'), 0)
-  and (s.node = n.name or s.made_at < clock_timestamp() - interval '5 seconds'))`;
+  and (s.node = n.name or abs(extract(epoch from clock_timestamp() - s.made_at)) > 5))`;
 const workSql = (): string => `(exists (select from pgquorum.topology t where t.reconciled < t.index)
   or ${isOwnStateNewSql} or ${isSchemaAheadSql} or ${hasQuiesceSql} or ${hasOldTemplatesSql()} or ${hasOldShapeSql})`;
 

@@ -38,8 +38,7 @@ export const ensureTopic = (
   observer: KafkaObserver = {},
 ): Promise<TopicExtent> =>
   withTopic(address, topic, async (connection) => {
-    const isNew = !(await exists(connection));
-    if (isNew) await createTopic(connection, settings);
+    const isNew = !(await exists(connection)) && (await createTopic(connection, settings));
     const extent = await extentOnceVisible(connection, settings.usesAllPartitions === true ? Infinity : 1);
     if (extent.partitionCount > extent.partitions.size)
       observer.unusedPartitions?.({ topic, partitions: extent.partitionCount });
@@ -61,8 +60,8 @@ const extentOnceVisible = (connection: TopicConnection, partitionsMax: number): 
     withinMs: visibleWithinMs,
   });
 
-/** Does nothing if another process has already created the topic. */
-async function createTopic(connection: TopicConnection, settings: TopicSettings): Promise<void> {
+/** Returns false if somebody else has just created the topic, perhaps with other options. */
+async function createTopic(connection: TopicConnection, settings: TopicSettings): Promise<boolean> {
   const { topic } = connection;
   const admin = await connection.admin();
   const brokers = (await admin.metadata({ forceUpdate: true })).brokers.size;
@@ -70,8 +69,10 @@ async function createTopic(connection: TopicConnection, settings: TopicSettings)
   const configs = Object.entries(configOf(settings, replicas)).map(([name, value]) => ({ name, value }));
   try {
     await admin.createTopics({ topics: [{ topic, partitions: 1, replicas }], configs });
+    return true;
   } catch (error) {
     if (rootCause(error).apiId !== 'TOPIC_ALREADY_EXISTS') throw error;
+    return false;
   }
 }
 

@@ -15,6 +15,7 @@ import { anchorSlot } from '../../model/names.ts';
 import { locks } from '../../postgres/locks.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { publicationsIdSql } from '../wal/publication.pg.ts';
+import { expiryNowSql } from '../../postgres/expiry.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -95,13 +96,18 @@ export async function touchAnchor(client: Client): Promise<void> {
   await client.query('update pgquorum.change_anchor set used_at = clock_timestamp()');
 }
 
-/** Advances the anchor, or drops it if it is not used. */
+/** Advances the anchor, or drops it if it was not used for `unusedMs`. With null it is never dropped. */
 export async function limitAnchor(
   client: Client,
-  { keptBytes, unusedMs }: { readonly keptBytes: number; readonly unusedMs: number },
+  { keptBytes, unusedMs }: { readonly keptBytes: number; readonly unusedMs: number | null },
 ): Promise<'none' | 'kept' | 'moved' | 'dropped'> {
-  const { rows } = await client.query<{ slot: string; unused: boolean; behind: boolean; target: string }>(
-    `select a.slot, a.used_at < clock_timestamp() - $1 * interval '1 millisecond' as unused,
+  const { rows } = await client.query<{
+    slot: string;
+    unused: boolean | null;
+    behind: boolean;
+    target: string;
+  }>(
+    `select a.slot, a.used_at < ${expiryNowSql()} - $1 * interval '1 millisecond' as unused,
       s.confirmed_flush_lsn < e.target as behind, e.target::text as target
      from pgquorum.change_anchor a left join pg_replication_slots s on s.slot_name = a.slot
      and s.database = current_database() and s.wal_status <> 'lost',
@@ -111,7 +117,7 @@ export async function limitAnchor(
   );
   const row = rows[0];
   if (row === undefined) return 'none';
-  if (row.unused) {
+  if (row.unused === true) {
     await locked(client, async () => {
       await dropAnchor(client);
       await dropSlot(client, row.slot);

@@ -4,9 +4,11 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
+import type { ClusterClock } from '../../platform/cluster-clock.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
 
 const application = 'pgquorum heartbeat';
 /**
@@ -24,7 +26,7 @@ export const testPages = { usual: 1, afterFull: 512, kept: 256 };
  */
 const beatSql = `with beat as (
     update pgquorum.heartbeat h set at = clock_timestamp(),
-      received = case when exists (select from pgquorum.archive) then pgquorum.received(h.received) end
+      received = case when exists (select from pgquorum.archive) then pgquorum.received(h.received, $2, $3) end
     from pgquorum.node n where h.number = n.number
   ), pulse as (
     insert into pgquorum.pulse (position, at, dot) select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint,
@@ -48,11 +50,16 @@ interface Beat {
  * peer records its arrival with a write. So if nothing was written since the previous heartbeat, the next one waits for
  * `idleMs`.
  */
-export async function runHeartbeat(node: NodeAddress, idleMs: number, schedule: Schedule): Promise<void> {
+export async function runHeartbeat(
+  node: NodeAddress,
+  idleMs: number,
+  schedule: Schedule,
+  clock: ClusterClock,
+): Promise<void> {
   const answerWithinMs = Math.max(5000, 3 * schedule.everyMs);
   let before: string | null = null;
   await withConnection(node, { application, answerWithinMs }, (client) => {
-    const heart = new HeartbeatWriter(client);
+    const heart = new HeartbeatWriter(client, node.name, clock);
     return every(schedule, async () => {
       const dot = await heart.beat();
       const isIdle = dot === before;
@@ -64,9 +71,13 @@ export async function runHeartbeat(node: NodeAddress, idleMs: number, schedule: 
 
 class HeartbeatWriter {
   readonly #client: pg.Client;
+  readonly #node: string;
+  readonly #clock: ClusterClock;
   #isDiskFull = false;
 
-  constructor(client: pg.Client) {
+  constructor(client: pg.Client, node: string, clock: ClusterClock) {
+    this.#node = node;
+    this.#clock = clock;
     this.#client = client;
   }
 
@@ -86,8 +97,10 @@ class HeartbeatWriter {
 
   /** Returns null if the disk is full. */
   async #write(pages: number): Promise<Beat | null> {
+    // Before the time of the cluster is known, the heartbeat makes no claim about when it was sent.
+    const values = [pages, this.#clock.knows(this.#node) ? wallClockMs() : null, this.#clock.errors];
     try {
-      return (await this.#client.query<Beat>({ name: 'beat', text: beatSql, values: [pages] })).rows[0]!;
+      return (await this.#client.query<Beat>({ name: 'beat', text: beatSql, values })).rows[0]!;
     } catch (cause) {
       if (!hasCondition(cause, 'disk_full')) throw cause;
       return null;

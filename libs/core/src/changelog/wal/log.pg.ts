@@ -277,6 +277,7 @@ class Reading {
       case 'type':
         this.types.set(message.oid, message.name);
         return null;
+      case 'origin':
       case 'ignored':
         return null;
     }

@@ -103,6 +103,8 @@ export type PgoutputMessage =
   | { readonly kind: 'relation'; readonly relation: Relation }
   | { readonly kind: 'type'; readonly oid: number; readonly name: string }
   | { readonly kind: 'row'; readonly relationId: number; readonly tuple: Tuple }
+  /** The transaction has a replication origin, so it has applied changes of a peer. */
+  | { readonly kind: 'origin' }
   | { readonly kind: 'ignored' };
 
 /** Milliseconds from 1970 to 2000, where Postgres's timestamps start. */
@@ -134,8 +136,9 @@ export function parsePgoutput(message: Buffer): PgoutputMessage {
       return parseType(message);
     case 0x44: // D: deletes are not published; tombstones replace them
     case 0x54: // T: truncates are not published either
-    case 0x4f: // O: origin
       return ignored;
+    case 0x4f: // O
+      return { kind: 'origin' };
     default:
       throw new PgquorumError('invariant_broken', `unknown pgoutput message ${message[0]}`);
   }

@@ -5,6 +5,7 @@ import {
   obstacleText,
   writesText,
   type BackupArchive,
+  type Coverage,
   type Limit,
   type NodeArchive,
 } from '../../backup/index.ts';
@@ -21,7 +22,8 @@ const wholeArchives = ({ nodes }: Evidence): BackupArchive[] =>
     ({ wholeMs }) => wholeMs !== null,
   );
 
-const lagOf = ({ nowMs, reachedMs }: NodeArchive): number => Math.max(0, Math.round(nowMs - reachedMs!));
+/** An archive that is dated in the future cannot restore the present either, so that distance counts too. */
+const lagOf = ({ nowMs, reachedMs }: NodeArchive): number => Math.abs(Math.round(nowMs - reachedMs!));
 
 interface Reach {
   /** The archive of the node that lags most. The backup can be restored only up to the end of this archive. */
@@ -30,11 +32,13 @@ interface Reach {
    * The origin with the greatest gap in the archive. Undefined if all origins are archived up to the end of `slowest`.
    */
   readonly limit: Limit | undefined;
+  /** Set if collections were created after the backup. */
+  readonly uncovered: Coverage | undefined;
   /** The archive has the writes of all nodes up to this time. 0 if that is not known. */
   readonly completeMs: number;
 }
 
-function reachOf({ parts, wholeMs }: BackupArchive): Reach {
+function reachOf({ backup, parts, wholeMs }: BackupArchive): Reach {
   const slowest = parts.toSorted((a, b) => lagOf(b) - lagOf(a))[0]!;
   const scope = {
     nodes: parts.map(({ node }) => node),
@@ -44,8 +48,17 @@ function reachOf({ parts, wholeMs }: BackupArchive): Reach {
     .flatMap(({ node, received }) => (received === null ? [] : limitsOf(node, received, scope)))
     .filter(({ completeMs }) => completeMs < slowest.reachedMs!)
     .toSorted((a, b) => a.completeMs - b.completeMs);
-  const isKnown = parts.every(({ received }) => received !== null);
-  return { slowest, limit, completeMs: isKnown ? (limit?.completeMs ?? slowest.reachedMs!) : 0 };
+  const [uncovered] = parts
+    .flatMap(({ received }) => received?.backups?.[backup] ?? [])
+    .filter(({ lacks }) => lacks.length > 0)
+    .toSorted((a, b) => a.coveredMs - b.coveredMs);
+  const completeMs = Math.min(
+    limit?.completeMs ?? slowest.reachedMs!,
+    uncovered?.coveredMs ?? Infinity,
+    // A collection may have been created after the last heartbeat.
+    ...parts.map(({ received }) => (received?.backups?.[backup] === undefined ? 0 : received.atMs)),
+  );
+  return { slowest, limit, uncovered, completeMs };
 }
 
 const furthest = (archives: readonly BackupArchive[]): Reach | undefined =>
@@ -116,10 +129,30 @@ function incomplete({ slowest, limit }: Reach): Finding[] {
   ];
 }
 
+/** Reports new collections that have waited long for their first backup. */
+function unarchived({ slowest, uncovered }: Reach): Finding[] {
+  if (uncovered === undefined) return [];
+  const sinceMs = Math.max(uncovered.coveredMs, slowest.wholeMs!);
+  if (slowest.nowMs - sinceMs <= lagMaxMs) return [];
+  return [
+    {
+      code: 'archive_behind',
+      node: slowest.node,
+      what: `the archive of backup ${slowest.backup} lacks these collections: ${uncovered.lacks.join(', ')}`,
+      sinceMs,
+      ...otherwise(
+        'they were created after that backup',
+        advise`wait for the new backup that the schedule begins by itself; ${actions.backupSchedule()} shows it`,
+      ),
+    },
+  ];
+}
+
 function behind(reach: Reach): Finding[] {
   const archive = reach.slowest;
   const { node, backup, place, error, reachedMs, walBytes } = archive;
-  if (error === null && lagOf(archive) <= lagMaxMs) return incomplete(reach);
+  if (error === null && lagOf(archive) <= lagMaxMs)
+    return [...incomplete(reach), ...unarchived(reach)].slice(0, 1);
   return [
     {
       code: 'archive_behind',

@@ -2,6 +2,7 @@
  * The input from which the health check finds problems. Times are in ms since 1970, by the clock of the database. Pure.
  */
 import type { MemberStatus } from '../../cluster/topology/index.ts';
+import type { SearchMemoryState } from '../../collections/index-state.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { NodeDetails, PlacedFacts } from '../status/report.ts';
 import type { Edge, NodeReport, StatusLimits } from '../status/status.ts';
@@ -42,6 +43,8 @@ export interface Evidence {
   readonly witnesses?: readonly MemberStatus[];
   /** The schemas of the nodes that could be read. */
   readonly schemas?: readonly NamedSchema[];
+  /** Only a gateway has this, and only its own. */
+  readonly searchMemory?: SearchMemoryState | undefined;
 }
 
 /** The Raft member that has the newest topology. */

@@ -101,7 +101,7 @@ export function oncePerCause(findings: readonly Finding[]): Finding[] {
 }
 
 export function healthOf(evidence: Evidence, problems: Health['problems']): Health {
-  const { nodes, limits } = evidence;
+  const { nodes, limits, searchMemory } = evidence;
   const unavailable = problems.length === 0 ? [] : findUnavailable(evidence, problems);
   const lostWrites = lostWritesOf(evidence);
   const archive = archiveStatus(evidence);
@@ -124,6 +124,7 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
     ...(transactionsInDoubt && { transactionsInDoubt }),
     ...(localTables.length > 0 && { localTables }),
     ...(vectorIndexes.length > 0 && { vectorIndexes }),
+    ...(searchMemory !== undefined && searchMemory.collections.length > 0 && { searchMemory }),
     ...(embedding.length > 0 && { embedding }),
     ...(upgrade && { upgrade }),
   };

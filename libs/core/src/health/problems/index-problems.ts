@@ -1,12 +1,18 @@
-/**
- * The problems of asynchronous vector indexes. A build and some waiting rows are normal, and are not reported. Pure.
- */
-import type { IndexState } from '../../collections/index-state.ts';
-import { actions, advise } from '../../platform/errors/actions.ts';
+/** The problems of the vector index `async`, on the nodes and in this gateway. A build is no problem. Pure. */
+import { indexDimensionMax } from '../../collections/definition.ts';
+import type {
+  CodesInMemory,
+  IndexState,
+  PlainSearches,
+  SearchMemoryState,
+} from '../../collections/index-state.ts';
+import { opclassOf } from '../../collections/indexes.ts';
+import { searchMemoryLimitBytes } from '../../platform/config/settings.ts';
+import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
 import { isSilent } from '../status/status.ts';
 import { explain, noReplicator, otherwise } from './causes.ts';
 import type { Evidence, ExaminedNode, HealthLimits } from './evidence.ts';
-import type { Explanation, Finding, Health } from './problem.ts';
+import type { Finding, Health } from './problem.ts';
 
 type Index = IndexState & { readonly collection: string };
 
@@ -15,13 +21,13 @@ export const vectorIndexesOf = ({ nodes }: Evidence): NonNullable<Health['vector
     (details?.vectorIndexes ?? []).map((index) => ({ node: name, ...index })),
   );
 
-export const indexFindings = ({ nodes, limits }: Evidence): Finding[] =>
-  nodes.flatMap((node) =>
-    (node.details?.vectorIndexes ?? []).flatMap((index) => [
-      ...failed(node, index, limits),
-      ...behind(node, index, limits),
-    ]),
-  );
+export const indexFindings = ({ nodes, limits, searchMemory }: Evidence): Finding[] => [
+  ...nodes.flatMap((node) =>
+    (node.details?.vectorIndexes ?? []).flatMap((index) => failed(node, index, limits)),
+  ),
+  ...plainSearchFindings(nodes),
+  ...(searchMemory === undefined ? [] : memoryFindings(searchMemory, nodes)),
+];
 
 function failed(
   { name: node, facts }: ExaminedNode,
@@ -41,30 +47,74 @@ function failed(
   return [{ code: 'index_failed', node, collection, what, ...explanation }];
 }
 
-function behind(node: ExaminedNode, index: Index, limits: HealthLimits): Finding[] {
-  const { collection, waiting, waitingMax } = index;
-  if (waitingMax === null || waiting < waitingMax) return [];
-  const what =
-    `on node ${node.name}, ${waiting} rows of ${collection} wait for the vector index, so writers insert into ` +
-    'its graph themselves, and are slow';
-  return [{ code: 'index_behind', node: node.name, collection, what, ...whyBehind(node, index, limits) }];
+/** One finding for a collection, because one command helps on all nodes. */
+function plainSearchFindings(nodes: readonly ExaminedNode[]): Finding[] {
+  const all = nodes.flatMap(({ name, details }) =>
+    (details?.plainSearches ?? []).map((searches) => ({ node: name, ...searches })),
+  );
+  return [...Map.groupBy(all, ({ collection }) => collection)].map(([collection, found]) => ({
+    code: 'sql_needs_index',
+    collection,
+    what:
+      `searches in SQL keep reading all ${found[0]!.rows} rows of ${collection} ` +
+      `on ${found.map(({ node }) => node).join(', ')}`,
+    ...otherwise(
+      'a plain "order by" with a distance cannot use the index async',
+      plainSearchAdvice(found[0]!),
+    ),
+  }));
 }
 
-function whyBehind({ name, facts }: ExaminedNode, index: Index, limits: HealthLimits): Explanation {
-  if (facts !== null && isSilent(facts, limits)) return noReplicator(name);
-  if (index.problem !== null)
-    return otherwise(
-      `node ${name} cannot maintain the index`,
-      'follow the advice of the problem index_failed',
-    );
-  if (index.buildWaits)
-    return otherwise(
-      `the build of a new graph waits for an older transaction on node ${name}, such as a pg_dump`,
-      'let that transaction finish, or end it; in pg_stat_activity it has the oldest xact_start',
-    );
-  return otherwise(
-    `rows are written faster than the replicator of node ${name} adds them to the graph`,
-    advise`wait, or write more slowly; if this lasts, give the server more processor time and maintenance_work_mem;
-      ${actions.collection(index.collection)} shows the waiting rows`,
+function plainSearchAdvice({ collection, definition, table, column, isPartitioned }: PlainSearches): Advice {
+  const { attached, dimension, vectorType, replicationFactor } = definition;
+  const search =
+    replicationFactor === undefined ? 'search with pgquorum.search()' : 'search through a gateway';
+  if (dimension > indexDimensionMax[vectorType])
+    return advise`${search}, because pgvector cannot index whole vectors with so many dimensions`;
+  if (attached === undefined)
+    return advise`add pgvector's index with ${actions.useHnsw(collection)}, or ${search}`;
+  return advise`${search}, or add pgvector's index on each node: create index${isPartitioned ? '' : ' concurrently'}
+    on ${table} using hnsw (${column} ${opclassOf(definition)})`;
+}
+
+/** The memory still lists a collection for some minutes after it was dropped, or got another index. */
+function memoryFindings(memory: SearchMemoryState, nodes: readonly ExaminedNode[]): Finding[] {
+  const withCodes = new Set(nodes.flatMap(({ details }) => details?.withCodes ?? []));
+  const collections = memory.collections.filter(({ collection }) => withCodes.has(collection));
+  return collections.flatMap((codes) => [
+    ...tooLarge(codes, { ...memory, collections }),
+    ...unreadable(codes),
+  ]);
+}
+
+const mebibyte = 2 ** 20;
+const inMebibytes = (bytes: number): number => Math.ceil(bytes / mebibyte);
+/** The advice leaves room for outdated entries, and for rearranging the codes. */
+const headroom = 1.5;
+
+function tooLarge({ collection, neededBytes }: CodesInMemory, memory: SearchMemoryState): Finding[] {
+  if (neededBytes === null) return [];
+  const allBytes = memory.collections.reduce((sum, codes) => sum + (codes.neededBytes ?? codes.bytes), 0);
+  const wantedBytes = mebibyte * inMebibytes(headroom * Math.max(allBytes, memory.bytesMax));
+  const more =
+    allBytes > searchMemoryLimitBytes || memory.bytesMax === searchMemoryLimitBytes
+      ? 'let each gateway search fewer collections'
+      : `restart the gateways with PGQUORUM_SEARCH_MEMORY_BYTES_MAX=${Math.min(wantedBytes, searchMemoryLimitBytes)}`;
+  const explanation = otherwise(
+    `they need about ${inMebibytes(neededBytes)} MiB, and ${inMebibytes(memory.bytes)} of the gateway's ` +
+      `${inMebibytes(memory.bytesMax)} MiB are in use`,
+    `${more}, or give ${collection} the index hnsw instead of async`,
   );
+  const what = `the codes of ${collection} do not fit into the memory of this gateway, so its searches are slow`;
+  return [{ code: 'search_memory_full', collection, what, ...explanation }];
+}
+
+function unreadable({ collection, problem }: CodesInMemory): Finding[] {
+  if (problem === null) return [];
+  const explanation = otherwise(
+    problem,
+    'remove the cause on that node; while searches go on, the gateway tries again within a minute',
+  );
+  const what = `this gateway cannot read the codes of ${collection}, so its searches get slower`;
+  return [{ code: 'codes_unreadable', collection, what, ...explanation }];
 }

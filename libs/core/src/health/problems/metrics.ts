@@ -4,16 +4,16 @@
 import { Gauge, type Registry } from '../../platform/observability/metrics.ts';
 import { healthStatuses, problemCodes, requestKinds, type Health } from './problem.ts';
 
-const indexGauges = (registry: Registry): Record<'waiting' | 'build', Gauge<'node' | 'collection'>> => ({
-  waiting: new Gauge({
-    name: 'pgquorum_index_waiting_rows',
-    help: 'Rows that are not in the graph of the asynchronous vector index yet. No value if there is none.',
+const indexGauges = (registry: Registry): Record<'unindexed' | 'build', Gauge<'node' | 'collection'>> => ({
+  unindexed: new Gauge({
+    name: 'pgquorum_unindexed_rows',
+    help: 'The rows of a large collection whose index async has no codes yet. No value otherwise.',
     labelNames: ['node', 'collection'],
     registers: [registry],
   }),
   build: new Gauge({
     name: 'pgquorum_index_build_ratio',
-    help: 'How far the build of a graph is, from 0 to 1. No value while none is built.',
+    help: 'How far the build of an index async is, from 0 to 1. No value while none is built.',
     labelNames: ['node', 'collection'],
     registers: [registry],
   }),
@@ -121,10 +121,10 @@ export class HealthMetrics {
     for (const { node, collection, ...counts } of embedding)
       for (const state of ['waiting', 'failed'] as const)
         this.#unembedded.set({ node, collection, state }, counts[state]);
-    this.#indexes.waiting.reset();
+    this.#indexes.unindexed.reset();
     this.#indexes.build.reset();
-    for (const { node, collection, waiting, buildProgress } of vectorIndexes) {
-      this.#indexes.waiting.set({ node, collection }, waiting);
+    for (const { node, collection, quantization, rows, buildProgress } of vectorIndexes) {
+      if (quantization === null) this.#indexes.unindexed.set({ node, collection }, rows);
       if (buildProgress !== null) this.#indexes.build.set({ node, collection }, buildProgress);
     }
   }

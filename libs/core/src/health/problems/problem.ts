@@ -1,6 +1,10 @@
 /** The result of the health check: each problem says what is wrong, since when, why, and the next step. Pure. */
 import { offered, type Action, type Advice } from '../../platform/errors/actions.ts';
-import { type NodeIndexState, type EmbeddingState } from '../../collections/index-state.ts';
+import {
+  type NodeIndexState,
+  type EmbeddingState,
+  type SearchMemoryState,
+} from '../../collections/index-state.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { InDoubtSummary } from '../status/in-doubt.ts';
 import type { LocalTable } from '../../schema/whole/local-tables.ts';
@@ -50,8 +54,10 @@ export const problemCodes = [
   'schemas_differ',
   'rows_unversioned',
   'index_broken',
-  'index_behind',
   'index_failed',
+  'sql_needs_index',
+  'search_memory_full',
+  'codes_unreadable',
   'embedding_behind',
   'embedding_failed',
   'sequence_near_end',
@@ -164,8 +170,10 @@ export interface Health {
    * problem.
    */
   readonly localTables?: readonly LocalTable[] | undefined;
-  /** The asynchronous indexes that have waiting rows, a build or a problem. Absent if there is none. */
+  /** The asynchronous indexes that lack their codes, or have a build or a problem. Absent if there is none. */
   readonly vectorIndexes?: readonly (NodeIndexState & { readonly collection: string })[] | undefined;
+  /** The codes in the memory of the gateway that answers. Absent if it has not needed any lately. */
+  readonly searchMemory?: SearchMemoryState | undefined;
   /** The nodes with rows that wait for their embedding, or have failed. Absent if there is none. */
   readonly embedding?:
     readonly (EmbeddingState & { readonly node: string; readonly collection: string })[] | undefined;

@@ -21,6 +21,7 @@ import { lastFailureSql } from '../../cluster/transactions/index.pg.ts';
 import { brokenIndexesSql, embeddingStateColumns, indexStateColumns } from '../../collections/index-state.ts';
 import { changedTablesSql } from '../../collections/changed-table.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
+import { indexedRowsMin } from '../../collections/vector-index.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { absentStandbysSql, msSql } from '../../postgres/expressions.ts';
@@ -30,7 +31,7 @@ import { quoteText } from '../../postgres/identifier.ts';
 import { foreignKeyColumns, foreignKeysFrom } from '../../collections/foreign-keys.ts';
 import { clashColumns, needsDecisionSql } from '../../replication/index.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { indexedRowsMin } from '../../schema/index.ts';
+import { plainSearchesSql } from '../../schema/index.pg.ts';
 import { localTablesSql } from '../../schema/whole/local-tables.ts';
 import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../shards/index.ts';
 import { lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
@@ -227,10 +228,10 @@ const unfitRulesSql = `select c.name as collection, w.reason
   where c.definition -> 'conflicts' ?| '{counters,together}' and w.reason is not null
     and exists (select from pg_class r where r.oid = c.relation) order by 1`;
 
-/** Rows do not count as waiting while their collection is too small to get an HNSW graph. */
+/** A small collection needs no codes, so it is not listed for lacking them. */
 const vectorIndexesSql = `select i.collection, ${indexStateColumns} from pgquorum.vector_index i
-  where i.problem is not null or i.build_progress is not null
-    or i.waiting >= case when i.quantization is null then ${indexedRowsMin} else 1 end order by i.collection`;
+  where i.build_progress is not null or i.problem is not null
+    or i.quantization is null and i.rows >= ${indexedRowsMin} order by i.collection`;
 
 const embeddingSql = `select i.collection, ${embeddingStateColumns} from pgquorum.embedding_state i
   where i.waiting > 0 or i.failed > 0 or not i.is_scanned and i.problem is not null order by i.collection`;
@@ -247,6 +248,8 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
     where problem is not null order by collection`)} as behind,
   ${changedTablesSql} as "changedTables", ${childTablesSql} as children, ${localTablesSql} as local,
   ${rowsSql(largeObjectsSql)} as "largeObjects", ${rowsSql(vectorIndexesSql)} as "vectorIndexes",
+  ${rowsSql(plainSearchesSql)} as "plainSearches",
+  array(select g.collection from pgquorum.index_edition g where g.collection is not null) as "withCodes",
   ${rowsSql(leasedSql)} as leased, ${schemasSql} as schemas, ${rowsSql(lostWritesSql)} as "lostWrites",
   ${rowsSql(unfitRulesSql)} as "unfitRules", ${rowsSql(embeddingSql)} as embedding,
   ${rowsSql(`select sequence, problem, ${sinceSql('since')} from pgquorum.sequence_problem order by 1`)} as sequences,

@@ -12,7 +12,12 @@ import type {
   SchemaChanges,
 } from '../../cluster/topology/index.ts';
 import type { NodeState } from '../../cluster/nodes/index.pg.ts';
-import type { BrokenIndex, EmbeddingState, IndexState } from '../../collections/index-state.ts';
+import type {
+  BrokenIndex,
+  EmbeddingState,
+  IndexState,
+  PlainSearches,
+} from '../../collections/index-state.ts';
 import type { ChangedTable } from '../../collections/changed-table.ts';
 import type { ChildTable } from '../../collections/unversioned-writes.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
@@ -190,8 +195,11 @@ export interface NodeDetails {
   readonly local?: readonly Omit<LocalTable, 'nodes'>[];
   readonly leased?: readonly LeasedFacts[];
   readonly lostWrites?: readonly LostWritesFacts[];
-  /** The asynchronous vector indexes that have waiting rows, a build or a problem. */
+  /** The asynchronous vector indexes that lack their codes, or have a build or a problem. */
   readonly vectorIndexes?: readonly (IndexState & { readonly collection: string })[];
+  readonly plainSearches?: readonly PlainSearches[];
+  /** The collections that have an edition of the index `async`. */
+  readonly withCodes?: readonly string[];
   /** The collections with rows that wait for their embedding, or have failed. */
   readonly embedding?: readonly (EmbeddingState & { readonly collection: string })[];
   readonly schemas?: {

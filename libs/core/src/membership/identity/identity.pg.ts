@@ -35,7 +35,7 @@ import { Sessions } from '../../postgres/sessions.pg.ts';
 import type { StatusSession } from '../../postgres/status-session.ts';
 import { dropPurged } from '../../replication/index.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { reconcileNode } from '../../schema/index.pg.ts';
+import { reconcileNode, recoverEmbedders } from '../../schema/index.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { judge, type LocalIdentity, type Memory, unconfirmed, type Verdict } from './identity.ts';
 import { continueAfterPromotion, forgetAwaited, mirroredSql } from './promoted.pg.ts';
@@ -167,7 +167,7 @@ const fingerprintSql = `to_hex(hashtextextended(concat_ws(' ', n.name, n.number,
 
 /** Reads what a peer knows about the node with this name, number and spare number, and the identity of the peer. */
 const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembered_number, r.nonce::text, r.lsn::text,
-    (extract(epoch from clock_timestamp() - r.at) * 1000)::float8 as ago_ms,
+    abs(extract(epoch from clock_timestamp() - r.at) * 1000)::float8 as ago_ms,
     (select max(${reachedSql('p')})::text from pgquorum.progress p
       where p.origin = $2 and p.log in ('wal', 'kafka')) as read_lsn,
     exists (select from pgquorum.member m where m.number = $2 and m.retired) as retired,
@@ -419,6 +419,9 @@ class IdentityWatch {
          where number = $1 and setval('pgquorum.unconfirmed_us', pgquorum.server_start_us()) > 0`,
         [own.number],
       );
+      await client.query(
+        `delete from pgquorum.unconfirmed_field using pgquorum.node n where ${confirmedSql}`,
+      );
       this.#options.logger.info(
         'the other nodes have confirmed that the server still has the same database after its start',
       );
@@ -491,6 +494,7 @@ class IdentityWatch {
     // There is no deadline for answers, because a collection may be large.
     await withConnection(node.address, { application: 'pgquorum collections' }, async (client) => {
       await reconcileNode(client, topology, { peers: others, logger });
+      await recoverEmbedders(client, topology, { node: node.name, logger });
       await dropPurged({ client, peers, logger, signal });
       // Copy the request records from all these nodes. Each record must be on a majority of all nodes, but the resync
       // brings only the records of direct peers.
@@ -506,9 +510,8 @@ class IdentityWatch {
       name: 'sendNonce',
       // Use the WAL insert position: it is the end of a WAL record, and becomes durable together with the nonce. The
       // flush position may be in the middle of a record, and a crash would lose that record.
-      text: `with sent as (insert into pgquorum.nonce (nonce, mirrored) values ($1, ${mirroredSql}))
-        select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn, d.last_value as dot
-        from pgquorum.dot d`,
+      text: `with sent as (insert into pgquorum.nonce (nonce, mirrored) values ($1, ${mirroredSql}) returning lsn)
+        select s.lsn::text, d.last_value as dot from sent s, pgquorum.dot d`,
       values: [nonce],
     });
     return { nonce, ...rows[0]! };
@@ -547,7 +550,7 @@ class IdentityWatch {
       this.#forgotMs = monotonicMs();
       await client.query(
         `delete from pgquorum.nonce t using pgquorum.nonce last where last.nonce = $1
-          and t.at < last.at - interval '1 minute'`,
+          and t.lsn < last.lsn and abs(extract(epoch from last.at - t.at)) > 60`,
         [nonce],
       );
     }
@@ -635,13 +638,13 @@ async function localOf(
   memories: readonly Memory[],
 ): Promise<LocalIdentity> {
   const asked = memories.flatMap(({ remembered }) => remembered?.nonce ?? []);
-  const { rows } = await client.query<{ nonces: string[]; kept_for_ms: number | null }>({
+  const { rows } = await client.query<{ nonces: string[]; oldest: string | null }>({
     name: 'nonces',
     text: `select coalesce(array_agg(t.nonce::text) filter (where t.nonce = any($1::uuid[])), '{}') as nonces,
-       (extract(epoch from clock_timestamp() - min(t.at)) * 1000)::float8 as kept_for_ms from pgquorum.nonce t`,
+       min(t.lsn)::text as oldest from pgquorum.nonce t`,
     values: [asked],
   });
-  const { nonces, kept_for_ms: keptForMs } = rows[0]!;
+  const { nonces, oldest } = rows[0]!;
   return {
     number: own.number,
     confirmed: own.confirmed,
@@ -651,7 +654,7 @@ async function localOf(
     timelineNow: own.preparation === 'upgraded' ? own.timeline : own.timeline_now,
     sinceLsn: BigInt(own.since),
     nonces: new Set(nonces),
-    keptForMs,
+    oldestNonceLsn: oldest === null ? null : BigInt(oldest),
   };
 }
 

@@ -8,7 +8,7 @@ const local = (other: Partial<LocalIdentity> = {}): LocalIdentity => ({
   timelineNow: '00000001',
   sinceLsn: 1000n,
   nonces: new Set(['t1', 't2']),
-  keptForMs: 120_000,
+  oldestNonceLsn: 800n,
   ...other,
 });
 const memory = (other: Partial<Memory> = {}): Memory => ({
@@ -32,13 +32,19 @@ describe('a database that was started', () => {
     expect(kindOf(local(), [memory(), memory({ remembered: sent('t9', 60_000) })])).toBe('changed');
   });
 
+  test('was restored when it lacks a later nonce, however old a clock makes that nonce look', () => {
+    expect(kindOf(local(), [memory(), memory({ remembered: sent('t9', 3_600_000) })])).toBe('changed');
+  });
+
   test('is the same when who remembers a nonce that it has forgotten has gone back', () => {
-    expect(kindOf(local(), [memory({ remembered: sent('t0', 200_000) }), memory()])).toBe('same');
-    expect(kindOf(local({ confirmed: true }), [memory({ remembered: sent('t0', 200_000) }), memory()])).toBe(
-      'same',
-    );
+    expect(kindOf(local(), [memory({ remembered: sent('t0', 200_000, 700n) }), memory()])).toBe('same');
+    expect(
+      kindOf(local({ confirmed: true }), [memory({ remembered: sent('t0', 200_000, 700n) }), memory()]),
+    ).toBe('same');
     expect(kindOf(local(), [memory({ remembered: sent('t9', 200_000, 1001n) })])).toBe('changed');
-    expect(kindOf(local({ keptForMs: null }), [memory({ remembered: sent('t9', 200_000) })])).toBe('changed');
+    expect(kindOf(local({ oldestNonceLsn: null }), [memory({ remembered: sent('t9', 200_000) })])).toBe(
+      'changed',
+    );
   });
 
   test('was restored if others have read more than it had at its first write, even if it has overtaken them', () => {
@@ -62,7 +68,7 @@ describe('a database that was started', () => {
     expect(kindOf(local(), [memory({ isGuardian: false })])).toBe('unknown');
     expect(kindOf(local(), [memory({ remembered: null })])).toBe('unknown');
     const stale = memory({ remembered: sent('deleted', 90_000), readLsn: null });
-    expect(kindOf({ ...local(), keptForMs: 70_000 }, [stale])).toBe('unknown');
+    expect(kindOf({ ...local(), oldestNonceLsn: 950n }, [stale])).toBe('unknown');
     expect(kindOf(local(), [memory({ remembered: null }), memory({ remembered: null })])).toBe('same');
     expect(kindOf(local(), [memory({ isGuardian: false, remembered: sent('lost', 60_000, 5000n) })])).toBe(
       'changed',

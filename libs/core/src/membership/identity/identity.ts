@@ -32,10 +32,10 @@ export interface LocalIdentity {
   /** The nonces that peers remember and that the database has too. */
   readonly nonces: ReadonlySet<string>;
   /**
-   * The age of the oldest nonce that the database still has; null if it has none. It deletes old nonces after all peers
+   * The LSN of the oldest nonce that the database still has; null if it has none. It deletes old nonces after all peers
    * have received newer ones.
    */
-  readonly keptForMs: number | null;
+  readonly oldestNonceLsn: bigint | null;
 }
 
 /** What a peer remembers of the node. */
@@ -115,8 +115,8 @@ function lacking(local: LocalIdentity, { peer, remembered, readLsn, retired }: M
   // peer itself was restored.
   const isForgotten =
     known !== null &&
-    local.keptForMs !== null &&
-    known.agoMs > local.keptForMs &&
+    local.oldestNonceLsn !== null &&
+    known.lsn < local.oldestNonceLsn &&
     known.lsn <= local.sinceLsn;
   if (known !== null && !local.nonces.has(known.nonce) && !isForgotten)
     return `${peer} remembers a nonce that this database does not have: the database was restored or cloned`;

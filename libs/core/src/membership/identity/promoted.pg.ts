@@ -37,7 +37,7 @@ export interface Promoted {
 }
 
 const ownSql = `select
-    coalesce((select t.mirrored from pgquorum.nonce t order by t.at desc limit 1), false) as mirrored,
+    coalesce((select t.mirrored from pgquorum.nonce t order by t.lsn desc limit 1), false) as mirrored,
     coalesce(u.last_value in (0, (extract(epoch from n.started) * 1000000)::bigint, pgquorum.server_start_us())
       and n.started is not null, false) as "wasConfirmed"
   from pgquorum.node n, pgquorum.unconfirmed_us u`;

@@ -29,7 +29,9 @@ import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { waitForRunningTransactions, withWaitSql } from '../../replication/index.pg.ts';
 import { recordNumbers, type PeerIdentity } from '../../cluster/control/index.pg.ts';
+import { renumberOperations } from './renumber-fields.pg.ts';
 import { identifierSql, timelineSql } from './upgraded.pg.ts';
+import { wallClockText } from '../../platform/runtime.ts';
 
 export interface RenumberingOptions {
   /** A number that was never used for writes. */
@@ -69,8 +71,8 @@ export async function startRenumbering(
         : 'select pgquorum.unconfirmed_number(n.number, n.number, n.timeline, n.started) from pgquorum.node n',
     );
     await client.query(
-      `update pgquorum.node set former = number, number = $1, spare = null, started = null, identity_problem = $2,
-         continues = $3, timeline = ${timelineSql},
+      `update pgquorum.node set former = number, former_spare = spare, number = $1, spare = null, started = null,
+         identity_problem = $2, continues = $3, timeline = ${timelineSql},
          system_identifier = ${identifierSql}`,
       [number, reason, continues],
     );
@@ -86,10 +88,13 @@ export async function startRenumbering(
        on conflict (number) do update set spare = false, retired = true`,
       [former, own.name, own.zone],
     );
+    // The LSNs of the nonces may belong to another WAL. Move them before all future ones, and keep their order.
+    await client.query('update pgquorum.nonce set lsn = lsn - (select max(lsn) from pgquorum.nonce)');
     await recordNumbers(client, { ...own, number, spare: null });
     if (!isComplete)
-      await client.query('update pgquorum.member set lost_at = clock_timestamp() where number = $1', [
+      await client.query('update pgquorum.member set lost_at = $2 where number = $1', [
         own.number,
+        wallClockText(),
       ]);
     await emitEvent(client, 'resync', {
       replica: number,
@@ -111,6 +116,7 @@ export async function finishRenumbering(
   // snapshot is.
   await client.query('select pgquorum.fill_number_cache()');
   await waitForTransactions(client, signal);
+  for (const { table } of await listCollections(client)) await renumberOperations(client, table);
   const { continues } = (await client.query<{ continues: boolean }>('select continues from pgquorum.node'))
     .rows[0]!;
   if (!continues) await recoverHistory(client, adoptFromPeers);
@@ -121,18 +127,16 @@ async function recoverHistory(client: pg.Client, adoptFromPeers: () => Promise<v
   const { rows } = await client.query<{
     log: string;
     problem: string | null;
-    since_ms: string | null;
     dot: string;
     numbers: number[];
   }>(
-    `select n.log, n.identity_problem as problem, (nullif(u.last_value, 0) / 1000)::text as since_ms,
-      d.last_value::text as dot,
-       array(select m.number from pgquorum.member m where m.name = n.name and m.number <> n.number) as numbers
-     from pgquorum.node n, pgquorum.unconfirmed_us u, pgquorum.unconfirmed_dot d`,
+    `select n.log, n.identity_problem as problem, d.last_value::text as dot,
+       array_remove(array[n.former, nullif(n.former_spare, n.number)], null) as numbers
+     from pgquorum.node n, pgquorum.unconfirmed_dot d`,
   );
-  const { log, problem, since_ms: sinceMs, dot, numbers } = rows[0]!;
+  const { log, problem, dot, numbers } = rows[0]!;
   for (const { table } of await listCollections(client))
-    await client.query(restampSql(table), [numbers, sinceMs, dot]);
+    await client.query(restampSql(table), [numbers, dot]);
   // Deleting the rows that the peers have purged is safe only now: the unconfirmed writes have new dots, which no purge
   // horizon covers.
   await adoptFromPeers();
@@ -195,14 +199,13 @@ async function waitForTransactions(client: pg.Client, signal: AbortSignal): Prom
 
 /**
  * SQL: gives the unconfirmed writes dots of the new number. Parameters:
- * - $1: all other numbers of the node. A promoted standby has written under its spare number, which may have been used
+ * - $1: the numbers of these writes. A promoted standby has written under its spare number, which may have been used
  *   before.
- * - $2: the start time of the server that made the unconfirmed writes, in ms.
- * - $3: the last counter before these writes.
+ * - $2: the last counter before these writes.
  *
- * Gateways may have sent writes of the lost history to this node in the meantime. These also have later counters, but
- * they are older than the start of the server. An update under the new number carries the columns and increments of the
- * unconfirmed writes before it, so it gets a new dot too.
+ * Writes of the lost history also have later counters, but the node has refused them so far (unconfirmed.pg.ts). An
+ * update under the new number carries the clock, columns and increments of the unconfirmed writes before it, so it gets
+ * a new dot too.
  */
 function restampSql(table: CollectionTable): string {
   const version = versionTable(table);
@@ -210,18 +213,21 @@ function restampSql(table: CollectionTable): string {
   const same = sameKeySql(inVersions(table), 'v', 'd');
   const known = (clock: string): string =>
     `(v.${clock} - array(select e.key from jsonb_each_text(v.${clock}) e where e.key = any($1::smallint[]::text[])
-      and e.value::bigint > $3::bigint))`;
-  const incarnation = `v.origin || '.' || v.counter`;
+      and e.value::bigint > $2::bigint))`;
+  // An insert replaces all incarnations of CRDT fields, so at most one comes from an unconfirmed insert.
+  const incarnation = `select i.name from jsonb_object_keys(v.crdt) i (name)
+    where split_part(i.name, '.', 1) = any($1::smallint[]::text[])
+      and nullif(split_part(i.name, '.', 2), '')::bigint > $2::bigint limit 1`;
   return `with locked as materialized (
-      select ${keys} from ${version} v where (v.origin = any($1::smallint[]) and v.counter > $3::bigint
-        or v.crdt ? 'columns' and v.origin = (select n.number from pgquorum.node n) and v.clock <> ${known('clock')})
-      and (v.hlc >> 16) >= $2::bigint order by ${keys} for update
+      select ${keys} from ${version} v where (v.origin = any($1::smallint[]) and v.counter > $2::bigint
+        or v.origin = (select n.number from pgquorum.node n) and v.clock <> ${known('clock')})
+      order by ${keys} for update
     ), d as materialized (select l.*, nextval('pgquorum.dot') as __drawn from locked l)
     update ${version} v set origin = n.number, counter = d.__drawn, applied = false,
       clock = ${known('clock')} || jsonb_build_object(n.number, d.__drawn),
       seen = ${known('seen')} || jsonb_build_object(n.number, d.__drawn),
       crdt = case when v.crdt ? (${incarnation}) then (v.crdt - (${incarnation})) ||
       jsonb_build_object(n.number || '.' || d.__drawn, v.crdt -> (${incarnation})) else pgquorum.renumbered_columns(
-        v.crdt, v.origin, v.counter, $1::smallint[], $3::bigint, $2::bigint << 16, n.number, d.__drawn) end
+        v.crdt, v.origin, v.counter, $1::smallint[], $2::bigint, n.number, d.__drawn) end
     from d, pgquorum.node n where ${same}`;
 }

@@ -89,7 +89,8 @@ async function joined(
       `select n.joining_since is not null as joining, coalesce(r.done, 0)::float8 as done,
         coalesce(r.total, 0)::float8 as total,
          exists (select from pgquorum.heartbeat h where h.number = n.number
-         and h.at > n.joining_since + interval '1 second' and h.at > clock_timestamp() - interval '30 seconds') as beat
+         and abs(extract(epoch from h.at - n.joining_since)) > 1
+         and h.at > clock_timestamp() - interval '30 seconds') as beat
        from pgquorum.node n left join (select sum(copied) as done, sum(total) as total from pgquorum.resync) r on true
        where not exists (select from pgquorum.member m where m.number = $1 and m.retired)`,
       [node.number],

@@ -152,11 +152,11 @@ async function takeRest(other: ClusterNode, node: ClusterNode, signal: AbortSign
   await copyRecords(await sessions.on(other.name), await sessions.on(node.name), signal);
 }
 
-const graphsWithinMs = 3_600_000;
+const indexesWithinMs = 3_600_000;
 
 /** Waits a limited time for the asynchronous vector indexes. Without them, searches are slow but still correct. */
 async function awaitVectorIndexes(client: pg.Client, signal: AbortSignal): Promise<void> {
-  const deadline = { atMs: monotonicMs() + graphsWithinMs };
+  const deadline = { atMs: monotonicMs() + indexesWithinMs };
   for (const { name, definition } of await listCollections(client)) {
     const isOver = async (): Promise<boolean> => {
       const { isBuilt, problem } = await readIndexProgress(client, name);

@@ -11,13 +11,14 @@
  * - It is closed to writes, and every other node applies its log to the end.
  * - Its remaining rows of shards that other nodes hold are deleted from it. A key is deleted only when all replicas
  *   have it.
+ * - The others get its parked changes and dead letters of origins that are gone.
  * - Everything is compared, and differences are repaired.
  *
  * A node is lost. Changes that only some nodes had received from it will never be sent again. So the others compare
  * their data and merge whole states in both directions, as soon as no changes of the lost node are parked any more.
  * They first redo its parts of committed transactions, and with Kafka they read its topic to the end. The edges of the
  * lost node are closed before the comparison, so that the node cannot send changes during it. Other nodes get copies of
- * the shards that it held.
+ * the shards that it held. A change of the lost node that one node has parked or refused is copied to all others.
  *
  * A node that joins or leaves may wait for the lost node. So a lost node is removed even while another node joins or
  * leaves. Invariant: the members that count for a majority change by one node at a time, and the lost node goes first
@@ -49,6 +50,7 @@ import { transaction } from '../../postgres/transaction.pg.ts';
 import {
   collectionNames,
   compareAll,
+  copySetAside,
   logsOf,
   waitForNoParkedChanges,
   type HandOverOptions,
@@ -350,6 +352,7 @@ class Removal implements AsyncDisposable {
       fence: lastingFence(() => this.#close(leaver)),
       compare: async () => {
         await emptyNode(leaver, survivors, options.signal);
+        await this.#copySetAside([leaver], survivors);
         await compareAll(options);
       },
       // Nothing is committed here. The next step retires the node's numbers. Until then a rollback opens the node
@@ -412,6 +415,7 @@ class Removal implements AsyncDisposable {
       // Take the lease for moving shards first, because the comparison would skip a shard that moves in the meantime.
       if (shardMaps(await newestTopology(survivors)).size > 0) await mover.acquire();
       if (survivors.length > 1) {
+        await this.#copySetAside(survivors, survivors);
         await waitForNoParkedChanges(name, survivors, signal);
         await compareAll(this.#handing(survivors));
       }
@@ -430,6 +434,11 @@ class Removal implements AsyncDisposable {
     for (const node of survivors) await on(node, (client) => forgetNode(client, cluster, name));
     // Keep the address of a lost node. If the node comes back, it must be notified (returned.pg.ts).
     if (!lost) await decideOn(survivors, { kind: 'forget-address', name });
+  }
+
+  #copySetAside(sources: readonly ClusterNode[], targets: readonly ClusterNode[]): Promise<void> {
+    const except = [...sources, ...targets].map(({ number }) => number);
+    return copySetAside({ ...this.#options, sources, targets, except, signal: this.#job.signal });
   }
 
   #handing(nodes: readonly ClusterNode[]): HandOverOptions {

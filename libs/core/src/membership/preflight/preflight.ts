@@ -416,7 +416,7 @@ export const isPgvectorTooOld = (installed: string, available: string | null): b
 
 /**
  * Warns of known HNSW bugs in pgvector. The version of the library counts, not that of the extension in the database.
- * The index type `async` is not affected: its graphs are never vacuumed, nor built in parallel.
+ * The index type `async` is not affected, because it uses no index of pgvector.
  */
 function vectorFaults(inspection: Reached): Finding[] {
   const { installed, available, hnswIndex } = inspection.facts.vector;

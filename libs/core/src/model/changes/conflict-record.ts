@@ -5,8 +5,9 @@
 import { createHash } from 'node:crypto';
 import type { Clock } from '../clocks/clock.ts';
 import { dotText, type Dot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
+import { ownColumns } from '../columns/state.ts';
 import type { CrdtState } from '../crdt/state.ts';
-import { versionFrom, type ShardNumber } from '../versioning/version.ts';
+import { versionFrom, type ShardNumber, type Version } from '../versioning/version.ts';
 import { keyText, type ConflictChange, type ConflictRecord, type ConflictState } from './change.ts';
 
 /** A record as JSON: column name of pgquorum.conflict -> value. Bigints are texts. */
@@ -227,9 +228,47 @@ export const supersedeOpenSql = (which: string, collection = '$1'): string =>
  * The id of a conflict record. It is derived from the record's collection, key and loser, so that every node gives the
  * same record the same id.
  */
-export function conflictId(collection: string, key: string, loser: Dot): string {
-  const hex = createHash('sha256')
-    .update(`${collection}\0${key}\0${dotText(loser)}`, 'utf8')
-    .digest('hex');
+export const conflictId = (collection: string, key: string, loser: Dot): string =>
+  uuidOf([collection, key, dotText(loser)]);
+
+/**
+ * The id of the record of a version that has lost in a merge. Records with the same id must hold the same loss, because
+ * nodes exchange only the state of a record that they both have. With merged columns, the dot does not ensure that: a
+ * version loses different columns against different writes, and the restore of a backup merges rows under an existing
+ * dot. So the id also depends on the lost columns, and on the writes from which the row has its values.
+ */
+export function lossId(collection: string, key: string, loser: Version): string {
+  const state = ownColumns(loser);
+  if (state === undefined) return conflictId(collection, key, loser.dot);
+  const stamps = [state.base, ...Object.values(state.set).toSorted()];
+  return uuidOf([collection, key, dotText(loser.dot), JSON.stringify([state.lost, stamps])]);
+}
+
+/**
+ * The closed record of a write that has given way to another try of its request. It has an id of its own, because other
+ * nodes may keep the same write as an open sibling.
+ */
+export const droppedTryRecord = (
+  { collection, key, shard }: Pick<ConflictRecord, 'collection' | 'key' | 'shard'>,
+  { version, row }: { readonly version: Version; readonly row: string | null },
+  { dot, hlc }: Version,
+): ConflictRecord => ({
+  id: uuidOf([collection, keyText(key), dotText(version.dot), 'try']),
+  collection,
+  key,
+  shard,
+  kind: 'replaced',
+  loser: version,
+  row,
+  winner: { dot, hlc },
+  state: 'superseded',
+  stateHlc: hlc,
+  stateOrigin: dot.origin,
+  ...decisionOf(dot, undefined),
+  reason: `the request of ${dotText(version.dot)} was repeated on another node`,
+});
+
+function uuidOf(parts: readonly string[]): string {
+  const hex = createHash('sha256').update(parts.join('\0'), 'utf8').digest('hex');
   return `${hex.slice(0, 8)}-${hex.slice(8, 12)}-${hex.slice(12, 16)}-${hex.slice(16, 20)}-${hex.slice(20, 32)}`;
 }

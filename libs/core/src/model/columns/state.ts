@@ -18,11 +18,12 @@ export type Stamp = string;
 
 /**
  * A cell holds the sum that one node has added to one counter column. `counter` is the write counter in the dot of the
- * node's last addition. After its server starts, a node may have to take a new node number, for example if it was
- * restored. Until that is decided, the node also keeps the earlier cell (`before`). If the node takes a new number, it
- * moves what it has added since `before` to a cell of the new number.
+ * node's last addition. If the node was restored and has given that addition a new dot, `renumbered` is that dot.
+ *
+ * Only one history of a database may write a cell. Until a node is confirmed after the start of its server, it may be a
+ * restored copy. So it adds to separate cells meanwhile, whose names have the time of that start.
  */
-export type Cell = readonly [counter: number, sum: string, ...before: (number | string)[]];
+export type Cell = readonly [counter: number, sum: string, renumbered?: string];
 
 export interface ColumnState {
   /** The dot of the version that this state describes. */
@@ -33,10 +34,12 @@ export interface ColumnState {
   readonly rivals?: readonly Stamp[];
   /** The columns that were changed since the base. */
   readonly set: Readonly<Record<string, Stamp>>;
-  /** What the nodes have added to counters. The key is `<dot of the base at that time> <node> <column>`. */
+  /** The sums that the nodes have added. The key is `<dot of the base at that time>[@<start>] <node> <column>`. */
   readonly cells: Readonly<Record<string, Cell>>;
   /** The dot of the last version in this row's history that was made by merging concurrent versions. */
   readonly merged?: string;
+  /** The greatest write of a user that the version `merged` had seen. It competes in place of that version. */
+  readonly rank?: Stamp;
   /** Only in conflict records: the columns whose values have lost against a concurrent write. */
   readonly lost?: readonly string[];
 }
@@ -48,7 +51,7 @@ interface Written {
   readonly crdt: CrdtState;
 }
 
-const stampOf = ({ dot, hlc }: Written): Stamp => `${dotText(dot)}.${hlc}`;
+export const stampOf = ({ dot, hlc }: Written): Stamp => `${dotText(dot)}.${hlc}`;
 
 export function parseStamp(stamp: Stamp): Dot & { readonly hlc: HlcValue } {
   const [origin, counter, hlc] = stamp.split('.');

@@ -4,7 +4,9 @@
  * conflicts, the derived write is treated like its source:
  *
  * - The derived write comes right after its source in the version order. Every other write that has seen the source is
- *   greater, because that write adds `writeStep` to the hlc.
+ *   greater, because that write adds `writeStep` to the hlc. But if a concurrent write has exactly the hlc of the
+ *   source, the derived write breaks that tie in favor of the source. So a write beyond ONE first fetches the
+ *   acknowledged writes of its key, and is not concurrent with them (data/writes/row-writes.ts).
  * - The derived write has seen only what its source had seen, so the key's open conflicts stay open. But a clock always
  *   covers all earlier writes of its own node. So a node must not make a derived write while one of its own writes is
  *   the loser of an open conflict on the key.

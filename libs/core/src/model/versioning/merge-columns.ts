@@ -6,9 +6,16 @@
  * Every node that receives the versions merges them, so the results on different nodes are concurrent too. Merging
  * still terminates, because a merge is written only if one version contains a user's write that the other does not
  * contain. The code calls such writes "news". A merge itself adds no news.
+ *
+ * Invariants:
+ * - Only the writes of users compete. A merge is greater than its parts, but that decides nothing (`rankOf`).
+ * - If a merge drops a value that the other side has not seen, `conflicts` lists the column under a version whose row
+ *   has that value.
  */
 import { covers, join, type Clock } from '../clocks/clock.ts';
-import { sameDot, type Dot } from '../clocks/dot.ts';
+import { dotText, sameDot, type Dot } from '../clocks/dot.ts';
+import { dotOf } from '../crdt/state.ts';
+import { sourceOf } from './derived.ts';
 import type { Version } from './version.ts';
 import { addDecimals, isZero, negated } from '../columns/decimal.ts';
 import {
@@ -17,6 +24,7 @@ import {
   parseCellName,
   parseStamp,
   stampIn,
+  stampOf,
   withColumns,
   type ColumnState,
   type Stamp,
@@ -58,11 +66,13 @@ type Lose = (version: number, columns: readonly string[] | null) => void;
 
 /**
  * `versions` are concurrent, and the greatest comes first. `columns` lists the table's columns without its key columns.
+ * `knownTries` are versions whose request has a greater write, which need not be among `versions`.
  */
 export function mergeColumns(
   versions: readonly Version[],
   columns: readonly string[],
   rules: MergeRules,
+  knownTries: readonly Version[] = [],
 ): Merge {
   const conflicts = new Map<number, readonly string[] | null>();
   const lose: Lose = (at, lost) => {
@@ -74,20 +84,42 @@ export function mergeColumns(
     ({ request }, at) =>
       request !== null && versions.findIndex((version) => version.request === request) < at,
   );
-  const isTry = (dot: Dot): boolean => tries.some((version) => sameDot(version.dot, dot));
-  const [first, ...others] = versions.map((version, from): Side => {
+  const isTry = (dot: Dot): boolean => [...tries, ...knownTries].some((version) => sameDot(version.dot, dot));
+  const sides = versions.map((version, from): Side => {
     const { base, rivals, set, cells } = columnsOf(version);
     return { ...version, state: { base, ...(rivals && { rivals }), set, cells }, from, sources: new Map() };
   });
+  const ranks = versions.map(rankOf);
+  const [first, ...others] = sides.toSorted(
+    (a, b) => Number(b.epoch - a.epoch) || compareStamps(ranks[b.from]!, ranks[a.from]!),
+  );
   let merged = first!;
   for (const other of others)
     if (areRelated(merged, other, rules)) merged = mergePair(merged, other, { columns, rules, lose, isTry });
     else if (newsOf(other, merged.clock).every(isTry)) continue;
-    // `merged` is greater, but contains only writes that `other` has already seen, so `other` is taken.
+    // `merged` ranks first, but contains only writes that `other` has already seen, so `other` is taken.
     else if (newsOf(merged, other.clock).length === 0 && isSameEpoch(merged, other)) merged = other;
     else lose(other.from, null);
-  const { from, sources, state } = merged;
-  return { isNew: merged !== first, from, sources, state, amounts: amountsOf(merged, versions), conflicts };
+  const { from, sources } = merged;
+  const state = { ...merged.state, rank: ranks[first!.from]! };
+  return {
+    isNew: merged !== sides[0],
+    from,
+    sources,
+    state,
+    amounts: amountsOf(merged, versions),
+    conflicts,
+  };
+}
+
+/**
+ * The write with which a version competes. Each merge raises the hlc. If merges competed with their own hlc, they would
+ * overtake the next write of a user whenever the hlc of the key is ahead of that user's clock.
+ */
+function rankOf(version: Version): Stamp {
+  const { merged, rank } = columnsOf(version);
+  const standsForMerge = [version.dot, sourceOf(version)].some((dot) => dot && dotText(dot) === merged);
+  return standsForMerge && rank !== undefined ? rank : stampOf(version);
 }
 
 /** A losing version as its conflict record stores it: with the list of the columns in which it has lost. */
@@ -119,7 +151,9 @@ function newsOf(side: Side, clock: Clock): Dot[] {
   const { set, cells } = side.state;
   const dots: Dot[] = [
     ...[...basesOf(side), ...Object.values(set)].map(parseStamp),
-    ...Object.entries(cells).map(([name, [counter]]) => ({ origin: parseCellName(name).origin, counter })),
+    ...Object.entries(cells).map(([name, [counter, , renumbered]]) =>
+      renumbered === undefined ? { origin: parseCellName(name).origin, counter } : dotOf(renumbered),
+    ),
   ];
   return dots.filter((dot) => !covers(clock, dot));
 }
@@ -159,17 +193,18 @@ function mergePair(ours: Side, theirs: Side, { columns, rules, lose, isTry }: Pa
     const isTaken = isPeer && compareStamps(lastOf(theirs, group), lastOf(ours, group)) > 0;
     if (isTaken) taken.push(...group);
     const [winner, loser] = isTaken ? [theirs, ours] : [ours, theirs];
-    const lost = newsIn(group, loser, winner).find(
+    const lost = newsIn(group, loser, winner).filter(
       (column) => !isTime(column, rules) && !isTry(parseStamp(stampIn(loser.state, column))),
     );
     // The conflict record leaves out a counter that was only incremented. If it listed the counter, restoring the
     // record would undo later increments.
     const isCounted = (column: string): boolean =>
       rules.counters.includes(column) && changeOf(loser.state, column) === undefined;
-    if (lost !== undefined)
+    // A side that is itself a merge of several versions has its values in several rows.
+    for (const source of new Set(lost.map((column) => sourceIn(loser, column))))
       lose(
-        sourceIn(loser, lost),
-        group.filter((column) => !isCounted(column)),
+        source,
+        group.filter((column) => sourceIn(loser, column) === source && !isCounted(column)),
       );
   }
   const cells = mergeCells(ours.state.cells, theirs.state.cells);

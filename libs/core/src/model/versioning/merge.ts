@@ -89,21 +89,11 @@ export function mergeStates<R>(
   requests: KnownRequests = noRequests,
 ): KeyState<R> {
   const seen = join(ours.seen, theirs.seen);
-  const ourWrites = writesOf(ours);
-  const theirWrites = writesOf(theirs);
-  const writes = [...ourWrites, ...theirWrites];
+  const writes = [...writesOf(ours), ...writesOf(theirs)];
   if (writes.length === 0) return { winner: null, seen, losers: [] };
 
   // 1. Drop the replaced writes. A side has replaced a write if it has seen the write, but no longer has it.
-  const survivors = [
-    ...ourWrites.filter(
-      ({ version }) => !covers(theirs.seen, version.dot) || hasDot(theirWrites, version.dot),
-    ),
-    // A write that both sides have is in the list already.
-    ...theirWrites.filter(
-      ({ version }) => !covers(ours.seen, version.dot) && !hasDot(ourWrites, version.dot),
-    ),
-  ];
+  const survivors = survivorsOf(ours, theirs);
 
   // 2. The greatest survivor wins. All others are in conflict with it.
   survivors.sort(greatestFirst);
@@ -121,6 +111,20 @@ export function mergeStates<R>(
   const lostOperations = findLostOperations(ours, theirs, { winner: winner.version, writes, requests });
 
   return { winner, seen, losers: [...lostWrites, ...lostOperations] };
+}
+
+function survivorsOf<R>(ours: KeyState<R>, theirs: KeyState<R>): Stamped<R>[] {
+  const ourWrites = writesOf(ours);
+  const theirWrites = writesOf(theirs);
+  return [
+    ...ourWrites.filter(
+      ({ version }) => !covers(theirs.seen, version.dot) || hasDot(theirWrites, version.dot),
+    ),
+    // A write that both sides have is in the list already.
+    ...theirWrites.filter(
+      ({ version }) => !covers(ours.seen, version.dot) && !hasDot(ourWrites, version.dot),
+    ),
+  ];
 }
 
 const hasDot = <R>(writes: readonly Stamped<R>[], dot: Dot): boolean =>
@@ -182,6 +186,19 @@ function isRepeatedRequest<R>(
   const isGreater = (write: RequestWrite): boolean => compareRequestWrites(write, loser) > 0;
   if (writes.some(({ version }) => version.request === loser.request && isGreater(version))) return true;
   return requests.get(loser.request)?.some(isGreater) ?? false;
+}
+
+/** The writes that `mergeStates` drops only because a greater write of the same request is known. */
+export function droppedTries<R>(
+  ours: KeyState<R>,
+  theirs: KeyState<R>,
+  requests: KnownRequests,
+): Stamped<R>[] {
+  const writes = [...writesOf(ours), ...writesOf(theirs)];
+  return survivorsOf(ours, theirs)
+    .sort(greatestFirst)
+    .slice(1)
+    .filter(({ version }) => !isDerived(version) && isRepeatedRequest(version, writes, requests));
 }
 
 function compareRequestWrites(a: RequestWrite, b: RequestWrite): number {

@@ -34,8 +34,8 @@ import type { HlcValue, NodeNumber } from '../clocks/dot.ts';
 export interface PurgeHorizon {
   readonly clock: Clock;
   /**
-   * Greater than the hlc of every purged version. New writes to absent keys get at least this hlc, so they are greater
-   * than purged versions that may return.
+   * Greater than the hlc of every deleted tombstone. New writes to absent keys get at least this hlc, so they are
+   * greater than purged versions that may return.
    */
   readonly hlc: HlcValue;
 }
@@ -113,7 +113,7 @@ export function nextRound(
   if (rounds === null || !sameHolders(rounds.asked, counters))
     return { rounds: { ...asks, done: null }, raiseTo: null };
   const over =
-    time.nowMs - rounds.askedAtMs >= time.graceMs &&
+    Math.abs(time.nowMs - rounds.askedAtMs) >= time.graceMs &&
     [...reports.values()].every((report) => includes(report!.merged, rounds.asked));
   if (!over) return { rounds, raiseTo: null };
   return { rounds: { ...asks, done: rounds.asked }, raiseTo: rounds.done };

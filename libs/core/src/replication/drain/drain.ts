@@ -4,6 +4,9 @@
  *
  * Invariant: a drain waits for exactly those pairs of nodes that have an edge in the topology. An edge that is in the
  * topology, but not open yet, counts as behind. What a drain reports as applied is on disk.
+ *
+ * A drain never waits for changes that arrive after its barriers were reached. While several nodes write the same rows,
+ * there may be no moment at which nothing is parked.
  */
 import { backoffMs } from '../../platform/backoff.ts';
 import { until } from '../../platform/loops.ts';
@@ -45,7 +48,11 @@ export interface LogReplica {
   lacking(barriers: readonly Barrier[]): Promise<Barrier[]>;
   /** Asks the edges from these origins to store their progress without the usual pause. */
   expedite(origins: readonly string[]): Promise<void>;
-  hasUnapplied(which: Unapplied): Promise<boolean>;
+  /**
+   * Parked changes have growing numbers. Returns the greatest number up to `upTo` that is still parked, or 0. Returns
+   * Infinity while changes are missed, because their copy may park further changes.
+   */
+  lastUnapplied(which: Unapplied, upTo: number): Promise<number>;
   /** Resolves when all that is committed is on disk. */
   flush(): Promise<void>;
 }
@@ -101,11 +108,18 @@ export async function awaitBarriers(
     if (origins.length > 0 && isUrged) await target.expedite(origins);
     return origins.map((origin) => ({ origin, target: target.name }));
   };
-  const unappliedOn = async (target: LogReplica): Promise<Lag[]> =>
-    (await target.hasUnapplied({ collections, ...unapplied })) ? [{ origin: null, target: target.name }] : [];
+  /** The last parked change that each target must still apply. */
+  const awaited = new Map<LogReplica, number>();
+  const unappliedOn = async (target: LogReplica): Promise<Lag[]> => {
+    const last = await target.lastUnapplied({ collections, ...unapplied }, awaited.get(target) ?? Infinity);
+    awaited.set(target, last);
+    return last > 0 ? [{ origin: null, target: target.name }] : [];
+  };
   const isDrained = async (pauses: number): Promise<boolean> => {
     lags = (await awaitAll(targets.map((target) => lagsOf(target, pauses % expediteEvery === 0)))).flat();
-    if (lags.length === 0 && collections.length > 0) lags = (await awaitAll(targets.map(unappliedOn))).flat();
+    // A target falls behind again if a resync begins, which may park earlier writes.
+    if (lags.length > 0) awaited.clear();
+    else if (collections.length > 0) lags = (await awaitAll(targets.map(unappliedOn))).flat();
     return lags.length === 0;
   };
   signal?.throwIfAborted();

@@ -29,9 +29,11 @@ export const beatSql =
 const lackingSql = `select b.origin from unnest($1::integer[], $2::bigint[], $3::bigint[]) b(origin, position, index)
   where not ${hasAppliedSql('b')}`;
 
-const unappliedSql = `select where exists (select from pgquorum.parked where collection = any($1)
-    and ($2::text[] is null or key = any($2)))
-  or exists (select from pgquorum.pause where collection = any($1) and missed and origin <> all($3::int[]))`;
+const unappliedSql = `select case
+  when exists (select from pgquorum.pause where collection = any($1) and missed and origin <> all($3::int[]))
+    then 'infinity'::float8
+  else (select coalesce(max(id), 0) from pgquorum.parked where collection = any($1) and id <= $4
+    and ($2::text[] is null or key = any($2))) end as last`;
 
 export const expediteSql = `select pg_notify('${expediteChannel}', o) from unnest($1::text[]) o
   where not pg_is_in_recovery()`;
@@ -69,8 +71,9 @@ export class PostgresLog implements LogReplica {
     await this.client.query(expediteSql, [origins]);
   }
 
-  async hasUnapplied({ collections, keys, away }: Unapplied): Promise<boolean> {
-    return (await this.client.query(unappliedSql, [collections, keys ?? null, away ?? []])).rows.length > 0;
+  async lastUnapplied({ collections, keys, away }: Unapplied, upTo: number): Promise<number> {
+    const values = [collections, keys ?? null, away ?? [], Math.min(upTo, Number.MAX_SAFE_INTEGER)];
+    return (await this.client.query<{ last: number }>(unappliedSql, values)).rows[0]!.last;
   }
 
   flush(): Promise<void> {
@@ -101,7 +104,7 @@ export const reachedOn = (
  */
 export async function heardWithin(nodes: readonly Reached[], withinMs: number): Promise<Set<number>> {
   const sql = `select origin from pgquorum.progress
-    where commit_time > clock_timestamp() - $1 * interval '1 millisecond'`;
+    where abs(extract(epoch from clock_timestamp() - commit_time)) * 1000 < $1`;
   const found = await Promise.all(
     nodes.map(({ client }) => client.query<{ origin: number }>(sql, [withinMs])),
   );

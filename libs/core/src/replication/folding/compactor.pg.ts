@@ -9,6 +9,7 @@
  * Two compactors of one node do no harm, because they lock the states.
  */
 import type pg from 'pg';
+import { confirmedSql } from '../../changelog/index.pg.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { hasGivenKeySql, inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
@@ -84,8 +85,13 @@ const listedSql = `select u.collection, u.key from pgquorum.unfolded u where (u.
   order by u.collection, u.key limit $3`;
 const unlistSql = 'delete from pgquorum.unfolded where collection = $1 and key = any($2::text[])';
 
-/** Returns this node's number, the numbers of the other members, and whether there is anything to fold. */
-const placeSql = `select n.number, exists (select from pgquorum.unfolded) as listed,
+const hasUnfoldedSql = 'exists (select from pgquorum.unfolded)';
+
+/**
+ * Returns this node's number, the numbers of the other members, and whether there is work. An unconfirmed node has
+ * none: it may have been restored, and would then do the same work a second time.
+ */
+const placeSql = `select n.number, ${confirmedSql} and ${hasUnfoldedSql} as listed,
     array(select m.number from pgquorum.member m where not m.spare and not m.retired and m.number <> n.number
     order by m.number) as others
   from pgquorum.node n`;
@@ -128,7 +134,7 @@ export async function runCompactor(options: CompactorOptions, schedule: Schedule
   await using checks = WorkChecks.on(options.node.address);
   try {
     await every(schedule, async () => {
-      if (!(await checks.isAny('exists (select from pgquorum.unfolded)'))) return compactor.forget();
+      if (!(await checks.isAny(hasUnfoldedSql))) return compactor.forget();
       const { folded, more } = await compactor.pass();
       return more && folded > 0 ? busyMs : schedule.everyMs;
     });

@@ -27,6 +27,8 @@ import { inVersions, isVersionOfSql, keyColumnsSql, sameKeySql } from '../../col
 import { keyTextSql, versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
+import { hlcFromMs } from '../../model/clocks/hlc.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { listLockHolders } from '../../postgres/lock-holders.pg.ts';
 import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
@@ -60,8 +62,15 @@ export async function readHorizon(
   return rows[0] === undefined ? null : { clock: rows[0].clock, hlc: BigInt(rows[0].hlc) as HlcValue };
 }
 
+/** A tombstone that is further ahead of the cluster has its time from a wrong clock. */
+const aheadMsMax = 60_000;
+
 /**
  * Raises the horizon of a shard on this node, in the caller's transaction or in its own. It never lowers the horizon.
+ *
+ * All new writes of the collection get at least the horizon's hlc, so a tombstone with a time in the future must not
+ * raise it. That tombstone counts as absent too, but stays stored, so that a new write of its key gets a later time.
+ * It counts with the hlc 1, because a horizon above that means that something was purged.
  */
 export async function raiseHorizon(
   client: pg.ClientBase,
@@ -70,12 +79,17 @@ export async function raiseHorizon(
 ): Promise<void> {
   await client.query(
     `insert into pgquorum.horizon as h (collection, shard, hlc, clock)
-     select $1, $2::int, coalesce((select max(v.hlc) + 1 from ${versionTable(table)} v where v.shard = $2::int
-     and ${purgedSql(table, 'v', '$3::jsonb')}), 0), $3::jsonb
+     select $1, $2::int, coalesce((select max(case when v.hlc < $4::bigint then v.hlc else 1 end) + 1
+     from ${versionTable(table)} v where v.shard = $2::int and ${purgedSql(table, 'v', '$3::jsonb')}), 0), $3::jsonb
      on conflict (collection, shard) do update set clock = pgquorum.clock_join(h.clock, excluded.clock),
      hlc = greatest(h.hlc, excluded.hlc)`,
     // `join` drops nodes that have written nothing. Keep the clock small, because new keys get a copy of it.
-    [table.collection, shard, JSON.stringify(join(emptyClock, clock))],
+    [
+      table.collection,
+      shard,
+      JSON.stringify(join(emptyClock, clock)),
+      String(hlcFromMs(wallClockMs() + aheadMsMax)),
+    ],
   );
 }
 
@@ -108,10 +122,10 @@ export async function deleteTombstones(
   const deleted = await client.query(
     `delete from ${versionTable(table)} d using (
        select ${keyColumnsSql(versions, 'v.')}, v.origin, v.counter from ${versionTable(table)} v
-       where v.shard = $1 and ${purgedSql(table, 'v', '$2::jsonb')} and not ${rowed}
+       where v.shard = $1 and v.hlc < $4::bigint and ${purgedSql(table, 'v', '$2::jsonb')} and not ${rowed}
        limit $3 for update of v skip locked) v
      where ${sameKeySql(versions, 'd', 'v')} and d.deleted and d.origin = v.origin and d.counter = v.counter`,
-    [shard, JSON.stringify(clock), limit],
+    [shard, JSON.stringify(clock), limit, String(horizon?.hlc ?? 0)],
   );
   return deleted.rowCount ?? 0;
 }

@@ -11,7 +11,7 @@
  * - A node that got a new node number, for example after a restore, has lost its latest writes. Its Kafka topic may
  *   hold some of them that the origin has not applied yet. The origin would never send these writes later, because a
  *   node does not forward changes that it has applied. So the node copies from an origin only after that origin has
- *   applied everything in the topic.
+ *   applied everything in the topic. It also takes back the lost writes that the origin has parked or refused.
  * - Collections are copied in the order of their names. A collection that is created meanwhile needs no copy: all its
  *   writes come after the edge's position.
  * - A joining node goes through the keys of every peer, so it does not depend on what a single peer has. But it copies
@@ -45,6 +45,7 @@ import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { recordMissed } from '../apply/parking/parking.pg.ts';
 import { catchUp } from '../apply/schema/catch-up.pg.ts';
 import { NodeCopy, type CopyStep } from '../copy/copy.pg.ts';
+import { copySetAside } from '../copy/set-aside.pg.ts';
 import { MissedCollections, ofCollection } from './missed-collections.pg.ts';
 import { rangesToCopy } from './prepare-edge.ts';
 import { hasFieldsSql } from '../../model/columns/state.ts';
@@ -158,10 +159,12 @@ class Copier {
   async run(resync: Resync, signal: AbortSignal): Promise<void> {
     const { logger } = this.#options;
 
-    if (await this.#wentBack()) await this.#options.ownTopicApplied?.(signal);
+    const wentBack = await this.#wentBack();
+    if (wentBack) await this.#options.ownTopicApplied?.(signal);
     await catchUp({ ...this.#options, control: this.#control, signal });
     await using copy = await this.#open(signal);
     await copyRecords(copy.client, this.#control, signal);
+    if (wentBack) await this.#copySetAside(signal);
     if (!(await this.#copyAll(resync, copy, signal))) return;
     const republished = await republishFormer(this.#control, signal);
     if (republished > 0)
@@ -172,6 +175,16 @@ class Copier {
     failpoint('resync-copied');
     if (await finishResync(this.#control, this.#id, resync.startedAt))
       logger.info({ reason: resync.reason, copied: this.#copied }, 'resync finished');
+  }
+
+  /** Copies the parked changes and dead letters of retired node numbers, which no change log brings any more. */
+  async #copySetAside(signal: AbortSignal): Promise<void> {
+    const { origin, target } = this.#options;
+    const { rows } = await this.#control.query<{ number: number }>(
+      'select number from pgquorum.member where not retired',
+    );
+    const except = rows.map(({ number }) => number);
+    await copySetAside({ ...this.#options, sources: [origin], targets: [target], except, signal });
   }
 
   /** Copies only the collections that have missed changes. */

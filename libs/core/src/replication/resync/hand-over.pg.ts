@@ -169,7 +169,7 @@ export async function compareAll(options: HandOverOptions): Promise<void> {
 async function compareOne(options: HandOverOptions, collection: string): Promise<void> {
   const report = emptyReport();
   await using pass = await CollectionPass.open(
-    { ...options, collection, deep: false, repair: { kind: 'merge' } },
+    { ...options, collection, deep: false, repair: { kind: 'merge' }, checksMax: 1 },
     report,
   );
   await pass.compare();

@@ -1,13 +1,15 @@
 /** Finds the local row with which an incoming row violates a unique index, and records the clash. */
 import { keyPartTextsSql } from '../../collections/trigger.ts';
 import { operatorSql } from '../../collections/foreign-keys.ts';
-import { keyText, type DataChange, type KeyTexts } from '../../model/changes/change.ts';
+import type { RowTexts } from '../../collections/row-statements.ts';
+import { keyText, type DataChange, type KeyTexts, type RowImage } from '../../model/changes/change.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { noteClashSql } from '../apply/parking/clash.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
 import type { TargetTable } from '../apply/target/target-table.ts';
 import { lookUpNamedObjects, matchColumns, valuesFor } from '../apply/target/target.pg.ts';
+import { rowJsonSql } from '../apply/transaction/statements.ts';
 
 export interface BlockingRow {
   readonly key: KeyTexts;
@@ -69,6 +71,15 @@ export async function findBlockingRow(
     if (key !== undefined && keyText(only ?? key) === keyText(key)) return { key, index: index.name };
   }
   return null;
+}
+
+/** The values of a blocked row, as they would read in the table. */
+export async function textsOfRow({ client, catalog }: ApplySession, row: RowImage): Promise<RowTexts> {
+  const table = await catalog.table(row.table.collection);
+  const columns = matchColumns(table, row.table);
+  await lookUpNamedObjects(client, table, [row]);
+  const sql = `select ${rowJsonSql(columns, ({ sqlType }, at) => `$${at + 1}::${sqlType}`)} as row`;
+  return (await client.query<{ row: RowTexts }>(sql, valuesFor(columns, row))).rows[0]!.row;
 }
 
 const tableOf = ({ schema, table }: TargetTable): string => quoteTable({ schema, name: table });

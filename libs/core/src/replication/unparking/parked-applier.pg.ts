@@ -1,7 +1,7 @@
 /**
  * Applies parked changes, and removes them in the same transaction. A change may omit unchanged values. If this node
  * lacks these values, the key's whole state is fetched from another node and applied instead. The change stays parked
- * until that succeeds.
+ * until that succeeds. If no node sends the state, the one that was stored earlier is used (whole-states.pg.ts).
  */
 import type { DataChange, WriteChange } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -12,6 +12,7 @@ import { RowsNeeded } from '../apply/target/outcomes.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
 import { applyTransaction, type RetryRequest } from '../apply/transaction/transaction.pg.ts';
 import { StateFetcher, type Peer } from './state-fetcher.pg.ts';
+import { readWholeStates, WholeStates } from './whole-states.pg.ts';
 
 interface ParkedApplierOptions {
   readonly target: Pick<Peer, 'name'>;
@@ -20,6 +21,9 @@ interface ParkedApplierOptions {
 }
 
 export class ParkedApplier implements AsyncDisposable {
+  /** Shares the connections to the other nodes. */
+  readonly wholeStates: WholeStates;
+  readonly #peers: readonly Peer[];
   readonly #options: ParkedApplierOptions;
   readonly #fetcher: StateFetcher;
   /**
@@ -33,6 +37,8 @@ export class ParkedApplier implements AsyncDisposable {
   constructor(options: ParkedApplierOptions) {
     this.#options = options;
     this.#fetcher = new StateFetcher(options);
+    this.#peers = options.nodes.filter(({ name }) => name !== options.target.name);
+    this.wholeStates = new WholeStates(this.#fetcher, this.#peers);
   }
 
   /** Applies all of the changes or none. */
@@ -51,7 +57,7 @@ export class ParkedApplier implements AsyncDisposable {
         sendStatements: () => removeParked(session, ids),
       });
     } catch (cause) {
-      if (!(cause instanceof RowsNeeded) || !(await this.#fetch(parked, cause))) throw cause;
+      if (!(cause instanceof RowsNeeded) || !(await this.#fetch(session, parked, cause))) throw cause;
       return this.apply(session, parked, how);
     }
     countRowByRow(this.#options.target.name, 'fetched', parked.filter((row) => this.isFetched(row)).length);
@@ -59,21 +65,30 @@ export class ParkedApplier implements AsyncDisposable {
   }
 
   /** Returns true if it has found a state. */
-  async #fetch(parked: readonly ParkedChange[], { needed }: RowsNeeded): Promise<boolean> {
-    const { nodes, target } = this.#options;
+  async #fetch(
+    { client }: ApplySession,
+    parked: readonly ParkedChange[],
+    { needed }: RowsNeeded,
+  ): Promise<boolean> {
     const wanted = needed.map(({ change }) => change).filter((change) => !this.#states.has(change));
     if (wanted.length === 0) return false;
-    const peers = nodes.filter(({ name }) => name !== target.name);
-    const { states, absent } = await this.#fetcher.fetch(wanted, peers);
+    const { states, absent } = await this.#fetcher.fetch(wanted, this.#peers);
     for (const change of wanted) this.#states.set(change, states.get(change) ?? null);
     const asked = new Set<DataChange>(wanted);
     const nowhere = new Set<DataChange>(absent);
+    const unsent = parked.filter((row) => asked.has(row.change) && !this.isFetched(row));
+    const stored = await readWholeStates(
+      client,
+      'parked',
+      unsent.map(({ id }) => id),
+    );
+    for (const { id, change } of unsent) this.#states.set(change, stored.get(id) ?? null);
     const lastMs = monotonicMs();
     for (const { id, change } of parked)
-      if (nowhere.has(change))
+      if (nowhere.has(change) && !stored.has(id))
         this.#absent.set(id, { firstMs: this.#absent.get(id)?.firstMs ?? lastMs, lastMs });
       else if (asked.has(change)) this.#absent.delete(id);
-    return states.size > 0;
+    return states.size + stored.size > 0;
   }
 
   isFetched({ change }: ParkedChange): boolean {

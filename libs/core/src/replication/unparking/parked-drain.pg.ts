@@ -4,14 +4,15 @@
  * changes are stored on the node itself, so their origin need not be reachable.
  *
  * Each round first tries the transactions that are parked whole (transaction-drain.pg.ts), then the loose changes,
- * which are parked without their transaction.
+ * which are parked without their transaction. Then it fetches the values that the remaining changes and the dead
+ * letters have left out (whole-states.pg.ts).
  *
  * An advisory lock ensures that only one process retries the parked changes of a node.
  */
 import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
 import { pauseTogether } from '../../platform/loops.ts';
-import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
@@ -36,8 +37,10 @@ import { ApplySession } from '../apply/target/session.pg.ts';
 import type { ForeignKeyActions } from '../apply/transaction/transaction.pg.ts';
 import { findBlockingRow, noteClash } from './blocking-row.pg.ts';
 import { DriftRecovery, type ParkedDrainOptions } from './drift-recovery.pg.ts';
+import { IdleTime } from './idle-time.ts';
 import { ParkedApplier } from './parked-applier.pg.ts';
 import { TransactionDrain } from './transaction-drain.pg.ts';
+import { wantsStateSql } from './whole-states.pg.ts';
 
 const roundMsDefault = 500;
 /**
@@ -52,8 +55,8 @@ const otherWithinMsDefault = 60_000;
  * that are deleted here. So the actions must run before those nodes turn such changes into dead letters.
  */
 const actingPart = 0.5;
-/** A change whose foreign key actions are pending is retried after this fraction of `otherWithinMs` at the latest. */
-const beforeActingPart = 1 / 12;
+/** A change that will soon be overdue is retried after this fraction of `otherWithinMs` at the latest. */
+const dueSoonPart = 1 / 12;
 const lockTimeoutMs = 1000;
 /** For this fraction of `otherWithinMs`, a transaction that a constraint refuses is not split into rows. */
 const wholePart = 1 / 12;
@@ -63,15 +66,20 @@ const laggingMs = 120_000;
  * Whether changes may still be missing here: a collection is paused, or an edge lags. A commit time in the future
  * counts as lag too: a clock was set back, so that time proves nothing.
  */
-const laggingSql = `select exists (select from pgquorum.pause)
+const laggingSql = `exists (select from pgquorum.pause)
   or exists (select from pgquorum.source s where s.log = $1 and (s.state <> 'ready' or not exists (
     select from pgquorum.progress p where p.origin = s.origin and p.log = s.log
       and p.commit_time > clock_timestamp() - interval '${laggingMs} milliseconds'
-      and p.commit_time < clock_timestamp() + interval '${laggingMs} milliseconds'))) as late`;
+      and p.commit_time < clock_timestamp() + interval '${laggingMs} milliseconds')))`;
+const factsSql = `select ${laggingSql} as "isLagging",
+  (select coalesce(max(id), 0) from pgquorum.parked)::float8 as last`;
+const firstTransactionSql = `select coalesce(min(transaction), 0)::float8 as first from pgquorum.parked
+  where transaction > 0`;
 const rowLost = 'the change has left out unchanged values, and no node has its whole row';
 /** In an error message, the text after this separator contains keys, which must not be logged. */
 const bothRows = ': the row with key ';
-const anyParkedSql = '(exists (select from pgquorum.parked) or exists (select from pgquorum.pause))';
+const anyWorkSql = `(exists (select from pgquorum.parked) or exists (select from pgquorum.pause)
+  or exists (select from pgquorum.dead_letter w where ${wantsStateSql}))`;
 /** Returns a row if this node has not yet applied the log of origin $1 up to the commit LSN $3. */
 const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log = $2
   and ${reachedSql('p')} < $3::bigint`;
@@ -96,12 +104,17 @@ class ParkedDrain {
   private session: ApplySession | null = null;
   /** Origin -> the drain of its transactions. */
   private readonly transactions = new Map<number, TransactionDrain>();
-  /** The time of the last event that could have brought a missing row. Infinity while an edge lags. */
-  private idleSinceMs = Infinity;
-  /** Whether a round since `idleSinceMs` has tried each waiting change on its own. */
-  private triedAll = false;
+  private readonly idle: IdleTime;
+  /** The value of `idle.restarts` before the last round that has tried each waiting change on its own. */
+  private triedAllAt: number | null = null;
   private triesEach = true;
-  private wakeUps = 0;
+  /** The ids of the changes that the current round has found overdue, and has left parked. */
+  private overdue = new Set<string>();
+  /**
+   * The same for the last round that has tried each change. Only these become dead letters: when a change is first
+   * found overdue, the change that it waits for may not have been tried on its own, or with its foreign key actions.
+   */
+  private overdueBefore: ReadonlySet<string> = new Set();
   /** Flow -> the time of its next attempt, and the length of the pause before that attempt. */
   private readonly backoffs = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
   /** For the current flow: whether a change was applied, waits for another row, or waits to run foreign key actions. */
@@ -114,6 +127,7 @@ class ParkedDrain {
     this.join = join;
     this.recovery = new DriftRecovery(options);
     this.applier = new ParkedApplier(options);
+    this.idle = new IdleTime(this.otherWithinMs);
   }
 
   async run(signal: AbortSignal): Promise<void> {
@@ -128,11 +142,11 @@ class ParkedDrain {
     }
   }
 
-  /** Returns true if more parked transactions are ready to be tried at once. */
+  /** Returns true if the next round should follow at once. */
   private async round(checks: WorkChecks, signal: AbortSignal): Promise<boolean> {
     const { cluster, target, logger, onHealthy } = this.options;
     try {
-      const isAny = await checks.isAny(anyParkedSql);
+      const isAny = await checks.isAny(anyWorkSql);
       onHealthy?.();
       if (!isAny) {
         await this.applier[Symbol.asyncDispose]();
@@ -145,10 +159,10 @@ class ParkedDrain {
         join: this.join,
       });
       const flows = await readFlows(this.session);
-      if (flows.length > 0) await this.checkLag(this.session);
+      if (flows.length > 0) await this.beginRound(flows);
       const hasMore = await this.tryTransactions(flows, signal);
       await this.tryFlows(flows, signal);
-      return hasMore;
+      return (await this.applier.wholeStates.store(this.session.client)) || hasMore;
     } catch (error) {
       if (classifyFailure(error).kind === 'fatal') throw error;
       logger.debug({ err: error }, 'the retry of parked changes was interrupted and will be repeated');
@@ -171,33 +185,31 @@ class ParkedDrain {
           applier: this.applier,
           roundMs: this.roundMs,
           wholeMs: wholePart * this.otherWithinMs,
-          onPending: () => this.restartIdleTime(),
+          onPending: ({ order }) => this.idle.noteProgress(order),
         });
       this.transactions.set(origin, drain);
       if (await drain.round({ session: this.session!, flows: ofOrigin, signal })) hasMore = true;
     }
+    if (hasMore) {
+      const { rows } = await this.session!.run<{ first: number }>('first parked', firstTransactionSql, []);
+      this.idle.noteProgress(rows[0]!.first);
+    }
     return hasMore;
   }
 
-  private async checkLag(session: ApplySession): Promise<void> {
-    const { rows } = await session.run<{ late: boolean }>('late', laggingSql, [this.options.log]);
-    if (rows[0]!.late) this.idleSinceMs = Infinity;
-    else if (this.idleSinceMs === Infinity) {
-      this.idleSinceMs = monotonicMs();
-      // The lag has ended, and the missing rows may have arrived. So no change counts as overdue until all waiting
-      // changes were tried again, including those that are backing off.
-      this.triedAll = false;
-    }
+  private async beginRound(flows: readonly Flow[]): Promise<void> {
+    const { rows } = await this.session!.run<{ isLagging: boolean; last: number }>('late', factsSql, [
+      this.options.log,
+    ]);
+    this.idle.beginRound({ ...rows[0]!, firstLoose: flows[0]!.firstLoose ?? Infinity });
   }
 
   /**
-   * Restarts the waiting time: a change that was applied, or that waits for a lock, may be the row that others wait
-   * for, or may unblock that row.
+   * When the idle time restarts, the missing rows may have arrived. So no change is overdue until all waiting changes
+   * were tried again, including those that are backing off.
    */
-  private restartIdleTime(): void {
-    this.wakeUps += 1;
-    this.triedAll = false;
-    if (this.idleSinceMs !== Infinity) this.idleSinceMs = monotonicMs();
+  private get triedAll(): boolean {
+    return this.triedAllAt === this.idle.restarts;
   }
 
   /**
@@ -205,8 +217,8 @@ class ParkedDrain {
    * arrive. Everything that the origin wrote earlier has then been applied, or is parked here.
    */
   private async isOverdue(flow: Flow, parked: ParkedChange, part = 1): Promise<boolean> {
-    if (!this.triedAll || !this.isIdleFor(part)) return false;
-    if (wallClockMs() - parked.parkedAt.getTime() < part * this.otherWithinMs) return false;
+    if (!this.triedAll || !this.idle.hasLasted(part, Number(parked.id))) return false;
+    if (monotonicMs() - parked.parkedAtMs < part * this.otherWithinMs) return false;
     return this.hasEarlierChanges(flow, parked);
   }
 
@@ -214,10 +226,6 @@ class ParkedDrain {
   private async hasEarlierChanges(flow: Flow, parked: ParkedChange): Promise<boolean> {
     const values = [flow.origin, this.options.log, String(parked.commit.commitLsn)];
     return (await this.session!.run('behind', behindSql, values)).rows.length === 0;
-  }
-
-  private isIdleFor(part: number): boolean {
-    return monotonicMs() - this.idleSinceMs >= part * this.otherWithinMs;
   }
 
   private get roundMs(): number {
@@ -231,10 +239,11 @@ class ParkedDrain {
   /** Tries one page of each flow, round-robin, because rows of one collection may wait for rows of another. */
   private async tryFlows(flows: readonly Flow[], signal: AbortSignal): Promise<void> {
     // Before a change becomes a dead letter, also try the flows that are backing off. They may hold the missing rows.
-    if (this.isIdleFor(actingPart) && !this.triedAll)
+    if (this.overdue.size > 0 || (this.idle.hasLasted(actingPart) && !this.triedAll))
       for (const [name, { pauseMs }] of this.backoffs) this.backoffs.set(name, { untilMs: 0, pauseMs });
-    const before = this.wakeUps;
+    const before = this.idle.restarts;
     this.triesEach = true;
+    this.overdue = new Set();
     const tried = flows.filter((flow) => monotonicMs() >= (this.backoffs.get(nameOf(flow))?.untilMs ?? 0));
     let open = tried.map((flow) => ({ flow, after: '0' }));
     while (open.length > 0 && !signal.aborted) {
@@ -250,8 +259,9 @@ class ParkedDrain {
       }
       open = further;
     }
-    if (!signal.aborted && tried.length === flows.length && this.triesEach && this.wakeUps === before)
-      this.triedAll = true;
+    if (signal.aborted || tried.length < flows.length || !this.triesEach) return;
+    this.triedAllAt = before;
+    this.overdueBefore = this.overdue;
   }
 
   /** Doubles the pause of a flow in which no change could be applied. */
@@ -259,8 +269,8 @@ class ParkedDrain {
     const name = nameOf(flow);
     if (this.moved) this.backoffs.delete(name);
     else if (this.waits) {
-      const isActingNear = this.willAct && this.idleSinceMs !== Infinity;
-      const maxMs = isActingNear ? beforeActingPart * this.otherWithinMs : backoffMaxMs;
+      const isDueSoon = (this.willAct && !this.idle.isLagging) || this.idle.hasLasted(actingPart);
+      const maxMs = isDueSoon ? dueSoonPart * this.otherWithinMs : backoffMaxMs;
       const pauseMs = Math.min(maxMs, 2 * (this.backoffs.get(name)?.pauseMs ?? this.roundMs / 2));
       this.backoffs.set(name, { untilMs: monotonicMs() + pauseMs, pauseMs });
     }
@@ -298,7 +308,8 @@ class ParkedDrain {
     const parts = deletesLast(parked);
     for (const part of parts) {
       if (parts.length > 1 && (await this.apply(part)) === null) continue;
-      if (this.backoffs.has(nameOf(flow))) {
+      // A flow in which later changes are applied all the time never backs off.
+      if (this.backoffs.has(nameOf(flow)) || this.idle.isOvertaken) {
         if (!(await this.tryEach(flow, part))) return false;
       } else {
         this.waits = true;
@@ -331,7 +342,7 @@ class ParkedDrain {
       apply: () => this.applier.apply(this.session!, parked, { lockTimeoutMs, actions }),
     });
     this.moved ||= obstacle === null;
-    if (obstacle === null) this.restartIdleTime();
+    if (obstacle === null) for (const { id } of parked) this.idle.noteProgress(Number(id));
     return obstacle;
   }
 
@@ -350,7 +361,7 @@ class ParkedDrain {
     switch (obstacle.kind) {
       case 'retry':
       case 'too-slow':
-        this.restartIdleTime();
+        this.idle.noteProgress(Number(parked.id));
         return true;
       case 'needs-row':
         // If the origin was removed, no node can get the row any more, and the removal waits for this change.
@@ -370,7 +381,10 @@ class ParkedDrain {
           this.willAct = true;
         } else {
           const message = await this.noteIfClash(flow, parked, obstacle);
-          if (await this.isOverdue(flow, parked)) return this.deadLetter(parked, { ...obstacle, message });
+          if (await this.isOverdue(flow, parked)) {
+            if (this.overdueBefore.has(parked.id)) return this.deadLetter(parked, { ...obstacle, message });
+            this.overdue.add(parked.id);
+          }
         }
         this.waits = true;
         return true;
@@ -389,7 +403,7 @@ class ParkedDrain {
     parked: ParkedChange,
     { sqlstate, message }: Obstacle,
   ): Promise<string> {
-    if (!isCondition(sqlstate, 'unique_violation') || this.idleSinceMs === Infinity) return message;
+    if (!isCondition(sqlstate, 'unique_violation') || this.idle.isLagging) return message;
     if (!(await this.hasEarlierChanges(flow, parked))) return message;
     const other = await findBlockingRow(this.session!, parked.change);
     if (other === null) return message;

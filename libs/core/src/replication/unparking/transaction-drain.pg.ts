@@ -7,7 +7,7 @@
  */
 import type { DataChange } from '../../model/changes/change.ts';
 import { countRowByRow, type RowByRowReason } from '../../platform/observability/row-by-row.ts';
-import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { applyInParts, applyTogether, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
 import {
   applyRowByRow,
@@ -47,7 +47,7 @@ export interface TransactionDrainOptions extends ParkedDrainOptions {
   /** How long a transaction stays whole if a constraint refuses it, or no node has one of its rows. */
   readonly wholeMs: number;
   /** Called when a transaction that will be applied later is still parked. Loose changes may wait for its rows. */
-  readonly onPending: () => void;
+  readonly onPending: (transaction: ParkedTransaction) => void;
 }
 
 interface Round {
@@ -79,7 +79,7 @@ export class TransactionDrain {
 
   /** Returns true if more transactions are ready to be tried. */
   async round(round: Round): Promise<boolean> {
-    const { origin, roundMs, onPending } = this.#options;
+    const { origin, roundMs } = this.#options;
     const { beganMs, failedMs } = this.#pass;
     // A long pass restarts from time to time, because the transactions that failed may succeed now. Retrying them takes
     // at most half of the time.
@@ -93,7 +93,6 @@ export class TransactionDrain {
       }
       await this.#tryPage(round, page);
     }
-    onPending();
     return true;
   }
 
@@ -157,7 +156,7 @@ export class TransactionDrain {
       return this.#divide(round, transaction, 'refused');
     if (obstacle.kind === 'operator') return this.#recoverOrPause(round, transaction, obstacle, waits);
     if (obstacle.kind === 'needs-row') return this.#applyFetched(round, transaction, obstacle.needed);
-    this.#options.onPending();
+    this.#options.onPending(transaction);
     return false;
   }
 
@@ -173,7 +172,7 @@ export class TransactionDrain {
   ): Promise<boolean> {
     const { applier, wholeMs, onPending } = this.#options;
     const lost = transaction.rows.filter((row) => applier.isAbsent(row, wholeMs));
-    onPending();
+    onPending(transaction);
     if (lost.length === 0 && !transaction.rows.some((row) => applier.isFetched(row))) return false;
     const lacking = new Set<DataChange>(needed.map(({ change }) => change));
     const others = transaction.rows.filter(({ change }) => !lacking.has(change));
@@ -194,7 +193,7 @@ export class TransactionDrain {
       if (refused.length === 1 || !(await this.#tryWithThoseBehind(round, [transaction])))
         left.push(transaction);
     for (const transaction of left)
-      if (wallClockMs() - transaction.rows[0]!.parkedAt.getTime() >= this.#options.wholeMs)
+      if (monotonicMs() - transaction.rows[0]!.parkedAtMs >= this.#options.wholeMs)
         await this.#divide(round, transaction, 'constraint');
   }
 

@@ -41,6 +41,11 @@ export interface PassOptions {
   readonly signal: AbortSignal;
   /** How long to wait for changes that are still being replicated. After that, a key counts as `inFlight`. */
   readonly catchUpMs?: number;
+  /**
+   * How often a key that keeps changing is checked. One check shows that each node has all earlier writes of the key.
+   * Further checks only try to find the nodes equal, and each of them waits for replication.
+   */
+  readonly checksMax?: number;
   readonly pageKeys?: number;
   /** The name of a node that is compared even for shards in which its role is still `joining`. */
   readonly joining?: string;
@@ -61,8 +66,7 @@ interface Confirmed extends FoundDifference {
 const lacksOnly = ({ lacking }: Confirmed, origins: ReadonlySet<number>): boolean =>
   lacking.length > 0 && lacking.every((origin) => origins.has(origin));
 
-/** The maximum number of checks for a key that keeps changing. */
-const roundsMax = 4;
+const checksMaxDefault = 4;
 const catchUpMsDefault = 30_000;
 /** The wait for replication is cut to this time after a node was found to lag in this pass. */
 const laggingMs = 2000;
@@ -400,7 +404,8 @@ export class CollectionPass implements AsyncDisposable {
     const found: Confirmed[] = [];
     let then = differingOf(keys, await readViews(holders, keys));
     let isCaughtUp = true;
-    for (let round = 0; round < roundsMax && then.length > 0 && isCaughtUp; round += 1) {
+    const { checksMax = checksMaxDefault } = this.#options;
+    for (let round = 0; round < checksMax && then.length > 0 && isCaughtUp; round += 1) {
       isCaughtUp = await this.#caughtUp(then.map(({ key }) => keyText(key)));
       const now = await readViews(
         holders,

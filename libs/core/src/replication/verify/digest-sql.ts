@@ -77,7 +77,9 @@ function linesSql(table: TargetTable, deep: boolean): string {
     : `select ${columns}, null::bigint as row_hash from ${versionTable(table)} v`;
 }
 
-const loserHash = hash(`concat_ws('|', c.key, c.loser_origin, c.loser_counter)`);
+/** The loser of the record `c` as a text without spaces: its dot, and its lost columns if the others were merged. */
+const loserText = `concat(c.loser_origin, '.', c.loser_counter, replace(c.loser_crdt #>> '{columns,lost}', ' ', ''))`;
+const loserHash = hash(`concat_ws('|', c.id, ${loserText})`);
 /** $2: shards. Returns the digests of all buckets that are not empty. */
 export const digestsSql = (table: TargetTable, deep: boolean): string =>
   `select l.shard, l.bucket, count(l.key)::int as keys, bit_xor(l.line)::text as digest from (
@@ -176,7 +178,7 @@ export function viewsSql(table: TargetTable, deep: boolean): string {
       ${purged(table)} as purged,
       case when v.shard is null then null else ${versionHash(table)} end::text as version_hash,
       t.tableoid is not null as present, ${deep ? rowHash(table) : 'null'}::text as row_hash,
-      (select string_agg(c.loser_origin || '.' || c.loser_counter, ' ' order by c.loser_origin, c.loser_counter)
+      (select string_agg(${loserText}, ' ' order by c.loser_origin, c.loser_counter, c.id)
       from ${openRecords(table)} and c.key = ${text}) as losers
     from unnest(${keyArrays(table, 2)}) with ordinality u(${names(table)}, place)
     left join ${versionTable(table)} v on ${hasGivenKeySql(inVersions(table), 'v')}

@@ -52,14 +52,15 @@ const isCheckedSql = `c.name is not null and f.convalidated
 
 /**
  * The foreign keys that are due for a check. None is checked while parent rows may still be copied, or are held back by
- * a pause, a parked change or a clash.
+ * a pause, a clash, or a change that was already parked at the last check. Later parked changes do not count, because a
+ * table with hot rows may always have some.
  */
 const dueFrom = `${foreignKeysFrom}
   left join pgquorum.reference_check k on k.collection = c.name and k.foreign_key = f.conname
   where ${isCheckedSql} and k.writes is distinct from ${writes} + case when k.orphans > 0 then ${cures} else 0 end
     and not exists (select from pgquorum.resync)
     and not exists (select from pgquorum.pause u where u.collection = p.name)
-    and not exists (select from pgquorum.parked w where w.collection = p.name)
+    and not exists (select from pgquorum.parked w where w.collection = p.name and w.id <= k.last_parked)
     and not exists (select from pgquorum.clash x where x.collection = p.name)`;
 
 const isObsoleteSql = `not exists (select from ${foreignKeysFrom}
@@ -135,11 +136,13 @@ async function check(client: pg.ClientBase, due: Due): Promise<number> {
   const isSure = lasts || count === '0';
   const seen = BigInt(due.writes) + (lasts ? BigInt(due.cures) : 0n);
   await client.query(
-    `insert into pgquorum.reference_check as k (collection, foreign_key, parent, writes, missing, orphans, since)
-     select c.name, $2, $3, $4, $5, $6::bigint, case when $6::bigint > 0 then clock_timestamp() end
+    `insert into pgquorum.reference_check as k
+       (collection, foreign_key, parent, writes, missing, orphans, since, last_parked)
+     select c.name, $2, $3, $4, $5, $6::bigint, case when $6::bigint > 0 then clock_timestamp() end,
+       (select coalesce(max(w.id), 0) from pgquorum.parked w)
      from pgquorum.collection c where c.name = $1
      on conflict (collection, foreign_key) do update set parent = excluded.parent, writes = excluded.writes,
-       missing = excluded.missing, orphans = excluded.orphans,
+       missing = excluded.missing, orphans = excluded.orphans, last_parked = excluded.last_parked,
        since = case when excluded.orphans > 0 then coalesce(k.since, excluded.since) end`,
     [due.collection, due.name, due.parent, isSure ? String(seen) : null, missing, lasts ? count : 0],
   );

@@ -12,7 +12,7 @@ export interface ReportedView {
   readonly version: string | null;
   readonly deleted: boolean;
   readonly row: boolean;
-  /** Dots of open losers. */
+  /** Dots of open losers, each followed by its list of lost columns if it has one. */
   readonly openConflicts: readonly string[];
   /** A hash of the row, which shows whether rows differ. Only in deep verifications. */
   readonly rowDigest?: string;

@@ -2,7 +2,7 @@
  * Creates, changes and drops collections. A change is first made in one open transaction on each node that can be
  * reached. If a node refuses it, nothing has happened. Otherwise the change is proposed to the cluster, and the
  * transactions commit when it is decided. A node that is down, cannot write, has its table locked, or loses its commit
- * catches up by itself (schema/reconcile-node.pg.ts).
+ * catches up by itself (schema/reconcile-node.pg.ts). Some changes need all nodes instead (all-nodes.ts).
  *
  * All nodes work at once. On open connections, a creation takes one round trip for the locks and the state, one for the
  * statements, and one for the commit, plus the round trips of the decision. For distant nodes, a gateway lends the
@@ -59,6 +59,7 @@ import { cannotWrite, readUnwritable } from '../../postgres/unwritable.pg.ts';
 import { answerTimeoutMs, spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { checkMerged } from '../tables/merged-columns.pg.ts';
 import { checkEmbedder } from '../tables/embedder.pg.ts';
+import { embedderNeedsAll, startedEmbedders, whyAllNodes, withPending } from './all-nodes.ts';
 
 export interface CollectionRequest {
   readonly nodes: readonly NodeAddress[];
@@ -112,12 +113,52 @@ export interface ChangeOptions extends ChangingOptions {
 }
 
 /** Changes the definition of a collection. On each node, definition and triggers change in one transaction. */
-export function changeCollection(options: ChangeOptions): Promise<void> {
-  return changing(options, async (change) => {
+export async function changeCollection(options: ChangeOptions): Promise<void> {
+  const outcome = await changeDefinition(options);
+  switch (outcome.kind) {
+    case 'done':
+      return;
+    case 'embedder-pending':
+      return confirmEmbedders(options);
+    case 'needs-all':
+      return changeCollection({ ...options, needsAll: outcome.reason }).catch((cause: unknown) => {
+        if (!isKind(cause, 'lock-timeout')) throw cause;
+        const detail = `a transaction keeps ${options.name} locked on a node; ${outcome.reason}`;
+        throw new PgquorumError('table_busy', detail, { cause });
+      });
+  }
+}
+
+/** Lets the pending embedders of a collection start. Needs all nodes. */
+export async function confirmEmbedders(request: CollectionRequest): Promise<void> {
+  const isConfirmed = await changing({ ...request, needsAll: embedderNeedsAll }, async (change) => {
+    const definition = withPending(change.live.definition, () => false);
+    if (sameDefinition(change.live.definition, definition)) return true;
+    // A node that is behind must commit its trigger before the decision, because it may lose this commit too.
+    if (change.hasLateNode) return change.catchUp().then(() => false);
+    await change.make({ kind: 'change-collection', definition });
+    return true;
+  });
+  if (!isConfirmed) await confirmEmbedders(request);
+}
+
+type ChangeOutcome =
+  { readonly kind: 'done' | 'embedder-pending' } | { readonly kind: 'needs-all'; readonly reason: string };
+
+function changeDefinition(options: ChangeOptions): Promise<ChangeOutcome> {
+  return changing<ChangeOutcome>(options, async (change) => {
     const before = change.live.definition;
-    const definition = options.change(before);
+    const wanted = options.change(before);
+    const reason = whyAllNodes(before, wanted);
+    if (reason !== null && options.needsAll === undefined) {
+      change.discard();
+      return { kind: 'needs-all', reason };
+    }
+    const started = startedEmbedders(before, wanted);
+    const definition = withPending(wanted, (embedder) => embedder.isPending ?? started.includes(embedder));
+    const kind = started.length > 0 ? 'embedder-pending' : 'done';
     await change.catchUp();
-    if (sameDefinition(before, definition)) return;
+    if (sameDefinition(before, definition)) return { kind };
     await change.onEach(async ({ client }) => {
       if (definition.writes === 'leased' && definition.attached !== undefined)
         await refuseLeasedPartitions(client, options.name);
@@ -128,6 +169,7 @@ export function changeCollection(options: ChangeOptions): Promise<void> {
     const getsMap = before.replicationFactor === undefined && definition.replicationFactor !== undefined;
     const replicas = getsMap && { replicas: options.order?.(definition) ?? [] };
     await change.make({ kind: 'change-collection', definition, ...replicas });
+    return { kind };
   });
 }
 
@@ -190,7 +232,8 @@ export async function changing<T>(
       const closing = store.release();
       const [committed] = await awaitAll([change.commit(), closing]);
       for (const session of committed) sessions.giveBack(session);
-      onCommitted?.({ revision: change.decided.revision, nodes: committed.map((session) => session.name) });
+      if (change.open.length > 0)
+        onCommitted?.({ revision: change.decided.revision, nodes: committed.map((session) => session.name) });
       isCommitted = change.open.length > 0;
       return result;
     } catch (cause) {
@@ -381,6 +424,13 @@ export class OpenChange {
     const state = this.#states.get(session);
     this.#states.delete(session);
     return state ?? readState(session.client, this.#options.name);
+  }
+
+  /** Whether a node had missed an earlier decision when this change began. */
+  get hasLateNode(): boolean {
+    return this.open.some(
+      (session) => this.#locked.get(session)!.state.done.revision < this.decided.revision,
+    );
   }
 
   /** Brings nodes up to date that have missed earlier decisions. A node on which that fails takes no further part. */

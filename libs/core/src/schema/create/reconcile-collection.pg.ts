@@ -201,10 +201,11 @@ async function hasItsTable(client: pg.Client, name: string): Promise<boolean> {
   return rowCount === 1;
 }
 
-async function redefine(
+/** Gives the collection another definition on this node. Does not mark a revision as reconciled. */
+export async function redefine(
   client: pg.Client,
   here: CollectionRow,
-  { definition, map }: LiveCollection,
+  { definition, map }: Pick<LiveCollection, 'definition' | 'map'>,
   { node, state: { hasItsTable: isOurs, role } }: { readonly node: string; readonly state: CollectionState },
 ): Promise<void> {
   const table = { ...here.table, embedded: undefined, ...definedInTable(definition) };

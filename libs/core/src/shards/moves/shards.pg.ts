@@ -1,20 +1,29 @@
 /** Implements the interfaces of port.ts for Postgres. */
+import { copyReservations } from '../../changelog/index.pg.ts';
 import { newestTopology, TopologyStore } from '../../cluster/control/index.pg.ts';
 import { PostgresCluster, PostgresEdges } from '../../cluster/edges/cluster.pg.ts';
 import { entryOf, shardMaps } from '../../cluster/topology/index.ts';
 import { settleIfInDoubt, whileClosed, type Seal } from '../../cluster/transactions/index.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
+import { shardOfKeySql } from '../../collections/key-sql.ts';
 import { lockEntry } from '../../collections/shard-map.pg.ts';
 import { keyText } from '../../model/changes/change.ts';
 import type { ShardEntry, ShardMap } from '../../model/shards/entry.ts';
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import type { Session } from '../../postgres/sessions.pg.ts';
+import { quoteText } from '../../postgres/identifier.ts';
+import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
-import { CollectionPass, NodeCopy, recordMissed, shardsToClean } from '../../replication/index.pg.ts';
+import {
+  CollectionPass,
+  copySetAside,
+  NodeCopy,
+  recordMissed,
+  shardsToClean,
+} from '../../replication/index.pg.ts';
 import { emptyReport } from '../../replication/index.ts';
 import type { ShardCluster, ShardCopier, ShardPlace, ShardReplica, ShardState } from './port.ts';
 import type { Logger } from 'pino';
@@ -168,13 +177,38 @@ export function shardCopier(settings: CopierSettings): ShardCopier {
           repair: { kind: 'merge' },
           joining: target,
           catchUpMs: inFlightMs,
+          checksMax: 1,
         },
         report,
       );
-      const compared = pass.nodes.some(({ name }) => name === target)
-        ? pass.nodes.filter((node) => node.name !== target && node.holds(shard)).length
-        : 0;
-      if (compared * 2 >= sources.length) await pass.compare([shard]);
+      const holders = pass.nodes.some(({ name }) => name === target)
+        ? pass.nodes.filter((node) => node.name !== target && node.holds(shard))
+        : [];
+      const compared = holders.length;
+      if (compared * 2 >= sources.length) {
+        await using sessions = new Sessions(nodes, {
+          application: 'pgquorum shards',
+          answerWithinMs: 60_000,
+        });
+        for (const { name, table } of holders) {
+          const inShard = `r.collection = ${quoteText(collection)} and ${shardOfKeySql('r.key', table)} = ${shard}`;
+          await copyReservations(
+            await sessions.on(name),
+            await sessions.on(target),
+            settings.signal,
+            inShard,
+          );
+        }
+        const reached = pass.nodes.map(({ node }) => node);
+        await copySetAside({
+          ...settings,
+          sources: reached,
+          targets: [nodeOf(target)],
+          except: reached.map(({ number }) => number),
+          only: { collection, shard },
+        });
+        await pass.compare([shard]);
+      }
       // Keys that are written all the time were merged in their current state. Their later changes arrive through the
       // change logs.
       return { compared, isEqual: report.differences === report.byOutcome.repaired };

@@ -143,11 +143,18 @@ const body = (happened: string, further = ''): string =>
 const emitSql = (happened: string, from: string, further = ''): string =>
   `insert into pgquorum.event (type, body) select 'dead-letter', ${body(happened, further)} from ${from} d`;
 
-/** A change that is delivered again does not create a second dead letter. */
-export const insertDeadLetterSql = `with d as (
+/**
+ * A change that is delivered again does not create a second dead letter. If the change was parked, $13 is its id there,
+ * and the letter takes over its whole state.
+ */
+export const insertDeadLetterSql = `with kept as (
+    select p.whole_state from pgquorum.parked p where p.id = $13::bigint and p.whole_state is not null
+  ), d as (
     insert into pgquorum.dead_letter
-    (origin, log, position, collection, key, sqlstate, message, payload, change, code, commit_time)
-    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, to_timestamp($11::float8 / 1000))
+    (origin, log, position, collection, key, sqlstate, message, payload, change, code, commit_time, lacks_row,
+      whole_state)
+    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, to_timestamp($11::float8 / 1000),
+      $12::boolean and not exists (select from kept), (select whole_state from kept))
     on conflict (origin, change, sha256(payload)) do nothing returning id, origin, collection, key, sqlstate)
   ${emitSql('buried', 'd')}`;
 

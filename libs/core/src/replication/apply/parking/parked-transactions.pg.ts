@@ -14,7 +14,14 @@ import type { Commit } from '../../../changelog/index.ts';
 import { keyText } from '../../../model/changes/change.ts';
 import { int8Array, textArray } from '../../../postgres/binary-array.ts';
 import type { ApplySession } from '../target/session.pg.ts';
-import { decodeParked, park, type ParkedChange, type ParkedRow, type ParkedLimit } from './parking.pg.ts';
+import {
+  decodeParked,
+  park,
+  parkedAgeSql,
+  type ParkedChange,
+  type ParkedRow,
+  type ParkedLimit,
+} from './parking.pg.ts';
 import { changesOf, collectionsOf, Waits, type Blocker, type Ordered, type Ties } from './waits.ts';
 
 /** `order` is the number of the transaction in pgquorum.parked. */
@@ -185,7 +192,7 @@ export async function countMoving(session: ApplySession, origin: number, limit: 
 }
 
 const pageSql = (condition: string): string => `${queuedSql(condition)}
-  select p.id::text, p.transaction::float8, encode(p.payload, 'base64') as payload, p.at
+  select p.id::text, p.transaction::float8, encode(p.payload, 'base64') as payload, ${parkedAgeSql('p')}
   from pgquorum.parked p where p.transaction = any(array(select distinct q.transaction from (
     select transaction, sum(bytes) over (order by transaction rows unbounded preceding) - bytes as before from queued) q
     where q.before < $4))
@@ -252,7 +259,7 @@ export async function readFirstOf(
 ): Promise<ParkedChange[]> {
   const { rows } = await session.run<ParkedRow>(
     'parked first',
-    `select p.id::text, encode(p.payload, 'base64') as payload, p.at from (
+    `select p.id::text, encode(p.payload, 'base64') as payload, ${parkedAgeSql('p')} from (
        select *, sum(length(payload)) over (order by transaction, id) - length(payload) as before from (
          select * from pgquorum.parked where (collection, origin, transaction) > ($1, $2, 0)
          order by collection, origin, transaction, id limit $3) page where (collection, origin) = ($1, $2)) p

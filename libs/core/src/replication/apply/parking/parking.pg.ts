@@ -8,8 +8,10 @@
  */
 import type pg from 'pg';
 import { keyText, type DataChange, type GapChange, type KeyTexts } from '../../../model/changes/change.ts';
+import { lacksRow } from '../../../model/changes/delta.ts';
 import { changeCodec, eventId } from '../../../changelog/encoding/codec.ts';
 import type { Commit } from '../../../changelog/index.ts';
+import { monotonicMs } from '../../../platform/runtime.ts';
 import { insertDeadLetterSql } from './dead-letter.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { arrayOf, int2Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
@@ -24,14 +26,20 @@ export interface ParkedChange {
   readonly id: string;
   readonly change: DataChange;
   readonly commit: Commit;
-  readonly parkedAt: Date;
+  /** A value of `monotonicMs`. */
+  readonly parkedAtMs: number;
 }
 
 const byteaOid = 17;
 
 /** The payload is protobuf, the same bytes that a Kafka consumer receives. */
-const encode = (item: ApplyItem | UnsentKey): Buffer =>
+export const payloadOf = (item: ApplyItem | UnsentKey): Buffer =>
   changeCodec().encode(item.change, item.commit, String(item.commit.origin)).value;
+
+export const payloadArray = (items: readonly ApplyItem[]): Buffer => arrayOf(byteaOid, items.map(payloadOf));
+
+const lacksValues = ({ change }: ApplyItem | UnsentKey): boolean =>
+  change.kind === 'gap' || (change.kind === 'write' && lacksRow(change));
 
 /**
  * Parks changes under `origin`, the node number of the edge's origin. Their `commit.origin` may differ: a Kafka topic
@@ -44,18 +52,22 @@ export async function park(
 ): Promise<void> {
   await session.run(
     'park',
-    `insert into pgquorum.parked (origin, collection, key, payload, transaction, behind, commit_time)
-      select u.origin, u.collection, u.key, u.payload, u.transaction, u.behind, to_timestamp(nullif(u.ms, 0) / 1000.0)
-      from unnest($1::smallint[], $2::text[], $3::text[], $4::bytea[], $5::bigint[], $6::bigint[], $7::bigint[])
-      u(origin, collection, key, payload, transaction, behind, ms)`,
+    `insert into pgquorum.parked
+      (origin, collection, key, payload, transaction, behind, commit_time, position, lacks_row)
+      select u.origin, u.collection, u.key, u.payload, u.transaction, u.behind, to_timestamp(nullif(u.ms, 0) / 1000.0),
+        nullif(u.lsn, 0), u.lacks_row
+      from unnest($1::smallint[], $2::text[], $3::text[], $4::bytea[], $5::bigint[], $6::bigint[], $7::bigint[],
+        $8::bigint[], $9::boolean[]) u(origin, collection, key, payload, transaction, behind, ms, lsn, lacks_row)`,
     [
       int2Array(items.map(() => origin)),
       textArray(items.map((item) => item.change.collection)),
       textArray(items.map((item) => keyText(item.change.key))),
-      arrayOf(byteaOid, items.map(encode)),
+      payloadArray(items),
       int8Array(items.map((item) => item.transaction ?? 0)),
       int8Array(items.map((item) => item.behind ?? 0)),
       int8Array(items.map(({ commit }) => (commit.commitLsn === 0n ? 0 : Math.floor(commit.commitTimeMs)))),
+      int8Array(items.map(({ commit }) => commit.commitLsn)),
+      items.map(lacksValues),
     ],
   );
 }
@@ -106,7 +118,7 @@ export interface UnsentKey {
 export async function storeDeadLetter(
   session: ApplySession,
   log: string,
-  item: ApplyItem | UnsentKey,
+  item: ApplyItem | ParkedChange | UnsentKey,
   reason: PauseReason,
 ): Promise<void> {
   const { change, commit } = item;
@@ -119,10 +131,12 @@ export async function storeDeadLetter(
     key,
     reason.sqlstate,
     reason.message,
-    encode(item),
+    payloadOf(item),
     'key' in item ? `${eventId(change, commit)}.${key}` : eventId(change, commit),
     reason.code,
     commit.commitTimeMs,
+    lacksValues(item),
+    'id' in item ? item.id : null,
   ]);
 }
 
@@ -145,6 +159,8 @@ export interface Flow {
   readonly ended: boolean;
   /** Whether some of the changes are parked with their transactions. */
   readonly hasTransactions: boolean;
+  /** The id of the oldest change that is parked without its transaction. `readFlows` sorts by it. */
+  readonly firstLoose: number | null;
   /**
    * The id of the newest change that is parked without its transaction. A round of retries stops at this id; otherwise
    * newly parked changes might keep the round from ever ending.
@@ -174,8 +190,8 @@ const flowsSql = `with recursive parked as (
     coalesce((select (p.collection, p.origin) = (f.collection, f.origin) from pgquorum.parked p
       where (p.collection, p.origin, p.transaction) > (f.collection, f.origin, 0)
       order by p.collection, p.origin, p.transaction limit 1), false) as "hasTransactions",
-    coalesce(${looseIdSql('<=', 'desc')}, 0)::text as "upTo"
-  from flow f order by ${looseIdSql('>=', 'asc')}`;
+    coalesce(${looseIdSql('<=', 'desc')}, 0)::text as "upTo", ${looseIdSql('>=', 'asc')}::float8 as "firstLoose"
+  from flow f order by "firstLoose"`;
 
 export const readFlows = async (session: ApplySession): Promise<Flow[]> =>
   (await session.run<Flow & pg.QueryResultRow>('flows', flowsSql, [])).rows;
@@ -204,7 +220,7 @@ export async function readParked(
   limit: ParkedLimit,
 ): Promise<ParkedChange[]> {
   const rows = await session.client.query<ParkedRow>(
-    `select p.id::text, encode(p.payload, 'base64') as payload, p.at
+    `select p.id::text, encode(p.payload, 'base64') as payload, ${parkedAgeSql('p')}
      from (select *, sum(length(payload)) over (order by id) - length(payload) as before from
        (select * from pgquorum.parked where collection = $1 and origin = $2 and transaction = 0 and id > $3
        and id <= $4 order by id limit $5) page) p
@@ -214,15 +230,52 @@ export async function readParked(
   return rows.rows.map(decodeParked);
 }
 
-/** A row of pgquorum.parked, with the payload in base64. */
-export type ParkedRow = { readonly id: string; readonly payload: string; readonly at: Date };
+/** The tables in which changes are set aside, in the order in which a change may pass through them. */
+export const setAsideTables = ['parked', 'dead_letter'] as const;
+export type SetAsideTable = (typeof setAsideTables)[number];
 
-export function decodeParked({ id, payload, at }: ParkedRow): ParkedChange {
+interface SetAsidePage {
+  readonly table: SetAsideTable;
+  readonly after: string;
+  /** An SQL condition on the row `w`, with `values` as its parameters. */
+  readonly where: string;
+  readonly values?: readonly unknown[];
+}
+
+/** Reads a page in the order of the ids. If a change has a stored whole state, that state is returned in its place. */
+export async function readSetAside(
+  client: pg.Client,
+  { table, after, where, values = [] }: SetAsidePage,
+): Promise<ParkedChange[]> {
+  const { rows } = await client.query<ParkedRow>(
+    `select p.id::text, encode(p.payload, 'base64') as payload, ${parkedAgeSql('p')}
+     from (select *, sum(length(payload)) over (order by id) - length(payload) as before from
+       (select w.id, coalesce(w.whole_state, w.payload) as payload, w.at from pgquorum.${table} w
+        where w.id > $${values.length + 1} and ${where} order by w.id limit ${parkedLimit.changes}) page) p
+     where p.before < ${parkedLimit.bytes} order by p.id`,
+    [...values, after],
+  );
+  return rows.map(decodeParked);
+}
+
+/** A row of pgquorum.parked, with the payload in base64. */
+export type ParkedRow = { readonly id: string; readonly payload: string; readonly ageMs: number };
+
+/** SQL: the column `ageMs` of a `ParkedRow`. The node computes it, because its clock has dated the row. */
+export const parkedAgeSql = (alias: string): string =>
+  `abs(date_part('epoch', statement_timestamp() - ${alias}.at)) * 1000 as "ageMs"`;
+
+export function decodeParked({ id, payload, ageMs }: ParkedRow): ParkedChange {
   const { change, origin, commitTimeMs, commitLsn } = changeCodec().decode(
     Buffer.from(payload, 'base64'),
     'application/protobuf',
   );
-  return { id, change: change as DataChange, commit: { origin, commitTimeMs, commitLsn }, parkedAt: at };
+  return {
+    id,
+    change: change as DataChange,
+    commit: { origin, commitTimeMs, commitLsn },
+    parkedAtMs: monotonicMs() - ageMs,
+  };
 }
 
 export const removeParked = (session: ApplySession, ids: readonly string[]): Promise<unknown> =>

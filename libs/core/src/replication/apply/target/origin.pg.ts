@@ -7,12 +7,14 @@
  * sessions at one time.
  */
 import type pg from 'pg';
+import { originPrefix } from '../../../model/names.ts';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
 import { clearTimer, setTimer } from '../../../platform/runtime.ts';
 import { briefOriginsMax } from '../../../postgres/connection-shares.ts';
 import { destroySocket } from '../../../postgres/driver/fields.pg.ts';
 import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../../postgres/identifier.ts';
+import { mayRun, originTrials } from '../../../postgres/rights.pg.ts';
 import { answerTimeoutMs } from '../../../postgres/timeouts.ts';
 
 const originsMax = 1000;
@@ -33,6 +35,7 @@ interface Origins {
 
 function takeSql({ prefix, count }: Origins): string {
   const block = `declare origin text; begin
+    perform set_config('pgquorum.tagged', 'off', true);
     for place in 1..${count} loop
       origin := ${quoteText(prefix)} || place;
       begin
@@ -124,4 +127,26 @@ export class ReplicationOrigin {
     if (wasLifted && !this.#isSet && this.#origins !== null)
       await this.take(this.#origins.prefix, this.#origins.count);
   }
+}
+
+/** Runs statements of a transaction so that the slots of the node skip them. After a failure, close the session. */
+export type Tagging = (work: () => Promise<unknown>) => Promise<void>;
+
+/**
+ * For large loads into tables that are not published yet. Without a tag, each slot would decode the rows and keep a
+ * copy of them on disk until the commit. Call this before the transaction, because it may have to create the origin.
+ */
+export async function prepareTagging(client: pg.Client, node: NodeAddress): Promise<Tagging> {
+  const origin = new ReplicationOrigin(client, node);
+  if (await mayRun(client, ...Object.values(originTrials))) {
+    const { rows } = await client.query<{ cluster: string }>('select cluster from pgquorum.node');
+    // Only the first: if the transaction created another origin, sessions that want it would wait for the commit.
+    await origin.take(`${originPrefix(rows[0]!.cluster, node.name)}brief/`, 1);
+    await origin.lift();
+  }
+  return async (work) => {
+    await origin.restore();
+    await work();
+    await origin.lift();
+  };
 }

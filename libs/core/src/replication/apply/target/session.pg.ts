@@ -18,6 +18,7 @@ import { originPrefix } from '../../../model/names.ts';
 import { ReplicationOrigin } from './origin.pg.ts';
 import { KnownRoles } from './shard-roles.ts';
 import { TargetCatalog } from './target.pg.ts';
+import { confirmedSql } from '../../../changelog/index.pg.ts';
 
 export interface SessionOptions {
   readonly node: NodeAddress;
@@ -51,6 +52,7 @@ const answerSlackMs = 5000;
 const sessionMsMax = 1_800_000;
 
 interface NodeFacts {
+  readonly isConfirmed: boolean;
   readonly cluster: string;
   readonly name: string;
   readonly number: number;
@@ -67,6 +69,8 @@ export class ApplySession {
   /** The process id of the session on the server. */
   readonly pid: number;
   readonly statementMsMax: number;
+  /** Whether the start of the server is known to be confirmed (unconfirmed.pg.ts). */
+  isConfirmed: boolean;
   readonly roles = new KnownRoles();
   private readonly sendBuffer = new SendBuffer();
   /** Null if the role may not use replication origins. */
@@ -75,7 +79,7 @@ export class ApplySession {
 
   private constructor(
     client: pg.Client,
-    facts: Pick<ApplySession, 'replicaRole' | 'localNumber' | 'pid' | 'statementMsMax'> & {
+    facts: Pick<ApplySession, 'replicaRole' | 'localNumber' | 'pid' | 'statementMsMax' | 'isConfirmed'> & {
       readonly replicationOrigin: ReplicationOrigin | null;
       readonly originPrefix: string;
     },
@@ -85,6 +89,7 @@ export class ApplySession {
     this.replicaRole = facts.replicaRole;
     this.localNumber = facts.localNumber;
     this.pid = facts.pid;
+    this.isConfirmed = facts.isConfirmed;
     this.statementMsMax = facts.statementMsMax;
     this.replicationOrigin = facts.replicationOrigin;
     this.originPrefix = facts.originPrefix;
@@ -125,8 +130,8 @@ export class ApplySession {
           (idleMsMax === undefined ? '' : `; set idle_in_transaction_session_timeout = ${idleMsMax}`),
       );
       const facts = await client.query<NodeFacts>(
-        `select n.cluster, n.name, n.number, pg_backend_pid() as pid, pg_postmaster_start_time()::text as started
-          from pgquorum.node n`,
+        `select n.cluster, n.name, n.number, pg_backend_pid() as pid, pg_postmaster_start_time()::text as started,
+          ${confirmedSql} as "isConfirmed" from pgquorum.node n`,
       );
       if (options.started !== undefined && options.started !== facts.rows[0]!.started)
         throw new PgquorumError(
@@ -147,6 +152,7 @@ export class ApplySession {
         originPrefix: originPrefix(facts.rows[0]!.cluster, facts.rows[0]!.name),
         localNumber: facts.rows[0]!.number,
         pid: facts.rows[0]!.pid,
+        isConfirmed: facts.rows[0]!.isConfirmed,
         statementMsMax,
       });
     } catch (cause) {

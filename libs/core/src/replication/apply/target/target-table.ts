@@ -141,3 +141,12 @@ export function checkMissing(table: TargetTable, present: readonly TargetColumn[
           `${missing.why}`,
       );
 }
+
+/** Describes a row that has these columns of the table. */
+export const imageWith = (
+  { collection, key }: TargetTable,
+  columns: readonly TargetColumn[],
+): TableImage => ({
+  collection,
+  columns: columns.map(({ name, type }) => ({ name, type, isKey: key.some((part) => part.name === name) })),
+});

@@ -14,8 +14,9 @@ import {
 } from '../../../model/changes/change.ts';
 import { recordToJson } from '../../../model/changes/conflict-record.ts';
 import { isWholeRow } from '../../../model/changes/delta.ts';
-import { covers } from '../../../model/clocks/clock.ts';
+import { covers, type Clock } from '../../../model/clocks/clock.ts';
 import { dotText, sameDot, type Dot } from '../../../model/clocks/dot.ts';
+import { ownColumns } from '../../../model/columns/state.ts';
 import {
   absentState,
   isOperation,
@@ -31,10 +32,23 @@ import { quoteText } from '../../../postgres/identifier.ts';
 import { awaitAll } from '../../../postgres/await-all.ts';
 import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { CollectionStatements } from '../target/collection-statements.pg.ts';
-import { AttemptUnfit, RowsNeeded, type ApplyCounts, type NeededRow } from '../target/outcomes.ts';
+import {
+  AttemptUnfit,
+  ConcurrentLocalWrite,
+  RowsNeeded,
+  type ApplyCounts,
+  type NeededRow,
+} from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { checkHeld, checkSkipped } from '../target/shard-roles.ts';
-import { checkMissing, missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
+import {
+  checkMissing,
+  imageWith,
+  missingColumns,
+  withAddedColumns,
+  type TargetColumn,
+  type TargetTable,
+} from '../target/target-table.ts';
 import { matchColumns } from '../target/target.pg.ts';
 import type { WatchedStatement, WrittenKeys } from './caused-changes.ts';
 import { completeRows } from './kept-values.pg.ts';
@@ -42,7 +56,7 @@ import { isKeptApart, mostAdvanced, requestsOf, type KeyWork, type Planned } fro
 import { LocalStates } from './local-states.pg.ts';
 import { LoserRows } from './loser-rows.pg.ts';
 import { planWrites } from './plan-writes.ts';
-import { isNothing, type RowSource } from './plan.ts';
+import { isAlwaysPublished, isNothing, recordedVersions, type RowSource } from './plan.ts';
 import { copyKeysMin, freeAssignments, RowWrites, type RowWriting } from './row-writes.pg.ts';
 import * as sql from './statements.ts';
 import { holdingSql, keyOrderSql } from './statements.ts';
@@ -92,6 +106,8 @@ export class CollectionWork {
   private readonly deltas = new Map<KeyWork, RowDelta>();
   /** Assignments that give rows temporary unique values before the rows are written. Null if that is not needed. */
   private freeing: string | null = null;
+  /** The closed records of `unrecordedTries`. They count as no conflicts, and stay on this node. */
+  private tries: readonly ConflictRecord[] = [];
   private writing: {
     readonly planned: readonly Planned[];
     readonly winners: readonly Planned[];
@@ -144,6 +160,12 @@ export class CollectionWork {
     await this.local.check(this.keys);
     // Do not use `copy` if users' triggers may change the rows: only the other statements check for such changes.
     if (!this.local.userTriggers) this.order = order;
+  }
+
+  /** The clock `seen` of each local and each incoming state. */
+  seenClocks(): Clock[] {
+    const writes = [...this.keys.values()].flatMap((work) => work.writes);
+    return [...this.local.versions.values(), ...writes].map(({ seen, version }) => seen ?? version.clock);
   }
 
   /** Skips changes that were written to a dropped collection of the same name. */
@@ -237,7 +259,9 @@ export class CollectionWork {
     const { session, table } = this.statements;
     if (this.writes === 'replace' && this.local.acting) this.freeing = await freeAssignments(session, table);
     await this.readReturning(winners);
-    const records = await this.newRecords(planned);
+    const made = await this.newRecords(planned);
+    const records = made.filter(({ kind }) => kind !== 'replaced');
+    this.tries = made.filter(({ kind }) => kind === 'replaced');
     counts.conflicts += records.length;
     counts.found.push(...records);
     this.writing = { planned, winners, records };
@@ -251,14 +275,17 @@ export class CollectionWork {
     planned: readonly Planned[],
     { keeping }: { readonly keeping: boolean },
   ): Promise<void> {
+    const setRow = (work: KeyWork, at: number, row: RowImage): void => {
+      work.writes[at] = { ...work.writes[at]!, row: withAddedColumns(this.statements.table, row) };
+    };
     const partial: { work: KeyWork; key: KeyWork['key']; at: number; row: RowDelta }[] = [];
     for (const { work, plan, rows } of planned) {
       if (work.writes.every(({ delta }) => delta === undefined)) continue;
-      for (const stamped of [plan.winner, ...plan.newLosers.map(({ loser }) => loser)]) {
+      for (const stamped of [plan.winner, ...recordedVersions(plan)]) {
         if (stamped?.row.kind !== 'incoming' || stamped.version.deleted) continue;
         const { at } = stamped.row;
         const row = rows[at]!;
-        if (isWholeRow(row)) work.writes[at] = { ...work.writes[at]!, row };
+        if (isWholeRow(row)) setRow(work, at, row);
         else if (keeping && stamped === plan.winner) this.deltas.set(work, row);
         else partial.push({ work, key: work.key, at, row });
       }
@@ -266,9 +293,20 @@ export class CollectionWork {
     if (partial.length === 0) return;
     const whole = await completeRows(this.statements, partial);
     const left = partial.filter((delta) => !whole.has(delta));
-    if (left.length > 0)
-      throw new RowsNeeded(left.map(({ work, at }) => ({ change: work.writes[at]!, baseUnseen: false })));
-    for (const [{ work, at }, row] of whole) work.writes[at] = { ...work.writes[at]!, row };
+    // No other node has the row of a merge that was just made here, so ask for the rows from which it is made. If these
+    // are whole already, they count towards the size of the batch, and the local values need no limit of their own.
+    const merges = new Set(planned.flatMap(({ work, isOwn }) => (isOwn ? [work.writes.at(-1)] : [])));
+    const needed = new Set(
+      left.flatMap(({ work, at }) =>
+        merges.has(work.writes[at])
+          ? work.writes.slice(0, at).filter(({ row, delta }) => row === null && delta !== undefined)
+          : [work.writes[at]!],
+      ),
+    );
+    if (needed.size > 0) throw new RowsNeeded([...needed].map((change) => ({ change, baseUnseen: false })));
+    const merged = await completeRows(this.statements, left, Number.MAX_SAFE_INTEGER);
+    if (merged.size < left.length) throw new ConcurrentLocalWrite('the row of a merge is gone');
+    for (const [{ work, at }, row] of [...whole, ...merged]) setRow(work, at, row);
   }
 
   private async readReturning(winners: readonly Planned[]): Promise<void> {
@@ -377,17 +415,19 @@ export class CollectionWork {
     if (winners.length > 0) failpoint('apply-rows-written');
     writeVersions(this.statements, planned, sent, { copying: this.order !== null });
     if (planned.length > 0) failpoint('apply-versions-written');
-    // Other nodes must receive the new conflict records of siblings, and of purged rows that have arrived again: see
-    // upsertConflictsSql.
-    if (records.some(({ kind }) => kind === 'returned' || this.statements.table.keepsSiblings))
+    const published = records.filter(isAlwaysPublished);
+    // Other nodes must also receive the new conflict records of siblings: see upsertConflictsSql.
+    if (published.length > 0 || (records.length > 0 && this.statements.table.keepsSiblings))
       sent.push(this.statements.session.publishLaterWrites());
-    const merged = mostAdvanced([...records, ...this.received]);
+    const merged = mostAdvanced([...records, ...this.received, ...this.tries]);
     if (merged.length > 0)
       sent.push(
         this.statements.run('conflicts', sql.upsertConflictsSql(this.statements.table), [
           JSON.stringify(merged.map(recordToJson)),
           uuidArray(records.map(({ id }) => id)),
           uuidArray(this.maybeLost(records)),
+          uuidArray(this.tries.map(({ id }) => id)),
+          uuidArray(published.map(({ id }) => id)),
         ]),
       );
     this.supersede(planned, sent);
@@ -472,7 +512,7 @@ export class CollectionWork {
   }
 
   private async newRecords(planned: readonly Planned[]): Promise<ConflictRecord[]> {
-    const losing = planned.filter(({ plan }) => plan.newLosers.length > 0 || plan.returned.length > 0);
+    const losing = planned.filter(({ plan }) => recordedVersions(plan).length > 0);
     if (losing.length === 0) return [];
     return new LoserRows(this.statements.session, this.statements.table, losing).records();
   }
@@ -605,7 +645,7 @@ class IncompleteRows {
 
   /**
    * Throws `schema_drift` if a winner would overwrite a stored value in a column that it lacks. Call this while the
-   * rows are locked. A row that loses a conflict may be overwritten, because its conflict record keeps the values.
+   * rows are locked. A value that loses a conflict may be overwritten, because the conflict record keeps it.
    */
   async check(winners: readonly Planned[]): Promise<void> {
     if (!this.any) return;
@@ -614,9 +654,13 @@ class IncompleteRows {
       const { row, version } = plan.winner!;
       if (local === undefined || local.version.deleted || version.deleted || row.kind !== 'incoming')
         continue;
-      if (plan.newLosers.some(({ loser }) => sameDot(loser.version.dot, local.version.dot))) continue;
-      const missing = this.#known.get(work.writes[row.at]!.row!.table)!;
-      if (missing.length === 0) continue;
+      const image = work.writes[row.at]!.row!.table;
+      this.note(image); // a merged row may have other columns than the incoming rows
+      const missing = this.#known.get(image)!;
+      const loss = plan.newLosers.find(({ loser }) => sameDot(loser.version.dot, local.version.dot));
+      const isRecorded = ({ name }: TargetColumn): boolean =>
+        loss !== undefined && (ownColumns(loss.loser.version)?.lost?.includes(name) ?? true);
+      if (missing.every(isRecorded)) continue;
       keys.set(missing, [...(keys.get(missing) ?? []), work.key]);
     }
     for (const [missing, group] of keys) await this.#checkKeys(missing, group);
@@ -662,12 +706,5 @@ async function returningRow(
     values: [text],
     rowMode: 'array',
   });
-  const isKey = (name: string): boolean => table.key.some((column) => column.name === name);
-  return {
-    table: {
-      collection: table.collection,
-      columns: columns.map(({ name, type }) => ({ name, type, isKey: isKey(name) })),
-    },
-    values: rows[0]!,
-  };
+  return { table: imageWith(table, columns), values: rows[0]! };
 }

@@ -24,15 +24,16 @@ export function groupByColumns<T>(items: readonly T[], rowOf: (item: T) => RowDe
   ]);
 }
 
-/** Completes the deltas to whole rows. Rows beyond `keptBytesMax` are missing in the result. */
+/** Completes the deltas to whole rows. Rows beyond `bytesMax` are missing in the result. */
 export async function completeRows<T extends { readonly key: KeyTexts; readonly row: RowDelta }>(
   statements: CollectionStatements,
   deltas: readonly T[],
+  bytesMax = keptBytesMax,
 ): Promise<Map<T, RowImage>> {
   const { session, table } = statements;
   const width = table.key.length;
   const whole = new Map<T, RowImage>();
-  let bytesLeft = keptBytesMax;
+  let bytesLeft = bytesMax;
   for (const group of groupByColumns(deltas, ({ row }) => row)) {
     const { table: image, values } = group[0]!.row;
     const kept = matchColumns(table, image).filter((_, at) => values[at] === undefined);

@@ -10,14 +10,15 @@ import {
   type WriteChange,
 } from '../../../model/changes/change.ts';
 import { hlcFromMs } from '../../../model/clocks/hlc.ts';
-import { conflictId, decisionOf } from '../../../model/changes/conflict-record.ts';
+import { conflictId, decisionOf, droppedTryRecord, lossId } from '../../../model/changes/conflict-record.ts';
 import type { Stamped } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../../model/versioning/version.ts';
 import { dotText, sameDot, type Dot, type NodeNumber } from '../../../model/clocks/dot.ts';
 import { arrayOf, textArray } from '../../../postgres/binary-array.ts';
 import { awaitAll } from '../../../postgres/await-all.ts';
-import type { KeyPlan, NewLoser, RowSource } from './plan.ts';
+import type { LocalVersion } from './key-work.ts';
+import { recordedVersions, unrecordedTries, type KeyPlan, type NewLoser, type RowSource } from './plan.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { incomingJsonSql, localJsonSql, rowJsonSql } from './statements.ts';
 import { matchColumns, valuesFor } from '../target/target.pg.ts';
@@ -37,6 +38,7 @@ interface Losing {
     readonly writes: readonly WriteChange[];
   };
   readonly plan: KeyPlan;
+  readonly local: LocalVersion | undefined;
   readonly horizon: PurgeHorizon;
 }
 
@@ -73,6 +75,9 @@ export class LoserRows {
         const row = received !== null ? received.row : this.row(work, stamped, rows);
         records.push(this.returned(losing, stamped, row));
       }
+      for (const stamped of unrecordedTries(plan))
+        if (stamped.row.kind !== 'local' || local.has(keyText(work.key)))
+          records.push(this.droppedTry(losing, stamped, this.row(work, stamped, rows)));
     }
     return records;
   }
@@ -96,7 +101,7 @@ export class LoserRows {
   /** Returns incoming rows as JSON. One statement converts all rows that have the same columns. */
   private async incomingRows(): Promise<Map<RowImage, string>> {
     const images = this.losing.flatMap(({ work, plan }) =>
-      [...plan.newLosers.map(({ loser }) => loser), ...plan.returned].flatMap(({ row }) =>
+      recordedVersions(plan).flatMap(({ row }) =>
         row.kind === 'incoming' ? (work.writes[row.at]!.row ?? []) : [],
       ),
     );
@@ -136,9 +141,7 @@ export class LoserRows {
 
   private async localRows(): Promise<Map<string, string>> {
     const wanted = this.losing.filter(({ plan }) =>
-      plan.newLosers.some(
-        (newLoser) => newLoser.loser.row.kind === 'local' && !newLoser.loser.version.deleted,
-      ),
+      recordedVersions(plan).some(({ row, version }) => row.kind === 'local' && !version.deleted),
     );
     if (wanted.length === 0) return new Map();
     const width = this.table.key.length;
@@ -160,7 +163,7 @@ export class LoserRows {
     const superseded = plan.superseded.some((dot) => sameDot(dot, version.dot));
     const lost = ownColumns(version)?.lost;
     return {
-      id: conflictId(this.table.collection, keyText(work.key), version.dot),
+      id: lossId(this.table.collection, keyText(work.key), version),
       collection: this.table.collection,
       key: work.key,
       shard: work.shard as ShardNumber,
@@ -173,6 +176,15 @@ export class LoserRows {
       stateOrigin: newLoser.winner.dot.origin,
       ...decisionOf(newLoser.winner.dot, lost),
     };
+  }
+
+  private droppedTry(
+    { work, plan, local }: Losing,
+    { version }: Stamped<RowSource>,
+    row: string,
+  ): ConflictRecord {
+    const place = { collection: this.table.collection, key: work.key, shard: work.shard as ShardNumber };
+    return droppedTryRecord(place, { version, row }, (plan.winner ?? local!).version);
   }
 
   /**

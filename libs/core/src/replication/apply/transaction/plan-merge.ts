@@ -10,7 +10,7 @@
 import { numericBytes, numericText } from '../../../changelog/index.ts';
 import type { ColumnImage, RowDelta, TableImage, WriteChange } from '../../../model/changes/change.ts';
 import { covers, type Clock } from '../../../model/clocks/clock.ts';
-import { dotText, sameDot, type Dot, type HlcValue } from '../../../model/clocks/dot.ts';
+import { dotText, sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import { addDecimals } from '../../../model/columns/decimal.ts';
 import {
   asLoser,
@@ -28,6 +28,7 @@ import {
 } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import { compareVersions, type Version } from '../../../model/versioning/version.ts';
+import { PgquorumError } from '../../../platform/errors/error.ts';
 import { sqlState } from '../../../postgres/sqlstate.ts';
 import { planKey, type KeyPlan, type ReceivedState, type RowSource } from './plan.ts';
 import { hlcAfter, isDerived } from '../../../model/versioning/derived.ts';
@@ -65,16 +66,24 @@ export function planMerge(
   received: readonly ReceivedState[],
 ): { readonly plan: KeyPlan; readonly merge?: PendingMerge } {
   const bare = received.map((incoming) => ({ ...incoming, losers: [] }));
-  const found = planKey({ ...state, losers: [] }, bare, requests, horizon);
+  const { tries = [], ...found } = planKey({ ...state, losers: [] }, bare, requests, horizon);
   const byUsers = received
     .map(({ winner }) => winner!.version)
     .filter((version) => !isMerge(version) && !isDerived(version));
   const open = merging.keepsSiblings ? [] : state.losers.map(({ version }) => version);
+  // Increments may build on each try of an insert. They count only if the merged row names that try as a rival.
+  const rivals = tries.filter(
+    ({ version: { dot, deleted } }) =>
+      merging.rules.counters.length > 0 &&
+      !deleted &&
+      !received.some(({ winner, seen }) => covers(seen, dot) && !sameDot(winner!.version.dot, dot)),
+  );
   // Leave out losers that a later write of the batch has seen. Either that write includes the loser's changes, or the
   // node that made the write has the loser's conflict record.
   const losers = found.newLosers
     .map(({ loser }) => loser)
     .filter(({ version }) => !found.superseded.some((dot) => sameDot(dot, version.dot)))
+    .concat(rivals)
     .toSorted((a, b) => compareVersions(b.version, a.version));
   if (losers.length === 0)
     return { plan: { ...found, superseded: replaced(open, byUsers, []), newLosers: [] } };
@@ -84,10 +93,11 @@ export function planMerge(
     versions.map(({ version }) => version),
     merging.columns,
     merging.rules,
+    rivals.map(({ version }) => version),
   );
   const newLosers = [...merge.conflicts].map(([at, lost]) => {
     const { version, row } = versions[at]!;
-    const other = at === 0 ? losers[0]!.version : winner;
+    const other = versions[at === merge.from ? Number(at === 0) : merge.from]!.version;
     return { kind: conflictKind(other, version), loser: { version: asLoser(version, lost), row }, winner };
   });
   const recorded = newLosers.map(({ loser }) => loser.version).filter((version) => !isMerge(version));
@@ -117,36 +127,45 @@ function replaced(
       .filter(follows)
       .some((version) => lost.every((column) => ownColumns(version)?.lost?.includes(column) ?? true));
   };
-  return open.filter(isReplaced).map(({ dot }) => dot);
-}
-
-/** Returns the incoming row with the most columns. The merged row gets the same columns. */
-function imageOf({ versions }: PendingMerge, rows: readonly (RowDelta | null)[]): RowDelta | null {
-  const came = versions.flatMap(({ row }) => (row.kind === 'incoming' ? (rows[row.at] ?? []) : []));
-  return came.reduce<RowDelta | null>((a, b) => (a && a.values.length >= b.values.length ? a : b), null);
+  // A version has one record for each list of lost columns. They are closed together.
+  const staying = open.filter((loser) => !isReplaced(loser));
+  return open.map(({ dot }) => dot).filter((dot) => !staying.some((loser) => sameDot(loser.dot, dot)));
 }
 
 /**
  * The merged row, before the amounts are added to its counters. A value that is undefined stands for the value in the
  * local row. Null if the merge is a delete.
+ *
+ * `local` has the columns of the local table. An incoming row lacks a column if its origin has not added it yet, or has
+ * dropped it. The merged row lacks that column only if it would take the value from such a row.
  */
-export function chosenValues(merge: PendingMerge, rows: readonly (RowDelta | null)[]): RowDelta | null {
+export function chosenValues(
+  merge: PendingMerge,
+  rows: readonly (RowDelta | null)[],
+  local: TableImage,
+): RowDelta | null {
   if (merge.versions[merge.from]!.version.deleted) return null;
-  const widest = imageOf(merge, rows)!;
-  const valueOf = ({ name }: ColumnImage, at: number): RowDelta['values'][number] => {
-    const { row } = merge.versions[sourceIn(merge, name)]!;
-    if (row.kind !== 'incoming') return merge.columns.includes(name) ? undefined : widest.values[at];
-    const { table, values } = rows[row.at]!;
-    const place = table.columns.findIndex((column) => column.name === name);
-    return place < 0 ? widest.values[at] : values[place];
-  };
-  return { table: widest.table, values: widest.table.columns.map(valueOf) };
+  const sources = merge.versions.map(({ row }) => (row.kind === 'incoming' ? rows[row.at]! : null));
+  const incoming = sources.filter((row) => row !== null);
+  const values = new Map<string, RowDelta['values'][number]>();
+  for (const { name } of local.columns) {
+    // Any incoming row has the key, which saves reading it.
+    const source = sources[sourceIn(merge, name)] ?? (merge.columns.includes(name) ? undefined : incoming[0]);
+    const place = source?.table.columns.findIndex((column) => column.name === name);
+    if (place !== -1) values.set(name, source?.values[place!]);
+    else if (merge.amounts.has(name))
+      throw new PgquorumError('schema_drift', `the table on the origin of the change has no counter ${name}`);
+  }
+  // Rows share a statement only if they share their image.
+  const isChosen = ({ name }: ColumnImage): boolean => values.has(name);
+  const table = [...incoming.map((row) => row.table), local].find(
+    ({ columns }) => columns.length === values.size && columns.every(isChosen),
+  ) ?? { ...local, columns: local.columns.filter(isChosen) };
+  return { table, values: table.columns.map(({ name }) => values.get(name)) };
 }
 
 export interface Drawn {
   readonly dot: Dot;
-  /** The lowest hlc that the write may have. */
-  readonly floor: HlcValue;
 }
 
 /**
@@ -156,20 +175,20 @@ export interface Drawn {
 export function withMerge(
   { plan, merge }: { readonly plan: KeyPlan; readonly merge: PendingMerge },
   writes: readonly WriteChange[],
-  { row, dot, floor }: Drawn & { readonly row: RowDelta | null },
+  { row, dot }: Drawn & { readonly row: RowDelta | null },
 ): { readonly plan: KeyPlan; readonly write: WriteChange; readonly row: RowDelta | null } {
   const greatest = merge.versions[0]!.version;
-  // Do not use the current time as hlc: a delete or an insert that came after all merged versions must still win.
   const next = hlcAfter(greatest.hlc);
   const state = { ...merge.state, of: dotText(dot), merged: dotText(dot) };
   const version: Version = {
     ...greatest,
-    hlc: floor > next ? floor : next,
+    hlc: next,
     dot,
     clock: { ...merge.seen, [dot.origin]: dot.counter },
     deleted: row === null,
     request: null,
-    crdt: row === null ? null : withColumns(null, state),
+    // A tombstone needs the state too. Without it, the merge would count as a new delete by a user.
+    crdt: withColumns(null, state),
   };
   const delta = row && { table: row.table, values: row.values.map(adding(row.table, merge)) };
   const { kind, collection, key, shard } = writes[0]!;

@@ -9,7 +9,7 @@ import { dotText } from '../../../model/clocks/dot.ts';
 import type { KeyState, KnownRequests } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { NeededRow } from '../target/outcomes.ts';
-import { planKey, type KeyPlan, type ReceivedState, type RowSource } from './plan.ts';
+import { planKey, recordedVersions, type KeyPlan, type ReceivedState, type RowSource } from './plan.ts';
 import { columnsOf, stampIn } from '../../../model/columns/state.ts';
 import type { Version } from '../../../model/versioning/version.ts';
 import { planMerge, type Merging, type PendingMerge } from './plan-merge.ts';
@@ -61,8 +61,7 @@ export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): W
   );
   const planned = planOf(received);
   const { plan, merge } = planned;
-  const losers = plan.newLosers.map(({ loser }) => loser);
-  const unknown = [plan.winner, ...losers, ...plan.returned, ...(merge?.versions ?? [])].flatMap((stamped) =>
+  const unknown = [plan.winner, ...recordedVersions(plan), ...(merge?.versions ?? [])].flatMap((stamped) =>
     stamped?.row.kind === 'incoming' && !stamped.version.deleted && rows[stamped.row.at] === null
       ? [stamped.row.at]
       : [],

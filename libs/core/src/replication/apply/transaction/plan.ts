@@ -2,10 +2,12 @@
  * Merges incoming changes into the local state of one key, and plans what to write to the tables. transaction.pg.ts
  * executes the plan; the simulation tests run the same function. Pure.
  */
+import type { ConflictRecord } from '../../../model/changes/change.ts';
 import { sameCrdt, type CrdtState } from '../../../model/crdt/state.ts';
 import { covers, join, sameClock, type Clock } from '../../../model/clocks/clock.ts';
 import {
   conflictKind,
+  droppedTries,
   isOperation,
   isSeenByWrite,
   mergeStates,
@@ -17,10 +19,11 @@ import {
   type RequestWrite,
   type Stamped,
 } from '../../../model/versioning/merge.ts';
+import { isDerived, sourceOf } from '../../../model/versioning/derived.ts';
 import { admit, noHorizon, type PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { Version } from '../../../model/versioning/version.ts';
 import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
-import { withoutColumns } from '../../../model/columns/state.ts';
+import { ownColumns, withoutColumns } from '../../../model/columns/state.ts';
 
 /** Where to find the row of a version after the merge. */
 export type RowSource =
@@ -58,7 +61,36 @@ export interface KeyPlan {
   readonly withdrawn: readonly Dot[];
   /** Rows that were purged and have arrived again. They are not applied, but kept in conflict records. */
   readonly returned: readonly Stamped<RowSource>[];
+  /** Writes that have given way to another try of their request. They are no conflicts. */
+  readonly tries?: readonly Stamped<RowSource>[];
 }
+
+/**
+ * The dropped tries whose rows have no conflict record. A patch keeps the values of earlier writes, which the other try
+ * may lack. Nodes that get the resulting state cannot tell that a try was dropped. So each node that drops one keeps
+ * its row in a closed record, unless the table has the same row.
+ */
+export const unrecordedTries = ({ tries = [], newLosers }: KeyPlan): Stamped<RowSource>[] =>
+  tries.filter(
+    ({ row, version }) =>
+      row.kind !== 'record' &&
+      !version.deleted &&
+      !newLosers.some(({ loser }) => sameDot(loser.version.dot, version.dot)),
+  );
+
+/** The versions whose rows the plan stores in conflict records. */
+export const recordedVersions = (plan: KeyPlan): Stamped<RowSource>[] => [
+  ...plan.newLosers.map(({ loser }) => loser),
+  ...plan.returned,
+  ...unrecordedTries(plan),
+];
+
+/**
+ * Whether other nodes must receive a new record in any table, because they may not come to the same result. This holds
+ * for a purged version that has arrived again, and for `withoutLateEmbeddings`.
+ */
+export const isAlwaysPublished = ({ kind, state, loser }: ConflictRecord): boolean =>
+  kind === 'returned' || (state === 'superseded' && isDerived(loser));
 
 /** True if nothing has to be written for the key. */
 export const isNothing = (plan: KeyPlan): boolean =>
@@ -94,6 +126,7 @@ export function planKey(
   const { local, states: incoming, returned } = admit(stored, received, horizon);
   let state = local;
   const found: NewLoser[] = [];
+  const tries: Stamped<RowSource>[] = [];
   const known = withRequests(requests, [local, ...incoming], received);
   for (const incomingState of incoming) {
     const next =
@@ -102,8 +135,11 @@ export function planKey(
         : incomingState;
     const fast = planFast(state, next);
     const merged = fast ?? mergeStates(state, next, known);
-    if (fast === null) addLosers(merged, local.losers, found);
-    state = merged;
+    if (fast === null) {
+      addLosers(merged, local.losers, found);
+      tries.push(...droppedTries(state, next, known));
+    }
+    state = fast ?? withoutLateEmbeddings(merged, state);
   }
   if (state === local || state.winner === null)
     return returned.length === 0 ? nothing : { ...nothing, returned };
@@ -123,7 +159,26 @@ export function planKey(
     superseded: closed.filter((version) => !isWithdrawn(version)).map(({ dot }) => dot),
     withdrawn: local.losers.flatMap(({ version }) => (isWithdrawn(version) ? [version.dot] : [])),
     returned,
+    ...(tries.length > 0 && { tries }),
   };
+}
+
+/**
+ * Closes a losing embedding that arrives after its source has left the state. `mergeStates` cannot do that if the write
+ * that has seen the source has left too, as a dropped try does.
+ */
+function withoutLateEmbeddings(
+  merged: KeyState<RowSource>,
+  before: KeyState<RowSource>,
+): KeyState<RowSource> {
+  const hasLeft = (source: Dot | null): boolean =>
+    source !== null &&
+    covers(before.seen, source) &&
+    !versionsOf(before).some(({ version }) => sameDot(sourceOf(version) ?? version.dot, source));
+  // With counters or merged columns, the embedding must be merged, because it may stand for a rival insert.
+  const stays = ({ version }: Stamped<RowSource>): boolean =>
+    ownColumns(version) !== undefined || !hasLeft(sourceOf(version));
+  return { ...merged, losers: merged.losers.filter(stays) };
 }
 
 /**

@@ -26,7 +26,6 @@ import { quoteName, quoteTable, quoteText } from '../../../postgres/identifier.t
 import { refuseCommitSql } from '../../../postgres/refusal.ts';
 import { epochSql } from '../../../collections/epoch.ts';
 import { missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
-import { confirmedSql } from '../../../changelog/index.pg.ts';
 
 const names = (count: number, prefix: string): string[] =>
   Array.from({ length: count }, (_, at) => `${prefix}${at}`);
@@ -488,11 +487,8 @@ const conflictList = conflictColumns.join(', ');
 const isNewSibling = `r.id = any($2::uuid[]) and r.kind <> 'returned' and ${keepsSiblingsSql('r.collection')}`;
 const storedState = `case when r.state = 'superseded' and ${isNewSibling} then 'open' else r.state end`;
 
-/**
- * SQL: whether the record `r` is published to other nodes. This is true for a new sibling, and for a purged version
- * that has arrived again, which no other node would notice.
- */
-const isPublished = `((${isNewSibling}) or (r.kind = 'returned' and r.id = any($2::uuid[])))`;
+/** SQL: whether the record `r` is published to other nodes. */
+const isPublished = `((${isNewSibling}) or r.id = any($5::uuid[]))`;
 
 /**
  * SQL: the losing write may have been computed from the old row, so it counts as lost even if the rows are equal. For
@@ -510,15 +506,17 @@ function hasLoserRowSql(table: TargetTable): string {
 
 /**
  * Stores conflict records. $1: all records, whether this node has found the conflict or received the record. $2: the
- * ids of the records that this node has found. $3: the ids of the records that may be lost writes. For a known record,
- * only the state advances. Run this after the rows are written.
+ * ids of the records that this node has found. $3: the ids of the records that may be lost writes. $4: the ids of the
+ * records that are needless if the table has their row. $5: the ids of the records that are published even if they are
+ * no siblings. For a known record, only the state advances. Run this after the rows are written.
  */
 export const upsertConflictsSql = (table: TargetTable): string =>
   `insert into pgquorum.conflict as old (${conflictList}, applied, lost)
   select ${conflictColumns.map((name) => (name === 'state' ? storedState : `r.${name}`)).join(', ')},
     not ${isPublished}, case when r.id <> all($3::uuid[]) then false
       when ${mayDependOnRowSql} then true else not ${hasLoserRowSql(table)} end
-  from jsonb_populate_recordset(null::pgquorum.conflict, $1::jsonb) r order by r.id
+  from jsonb_populate_recordset(null::pgquorum.conflict, $1::jsonb) r
+  where r.id <> all($4::uuid[]) or not ${hasLoserRowSql(table)} order by r.id
   on conflict (id) do update set state = excluded.state, state_hlc = excluded.state_hlc,
   state_origin = excluded.state_origin, decided_by = excluded.decided_by, reason = excluded.reason, applied = true
   where ${advancesSql('excluded', 'old')}`;
@@ -535,16 +533,13 @@ export const supersedeMergedSql = `update pgquorum.conflict c set state = 'super
 
 /**
  * Draws dots for merged writes. Returns this node's number, and $1 new dot counters above this node's counters in the
- * clocks $2. While the node's identity is not confirmed, `floor` (the lowest hlc for the writes) is the current time:
- * if the node then takes another node number, it finds its unconfirmed writes by their time. Other nodes may get a
- * write as soon as it is visible, so the commit waits for the disk.
+ * clocks $2. Other nodes may get a write as soon as it is visible, so the commit waits for the disk.
  */
 export const drawSql = `with me as materialized (
     select i.number, set_config('synchronous_commit', 'on', true),
-      case when ${confirmedSql} then 0 else pgquorum.now_hlc() end as floor,
       pgquorum.advance_dot((select max((c ->> i.number::text)::bigint) from unnest($2::jsonb[]) c))
-    from (select * from pgquorum.identity limit 1) i, pgquorum.node n)
-  select me.number, me.floor::text, nextval('pgquorum.dot')::float8 as counter from me, generate_series(1, $1)`;
+    from (select * from pgquorum.identity limit 1) i)
+  select me.number, nextval('pgquorum.dot')::float8 as counter from me, generate_series(1, $1)`;
 
 export const withdrawSql = `delete from pgquorum.conflict c where c.id = any($1::uuid[]) and c.state = 'open'`;
 

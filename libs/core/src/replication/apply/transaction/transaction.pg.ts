@@ -35,6 +35,7 @@ import {
 import type { ApplySession } from '../target/session.pg.ts';
 import { withAddedColumns, type TargetTable } from '../target/target-table.ts';
 import { lookUpNamedObjects } from '../target/target.pg.ts';
+import { refuseUnconfirmedDots } from '../target/unconfirmed.pg.ts';
 import { causedRows } from './caused-changes.ts';
 import { CollectionWork, mergeAndPlanWrites, type HorizonIgnored } from './collection-work.pg.ts';
 import { applyOnFastPath } from './fast-path.pg.ts';
@@ -143,6 +144,8 @@ async function tryFastPath(
       });
     }
     case 'copy': {
+      // A repair does not wait until its target is confirmed. Only the slow path calls `refuseUnconfirmedDots`.
+      if (!session.isConfirmed) return 'unfit';
       const { changes, lockTimeoutMs } = request;
       return applyOnFastPath(session, { changes, lockTimeoutMs, flushedLater: false });
     }
@@ -337,6 +340,12 @@ async function lockAndReadStates(attempt: Attempt): Promise<void> {
     session.setCommitTime(),
     ...works.map((work) => work.lockAndReadStates()),
   ]);
+  // Edges start only after the node is confirmed.
+  if (!session.isConfirmed && request.kind !== 'log')
+    await refuseUnconfirmedDots(
+      session,
+      works.flatMap((work) => work.seenClocks()),
+    );
   const dropped = works.find((work) => work.hasDropped);
   if (dropped !== undefined && refusesDropped(request))
     throw new PgquorumError(
