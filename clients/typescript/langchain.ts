@@ -288,14 +288,14 @@ export class PgquorumVectorStore extends VectorStore {
   }
 
   #remember(token: string | null | undefined): void {
-    if (token != null) this.#written = { token, untilMs: Date.now() + tokenMs };
+    if (token != null) this.#written = { token, untilMs: performance.now() + tokenMs };
   }
 
   async #read<T>(read: (token: string | undefined) => Promise<T>): Promise<T | undefined> {
     await this.#findText();
     const { token, untilMs } = this.#written;
     return this.#unlessMissing(() =>
-      read(Date.now() < untilMs ? token : undefined).catch((cause: unknown) => {
+      read(performance.now() < untilMs ? token : undefined).catch((cause: unknown) => {
         // The name is an alias, and stands for another collection now.
         if (!hasCode(cause, 'invalid_token')) throw cause;
         this.#written = { untilMs: 0 };

@@ -50,7 +50,8 @@ gateway:
   drainSeconds: 5
   settings: {}
   resources:
-    requests: { cpu: 250m, memory: 256Mi }
+    # 384Mi for the process, and PGQUORUM_SEARCH_MEMORY_BYTES_MAX, which is 256Mi by default.
+    requests: { cpu: 250m, memory: 640Mi }
   podAnnotations: {}
   podLabels: {}
   priorityClassName: ''

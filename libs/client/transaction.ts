@@ -265,6 +265,7 @@ export async function commit(steps: Steps, options: RetryOptions): Promise<Commi
       { attempt: () => steps.commit(), mayRepeat },
     );
   } catch (cause) {
+    if (isCommitted(errors, cause)) throw cause;
     if (isCommitted(errors, doubt)) throw doubt;
     if (kindOf(errors, cause) === 'aborted') throw cause;
     if (doubt === undefined) {

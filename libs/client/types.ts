@@ -42,7 +42,8 @@ export interface CollectionDefinition {
     readonly together?: readonly (readonly string[])[];
   };
   readonly index:
-    | { readonly type: 'async' | 'hnsw'; readonly m: number; readonly efConstruction: number }
+    | { readonly type: 'async' }
+    | { readonly type: 'hnsw'; readonly m: number; readonly efConstruction: number }
     | { readonly type: 'none' };
   readonly quantization?: 'halfvec' | 'binary';
   readonly metadataIndex?: true;
@@ -82,6 +83,8 @@ export interface Embedder {
   readonly passagePrefix?: string;
   readonly queryPrefix?: string;
   readonly dimensions?: number;
+  /** The embedder starts when all nodes have it. */
+  readonly isPending?: true;
 }
 
 /** The model to which the collection is moving. */
@@ -93,6 +96,8 @@ export interface NextEmbedder {
   readonly passagePrefix?: string;
   readonly queryPrefix?: string;
   readonly dimensions?: number;
+  /** The embedder starts when all nodes have it. */
+  readonly isPending?: true;
   /** The column that it fills. */
   readonly into: string;
   readonly dimension: number;
@@ -139,14 +144,10 @@ export interface VectorIndexState {
   readonly node: string;
   /** What the index holds of each vector. Null while searches compare all rows, as in a small collection. */
   readonly quantization: Quantization | null;
-  /** About how many rows are not in the graph yet. Searches find them too, but have to read them all. */
-  readonly waiting: number;
-  /** While this many rows wait, writers insert into the graph themselves, which slows them down. */
-  readonly waitingMax: number | null;
-  /** From 0 to 1 while a new graph is built. */
+  /** About how many vectors the node has. */
+  readonly rows: number;
+  /** From 0 to 1 while new codes are made. */
   readonly buildProgress: number | null;
-  /** The build waits for older transactions, such as pg_dump. */
-  readonly buildWaits: boolean;
   /** Why the last attempt to build or maintain the index has failed. */
   readonly problem: string | null;
 }
@@ -233,8 +234,8 @@ export interface ConflictRules {
 
 export interface IndexRequest {
   /**
-   * `async`: an HNSW index beside the table, for which writes do not wait. `hnsw`: the index of pgvector on
-   * the table, which plain SQL uses too.
+   * `async`: codes of the vectors, which gateways compare in memory. `hnsw`: the index of pgvector on the
+   * table, which plain SQL uses too.
    */
   readonly type?: 'async' | 'hnsw' | 'none';
   readonly m?: number;
@@ -719,9 +720,12 @@ export type SearchRequest = {
   readonly groupBy?: GroupBy;
   readonly filter?: Readonly<Record<string, unknown>> | null;
   readonly exact?: boolean;
+  /** The share of the nearest rows to find, on average. Default: 0.99. Less is faster, and 1 is exact. */
+  readonly recall?: number;
+  /** How many candidates `hnsw` keeps. The index `async` ignores it. */
   readonly efSearch?: number;
   readonly probes?: number;
-  /** How many rows a quantized index finds, to be ranked by their whole vectors. At least `k`. */
+  /** How many rows a quantized `hnsw` finds, to be ranked by their whole vectors. At least `k`. */
   readonly candidates?: number;
   readonly include?: readonly ('embedding' | 'metadata' | 'version' | 'crdt')[];
   /** Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table. */
@@ -779,6 +783,10 @@ export interface SearchAnswer {
     readonly rowsMatching: number | null;
     /** Set if a quantized index has found the candidates. */
     readonly quantization?: 'halfvec' | 'binary';
+    /** With the index `async`: who has compared the codes. The node does while the gateway lacks them. */
+    readonly codes?: 'gateway' | 'node';
+    /** With the index `async`: how many keys the node was sent to rank. */
+    readonly candidates?: number;
     readonly ms: number;
   }[];
 }
@@ -1950,8 +1958,10 @@ export interface Health {
   readonly transactionsInDoubt?: InDoubtSummary;
   /** The tables of attached schemas that are not replicated. Absent if there is none. */
   readonly localTables?: readonly LocalTable[];
-  /** The indexes `async` that have waiting rows, a build or a problem. Absent if there is none. */
+  /** The indexes `async` that lack their codes, or have a build or a problem. Absent if there is none. */
   readonly vectorIndexes?: readonly BusyVectorIndex[];
+  /** The codes in the memory of the gateway that answers. Absent if it has not needed any lately. */
+  readonly searchMemory?: SearchMemory;
   /** The nodes with rows that wait for their embedding, or have failed. Absent if there is none. */
   readonly embedding?: readonly BusyEmbedding[];
   /** Absent unless a process knows a higher version than the cluster has. */
@@ -2017,8 +2027,10 @@ export interface HealthProblem {
     | 'schemas_differ'
     | 'rows_unversioned'
     | 'index_broken'
-    | 'index_behind'
     | 'index_failed'
+    | 'sql_needs_index'
+    | 'search_memory_full'
+    | 'codes_unreadable'
     | 'embedding_behind'
     | 'embedding_failed'
     | 'sequence_near_end'
@@ -2109,15 +2121,30 @@ export interface BusyVectorIndex {
   readonly node: string;
   /** What the index holds of each vector. Null while searches compare all rows, as in a small collection. */
   readonly quantization: Quantization | null;
-  /** About how many rows are not in the graph yet. Searches find them too, but have to read them all. */
-  readonly waiting: number;
-  /** While this many rows wait, writers insert into the graph themselves, which slows them down. */
-  readonly waitingMax: number | null;
-  /** From 0 to 1 while a new graph is built. */
+  /** About how many vectors the node has. */
+  readonly rows: number;
+  /** From 0 to 1 while new codes are made. */
   readonly buildProgress: number | null;
-  /** The build waits for older transactions, such as pg_dump. */
-  readonly buildWaits: boolean;
   /** Why the last attempt to build or maintain the index has failed. */
+  readonly problem: string | null;
+}
+
+export interface SearchMemory {
+  readonly bytes: number;
+  readonly bytesMax: number;
+  readonly collections: readonly CodesInMemory[];
+}
+
+export interface CodesInMemory {
+  readonly collection: string;
+  readonly bytes: number;
+  /** How many codes are in memory. Replicas share theirs. */
+  readonly codes: number;
+  /** The nodes whose codes are in memory. */
+  readonly nodes: readonly string[];
+  /** About how much the collection needs, if it does not fit. */
+  readonly neededBytes: number | null;
+  /** Why the attempts to read the codes from a node keep failing. */
   readonly problem: string | null;
 }
 

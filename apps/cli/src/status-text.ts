@@ -38,6 +38,17 @@ const archiveText = ({ lagMs, completeAt }: NonNullable<Health['archive']>): str
   `the archive is ${Math.round(lagMs / 1000)} s behind, and ` +
   (completeAt === undefined ? 'may be incomplete' : `is complete up to ${completeAt}`);
 
+/** The manual and the memory limits of containers use this unit too. */
+const mebibytesText = (bytes: number): string => `${Number((bytes / 2 ** 20).toFixed(2))} MiB`;
+
+const searchMemoryText = ({ bytes, bytesMax, collections }: NonNullable<Health['searchMemory']>): string =>
+  fewOf(
+    `search memory of this gateway, ${mebibytesText(bytes)} of ${mebibytesText(bytesMax)}`,
+    collections
+      .toSorted((a, b) => b.bytes - a.bytes)
+      .map((codes) => `${codes.collection} ${mebibytesText(codes.bytes)}`),
+  );
+
 const unavailableLinesMax = 3;
 
 function unavailableLines({ unavailable = [] }: Health, most: number): string[] {
@@ -60,6 +71,7 @@ function heading(
     transactionsInDoubt: doubted,
     localTables = [],
     lostWrites = [],
+    vectorIndexes = [],
   } = health;
   const byStatus = [...Map.groupBy(nodes, (node) => node.status)]
     .toSorted(([a], [b]) => Number(a === 'alive') - Number(b === 'alive'))
@@ -78,6 +90,13 @@ function heading(
       'writes lost in conflicts, per minute',
       lostWrites.map(({ collection, perMinute }) => `${collection} ${perMinute}`),
     ),
+    fewOf(
+      'no vector index yet',
+      vectorIndexes.flatMap(({ collection, node, quantization }) =>
+        quantization === null ? `${collection} on ${node}` : [],
+      ),
+    ),
+    health.searchMemory ? searchMemoryText(health.searchMemory) : '',
     health.upgrade ? upgradeText(health.upgrade) : '',
     fewOf(
       'aliases',

@@ -23,6 +23,7 @@ import {
   Relay,
   ReplicaRouter,
   resolverCheck,
+  SearchMemory,
 } from '#core/data/index.pg.ts';
 import {
   Coordinator,
@@ -122,6 +123,11 @@ const shared = [
     [SETTINGS, GatewayMetrics],
     ({ embedders }, { registry }) => new Embedders(embedders, registry),
   ),
+  provide(SearchMemory, [SETTINGS, LOGGER, GatewayMetrics], ({ searchMemoryBytesMax }, logger, metrics) => {
+    const memory = new SearchMemory(searchMemoryBytesMax, logger);
+    metrics.watchSearchMemory(memory);
+    return Object.assign(memory, { onApplicationShutdown: () => memory[Symbol.dispose]() });
+  }),
   provide(ReadRates, [], () => new ReadRates()),
 ];
 

@@ -2,6 +2,7 @@
 import type { SecondRead } from '#core/cluster/nodes/index.ts';
 import type { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { peersOf } from '#core/cluster/topology/index.ts';
+import type { SearchMemory } from '#core/data/index.pg.ts';
 import type { TransactionEnd } from '#core/data/index.ts';
 import {
   HealthMetrics,
@@ -173,6 +174,33 @@ export class GatewayMetrics {
         requests.set({ state: 'waiting' }, queue.waiting);
       },
     });
+  }
+
+  watchSearchMemory(memory: SearchMemory): void {
+    const registers = [this.registry];
+    const used = new Gauge({
+      name: 'pgquorum_search_memory_bytes',
+      help: 'The memory of this gateway that holds the codes of a collection.',
+      labelNames: ['collection'],
+      registers,
+      collect: (): void => {
+        used.reset();
+        for (const { collection, bytes } of memory.state.collections) used.set({ collection }, bytes);
+      },
+    });
+    const budget = new Gauge({
+      name: 'pgquorum_search_memory_max_bytes',
+      help: 'The most memory that this gateway uses for the codes of all collections.',
+      registers,
+    });
+    budget.set(memory.state.bytesMax);
+    const searches = new Counter({
+      name: 'pgquorum_code_searches_total',
+      help: 'Searches of a node through the index async, by who compared the codes: gateway, or node, which is slower.',
+      labelNames: ['collection', 'codes'],
+      registers,
+    });
+    memory.onSearch = (collection, codes) => searches.inc({ collection, codes });
   }
 
   watchLeases(leases: { readonly held: number }): void {

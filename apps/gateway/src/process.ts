@@ -7,6 +7,7 @@ import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { setTimer } from '#core/platform/runtime.ts';
 import { supervisorOf } from '#embedded/channel.ts';
+import { limitGarbage } from '#core/platform/garbage.ts';
 import { createGateway } from './gateway.ts';
 
 const settingsFile = 'pgquorum.yaml';
@@ -50,6 +51,7 @@ async function run(tuning: Partial<Tuning>): Promise<void> {
 }
 
 export function runProcess(tuning: Partial<Tuning> = {}): void {
+  limitGarbage();
   run(tuning).catch((cause: unknown) => {
     const known = isPgquorumError(cause);
     createLogger({ app: 'gateway', level: 'info' })[known ? 'fatal' : 'error'](

@@ -2,6 +2,7 @@
 import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createLogger, type Logger } from '#core/platform/observability/logger.ts';
+import { nodeMajorMin } from '#core/platform/node-version.ts';
 
 export interface ReplicaAddress {
   readonly name: string;
@@ -76,10 +77,9 @@ export const loggerOf = (app: string, { onLog }: ReplicationConfig, { logLevel }
 
 /** Throws if Node.js is too old for the class `className`. The package's pure algorithms also run on older versions. */
 export function requireRuntime(className: string): void {
-  const [major = 0, minor = 0] = process.versions.node.split('.').map(Number);
-  if (major < 22 || (major === 22 && minor < 15))
+  if (Number.parseInt(process.versions.node, 10) < nodeMajorMin)
     throw new PgquorumError(
       'settings_invalid',
-      `${className} needs Node 22.15 or newer, but this is ${process.versions.node}`,
+      `${className} needs Node ${nodeMajorMin} or newer, but this is ${process.versions.node}`,
     );
 }

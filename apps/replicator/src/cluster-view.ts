@@ -22,7 +22,11 @@ export class ClusterView {
   readonly nodes: Nodes;
   readonly board: StatusBoard;
 
-  constructor({ nodes, topology, settings, members, nodesChanged, tooOld }: ViewOptions) {
+  /** The clock of the `previous` view goes on, because it remembers wrong clocks, and loops hold on to it. */
+  constructor(
+    { nodes, topology, settings, members, nodesChanged, tooOld }: ViewOptions,
+    previous?: ClusterView,
+  ) {
     this.nodes = new Nodes(nodes, {
       poolMax: 1,
       application: 'pgquorum watch',
@@ -35,13 +39,14 @@ export class ClusterView {
       // Probes each node once per heartbeat interval, limited to between one and four seconds.
       probeEveryMs: Math.max(1000, Math.min(4000, settings.heartbeatIntervalMs)),
       topology,
+      clock: previous?.nodes.clock,
       onTooOld: tooOld.resolve,
       lend: (address) => [...members].flatMap((member) => member.lend(address) ?? [])[0],
     });
     this.nodes.onChange(nodesChanged);
     // Reading the status of all nodes is the most expensive query. Several loops need that status, so they share one
     // result for almost two heartbeat intervals.
-    this.board = new StatusBoard(this.nodes, settings, 1.8 * settings.heartbeatIntervalMs);
+    this.board = new StatusBoard(this.nodes, settings, { keptMs: 1.8 * settings.heartbeatIntervalMs });
   }
 
   close(): Promise<void> {

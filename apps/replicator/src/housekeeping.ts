@@ -19,6 +19,7 @@ import { isConnectionError } from '#core/postgres/classify.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import type { Replication } from './replication.ts';
+import { endOversleptSessions, resetFutureTimes } from '#core/cluster/nodes/index.pg.ts';
 
 const pruneEveryMs = 60_000;
 /** The time between two rounds while the cluster is idle. */
@@ -39,8 +40,16 @@ export const runHousekeeping =
       return every(schedule, async () => {
         if (r.view.board.isIdle && monotonicMs() - ranAt < idleEveryMs) return;
         ranAt = monotonicMs();
-        if (monotonicMs() - prunedAt >= pruneEveryMs) {
+        const sessions = await endOversleptSessions(client);
+        if (sessions > 0)
+          logger.warn({ sessions }, 'the clock has jumped: ended sessions that slept too long');
+        // A machine may start with a wrong clock, so nothing expires before the other clocks are known.
+        const knowsTime = r.view.nodes.clock.isKnown;
+        if (knowsTime && monotonicMs() - prunedAt >= pruneEveryMs) {
           await pruneExpiredRecords(r, client, logger);
+          const tables = await resetFutureTimes(client);
+          if (tables.length > 0)
+            logger.warn({ tables }, 'the clock was set back: reset times that lay in the future');
           prunedAt = monotonicMs();
         }
         await repairPublication(client, logger);
@@ -54,7 +63,7 @@ export const runHousekeeping =
         await updateConflictMetrics(r, client, name);
         // Limits the WAL that is kept for change streams.
         const keptBytes = r.settings.changesKeptBytes;
-        const unusedMs = changesUnusedMs;
+        const unusedMs = knowsTime ? changesUnusedMs : null;
         if ((await limitAnchor(client, { keptBytes, unusedMs })) === 'dropped')
           logger.info('dropped the slot for change streams, because no stream was open for a long time');
       });

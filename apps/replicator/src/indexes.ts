@@ -21,7 +21,7 @@ import {
   type IndexState,
   type VectorIndex,
 } from '#core/data/index.pg.ts';
-import { runIndexer } from '#core/schema/index.pg.ts';
+import { PlainSearchWatch, runIndexer } from '#core/schema/index.pg.ts';
 import type { Replication } from './replication.ts';
 
 const connection = { application: 'pgquorum indexes' };
@@ -47,8 +47,10 @@ export function checkIndexes(r: Replication): (schedule: Schedule, node: Cluster
   return (schedule, node) =>
     NodeLock.hold(node.address, 'indexes', schedule, async (lock) => {
       await using checks = WorkChecks.on(node.address);
+      const plainSearches = new PlainSearchWatch(node.address, checks);
       let isFirst = true;
       await every(schedule, async () => {
+        await plainSearches.round(schedule);
         if (!isFirst && later.size === 0 && !(await checks.isAny(anyIndexDueSql))) return;
         await lock.check();
         // Opens a new connection for each check, because a permanent connection would be idle most of the time.

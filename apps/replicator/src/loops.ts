@@ -156,7 +156,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     everyMs: (settings) => settings.heartbeatIntervalMs,
     does: 'writes a heartbeat, by which its peers measure their lag',
     run:
-      ({ settings: { heartbeatIntervalMs: everyMs, failureTimeoutMs } }) =>
+      ({ settings: { heartbeatIntervalMs: everyMs, failureTimeoutMs }, view }) =>
       (schedule, node) =>
         // The pause between the heartbeats of an idle node stays well below the failure timeout, so that one late
         // heartbeat does not make peers suspect the node.
@@ -164,6 +164,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
           node.address,
           Math.max(everyMs, Math.min(2 * everyMs, 0.4 * failureTimeoutMs)),
           schedule,
+          view.nodes.clock,
         ),
   },
   {
@@ -298,13 +299,13 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     name: 'indexer',
     alone: true,
     everyMs: 1000,
-    does: 'builds the asynchronous vector indexes, and moves new rows into their graphs',
+    does: 'makes the codes of the vector indexes async, and deletes outdated ones',
     run: maintainIndexes,
   },
   {
     name: 'indexes',
     everyMs: (settings) => settings.indexCheckIntervalMs,
-    does: 'checks vector indexes after each vacuum, and rebuilds those that miss rows',
+    does: 'checks vector indexes after each vacuum, rebuilds those that miss rows, and notices SQL that needs one',
     run: checkIndexes,
   },
 ];

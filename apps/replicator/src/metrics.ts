@@ -106,7 +106,7 @@ const publishedCounter = (registry: Registry): Counter<'origin' | 'format'> =>
 const indexRebuildsCounter = (registry: Registry): Counter<'node' | 'collection'> =>
   new Counter({
     name: 'pgquorum_index_rebuilds_total',
-    help: 'Graphs of asynchronous vector indexes that were built, and HNSW indexes that were repaired.',
+    help: 'Editions of the vector index async that were built, and HNSW indexes that were repaired.',
     labelNames: ['node', 'collection'],
     registers: [registry],
   });

@@ -4,12 +4,12 @@
  */
 import 'reflect-metadata';
 import { existsSync, readFileSync } from 'node:fs';
-import { setFlagsFromString } from 'node:v8';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { setTimer } from '#core/platform/runtime.ts';
+import { limitGarbage } from '#core/platform/garbage.ts';
 import { startReplicator } from './app.module.ts';
 import { REPLICATION, type Replication } from './replication.ts';
 
@@ -55,13 +55,7 @@ async function main(tuning: Partial<Tuning>): Promise<void> {
 }
 
 export function runProcess(tuning: Partial<Tuning> = {}): void {
-  // Limits V8's young generation. Applied rows become garbage at once, and by default V8 lets 100 MB of them pile up
-  // before it frees any (bench/large-transaction.bench.ts). Set these flags only after everything is loaded: V8 keeps
-  // the size that the young generation reached while loading. If it stayed at its initial 1 MB, garbage collection
-  // would take a fifth of the time spent on applying changes.
-  setFlagsFromString('--max-semi-space-size=8');
-  setFlagsFromString('--semi-space-growth-factor=1');
-
+  limitGarbage();
   main(tuning).catch((error: unknown) => {
     process.stderr.write(`${error instanceof Error ? error.message : String(error)}\n`);
     process.exit(1);

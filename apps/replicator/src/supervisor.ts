@@ -115,7 +115,7 @@ export class Supervisor {
     if (nodes.length !== r.nodes.length || nodes.some((node) => !r.nodes.includes(node))) {
       r.logger.info({ nodes: nodes.map(keyOf) }, 'the nodes of the cluster or their numbers have changed');
       Object.assign(r, { nodes, served: servedOf(nodes, r.settings) });
-      r.view = new ClusterView(r);
+      r.view = new ClusterView(r, oldView);
     }
     await this.#follow();
     if (r.view !== oldView) await oldView.close();

@@ -88,7 +88,9 @@ def test_an_id_without_a_row_is_no_error_in_a_delete_of_several(client, docs):
 
 
 def test_a_search_of_a_quantized_index_has_pages_groups_and_words(direct, name):
-    made = direct.collections.put(name, 2, metric="l2", quantization="halfvec", text_search={"field": "text"})
+    made = direct.collections.put(
+        name, 2, metric="l2", index={"type": "hnsw"}, quantization="halfvec", text_search={"field": "text"}
+    )
     assert made["definition"]["quantization"] == "halfvec"
     texts = ["red fox", "red hen", "blue fox", "blue hen"]
     metadata = [{"text": text, "color": text.split()[0]} for text in texts]
@@ -98,6 +100,7 @@ def test_a_search_of_a_quantized_index_has_pages_groups_and_words(direct, name):
         return "".join(match["id"] for match in direct.vectors.search(name, np.zeros(2), **options)["matches"])
 
     assert found(k=2, offset=1) == "12"
+    assert found(k=2, recall=0.9) == "01"
     assert found(group_by={"field": "color", "size": 1}) == "02"
     assert found(k=1, text="blue hen", text_match="all", text_weight=1) == "3"
 

@@ -193,6 +193,14 @@ groups:
           summary: The latest changes of cluster {{ $labels.cluster }} cannot be restored ({{ $labels.code }}).
           runbook_url: docs/operating/archive.md#watching-it
 
+      - alert: PgquorumSearchesSlow
+        expr: cluster_code:pgquorum_problems:max{code=~"search_memory_full|codes_unreadable|sql_needs_index"} > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Searches in cluster {{ $labels.cluster }} are slower than they need be ({{ $labels.code }}).
+          runbook_url: docs/operating/health.md#vector-indexes
+
       # Every problem for which no rule above is pending or firing. So it must be the last rule of this group.
       - alert: PgquorumOtherProblem
         expr: |

@@ -35,6 +35,7 @@ const embedder = z
     passagePrefix: z.string().optional(),
     queryPrefix: z.string().optional(),
     dimensions: z.int().optional(),
+    isPending: z.literal(true).optional().describe('The embedder starts when all nodes have it.'),
   })
   .meta({ id: 'Embedder' });
 const nextEmbedder = embedder
@@ -70,7 +71,8 @@ export const definition = shows<CollectionDefinition>()(
         together: conflictRulesSchema.shape.together,
       }),
       index: z.union([
-        z.object({ type: z.enum(['async', 'hnsw']), m: z.int(), efConstruction: z.int() }),
+        z.object({ type: z.literal('async') }),
+        z.object({ type: z.literal('hnsw'), m: z.int(), efConstruction: z.int() }),
         z.object({ type: z.literal('none') }),
       ]),
       quantization: z.enum(['halfvec', 'binary']).optional(),
@@ -120,17 +122,8 @@ export const indexStateFields = {
     .describe(
       'What the index holds of each vector. Null while searches compare all rows, as in a small collection.',
     ),
-  waiting: z
-    .int()
-    .describe(
-      'About how many rows are not in the graph yet. Searches find them too, but have to read them all.',
-    ),
-  waitingMax: z
-    .int()
-    .nullable()
-    .describe('While this many rows wait, writers insert into the graph themselves, which slows them down.'),
-  buildProgress: z.number().nullable().describe('From 0 to 1 while a new graph is built.'),
-  buildWaits: z.boolean().describe('The build waits for older transactions, such as pg_dump.'),
+  rows: z.int().describe('About how many vectors the node has.'),
+  buildProgress: z.number().nullable().describe('From 0 to 1 while new codes are made.'),
   problem: z.string().nullable().describe('Why the last attempt to build or maintain the index has failed.'),
 };
 export const embeddingStateFields = {

@@ -91,6 +91,16 @@ const lostWrites = z
       .describe('They are few, or the collection accepts them. Otherwise they are a problem.'),
   })
   .meta({ id: 'LostWrites' });
+const codesInMemory = z
+  .object({
+    collection: z.string(),
+    bytes: z.int(),
+    codes: z.int().describe('How many codes are in memory. Replicas share theirs.'),
+    nodes: z.array(z.string()).describe('The nodes whose codes are in memory.'),
+    neededBytes: z.int().nullable().describe('About how much the collection needs, if it does not fit.'),
+    problem: z.string().nullable().describe('Why the attempts to read the codes from a node keep failing.'),
+  })
+  .meta({ id: 'CodesInMemory' });
 export const health = shows<Health>()(
   z
     .object({
@@ -141,7 +151,14 @@ export const health = shows<Health>()(
         .array(z.object({ collection: z.string(), ...indexStateFields }).meta({ id: 'BusyVectorIndex' }))
         .optional()
         .describe(
-          'The indexes `async` that have waiting rows, a build or a problem. Absent if there is none.',
+          'The indexes `async` that lack their codes, or have a build or a problem. Absent if there is none.',
+        ),
+      searchMemory: z
+        .object({ bytes: z.int(), bytesMax: z.int(), collections: z.array(codesInMemory) })
+        .meta({ id: 'SearchMemory' })
+        .optional()
+        .describe(
+          'The codes in the memory of the gateway that answers. Absent if it has not needed any lately.',
         ),
       embedding: z
         .array(z.object({ collection: z.string(), ...embeddingStateFields }).meta({ id: 'BusyEmbedding' }))

@@ -7,6 +7,7 @@ import {
   fieldsMax,
   keyBytesMax,
   kMax,
+  recallMin,
   searchesMax,
   type ItemResult,
   type Match,
@@ -199,6 +200,16 @@ export const searchAnswer = shows<SearchResult>()(
               .enum(['halfvec', 'binary'])
               .optional()
               .describe('Set if a quantized index has found the candidates.'),
+            codes: z
+              .enum(['gateway', 'node'])
+              .optional()
+              .describe(
+                'With the index `async`: who has compared the codes. The node does while the gateway lacks them.',
+              ),
+            candidates: z
+              .int()
+              .optional()
+              .describe('With the index `async`: how many keys the node was sent to rank.'),
             ms: z.number(),
           }),
         )
@@ -273,11 +284,21 @@ export const searchRequest = z
       .describe('Returns the best matches of the best groups. `k` and `offset` then count groups.'),
     filter,
     exact: z.boolean().optional(),
-    efSearch: integer(1, efSearchMax).optional(),
+    recall: z
+      .number()
+      .min(recallMin)
+      .max(1)
+      .optional()
+      .describe(
+        'The share of the nearest rows to find, on average. Default: 0.99. Less is faster, and 1 is exact.',
+      ),
+    efSearch: integer(1, efSearchMax)
+      .optional()
+      .describe('How many candidates `hnsw` keeps. The index `async` ignores it.'),
     probes: integer(1, listsMax).optional(),
     candidates: integer(1, candidatesMax)
       .optional()
-      .describe('How many rows a quantized index finds, to be ranked by their whole vectors. At least `k`.'),
+      .describe('How many rows a quantized `hnsw` finds, to be ranked by their whole vectors. At least `k`.'),
     include: included.optional(),
     fields,
     maxDistance: z.number().optional(),

@@ -52,8 +52,12 @@ const mergingOf = ({ counters, mergeColumns, together }: Given<typeof merging>):
 });
 
 const changeable = {
-  index: choice('Default: async. Plain SQL uses only hnsw', ['async', 'hnsw', 'none']),
-  quantization: choice('Makes the vector index smaller', ['none', 'halfvec', 'binary']),
+  index: choice('Default: async, or hnsw for sparse vectors. Plain SQL uses only hnsw', [
+    'async',
+    'hnsw',
+    'none',
+  ]),
+  quantization: choice('Makes the vector index smaller. halfvec needs hnsw', ['none', 'halfvec', 'binary']),
   textSearch: text('field', 'The field of the metadata that search --text uses'),
   metadataIndex: flag('Index the metadata, for filters (default with async and hnsw)'),
   noMetadataIndex: flag('Do not index the metadata'),
@@ -119,13 +123,9 @@ const list = command({
 const indexStatesText = (states: readonly VectorIndexState[], cli: Cli): string =>
   cli.table(states, {
     NODE: (state) => state.node,
-    QUANTIZATION: (state) => state.quantization ?? 'no graph yet',
-    'WAITING ROWS': (state) => state.waiting,
-    LIMIT: (state) => state.waitingMax,
-    BUILD: ({ buildProgress, buildWaits }) =>
-      buildProgress === null
-        ? null
-        : `${Math.floor(100 * buildProgress)} %${buildWaits ? ', waits for older transactions' : ''}`,
+    QUANTIZATION: (state) => state.quantization ?? 'no codes yet',
+    ROWS: (state) => state.rows,
+    BUILD: ({ buildProgress }) => (buildProgress === null ? null : `${Math.floor(100 * buildProgress)} %`),
     PROBLEM: (state) => state.problem,
   });
 
@@ -219,7 +219,7 @@ const change = command({
   },
   startsJob: true,
   examples: [
-    'pgquorum collections change docs --quantization halfvec --range-fields price,year',
+    'pgquorum collections change docs --index hnsw --quantization halfvec --range-fields price,year',
     'pgquorum collections change accounts --counters balance --merge-columns on',
   ],
   run: async (args, cli) => {

@@ -1,6 +1,6 @@
 /** The commands that show the settings and print the scripts for shell completion. */
 import { command } from '../command.ts';
-import { usageError } from '../exit.ts';
+import { exitCodes, usageError } from '../exit.ts';
 import { flag } from '../options.ts';
 import { widthOfStream } from '../terminal.ts';
 import { bold, dim, folded } from '../text.ts';
@@ -17,11 +17,12 @@ export const settings = command({
     const { describeSettings } = await import('../settings.ts');
     const { all, mistakes } = describeSettings();
     if (mistakes !== undefined) cli.warn(`showing the defaults, because ${mistakes}`);
+    const exitCode = mistakes === undefined ? exitCodes.done : exitCodes.failed;
     const items = all
       .filter(({ name, about }) => `${name} ${about}`.toLowerCase().includes(word?.toLowerCase() ?? ''))
       .filter((setting) => !changed || setting.value !== setting.default);
-    if (word === undefined)
-      return cli.list(
+    if (word === undefined) {
+      cli.list(
         { items },
         {
           NAME: (setting) => setting.name,
@@ -30,6 +31,8 @@ export const settings = command({
         },
         'none',
       );
+      return exitCode;
+    }
     if (items.length === 0) throw usageError(`no setting contains ${word}`, 'pgquorum settings lists all.');
     const width = Math.min(100, widthOfStream(process.stdout)) - 2;
     const texts = items.map(({ name, value, unit, about, default: fallback }) => {
@@ -38,6 +41,7 @@ export const settings = command({
       return [first, ...folded(about, width)].join('\n  ');
     });
     cli.print({ items }, texts.join('\n\n'));
+    return exitCode;
   },
 });
 

@@ -156,8 +156,9 @@ export const search = command({
     filter: json<Metadata>('Only rows whose metadata passes this filter'),
     fields,
     maxDistance: decimal('Only rows that are at most this far away'),
+    recall: decimal('The share of the nearest rows to find, from 0.5 to 1. Default: 0.99'),
     efSearch: integer('How many candidates an HNSW index keeps', 1),
-    candidates: integer('How many rows of a quantized index are ranked by their whole vectors', 1),
+    candidates: integer('How many rows of a quantized HNSW index are ranked by their whole vectors', 1),
     exact: flag('Compare all rows instead of using the index'),
     allowPartial: flag('Leave out the shards that no available node holds'),
     explain: flag('Also show how each node has searched'),
@@ -185,6 +186,7 @@ export const search = command({
       filter,
       fields: args.fields,
       maxDistance,
+      recall: args.recall,
       efSearch,
       candidates: args.candidates,
       exact,
@@ -206,9 +208,10 @@ export const search = command({
       },
       'no row matches',
     );
-    const ways = (answer.explain ?? []).map(({ node, way, quantization, ms }) =>
-      dim(`${node}: ${way}${quantization ? ` (${quantization})` : ''}, ${ms} ms`),
-    );
+    const ways = (answer.explain ?? []).map(({ node, way, quantization, codes, candidates, ms }) => {
+      const ranked = codes === undefined ? '' : `, ${candidates} candidates from the codes in the ${codes}`;
+      return dim(`${node}: ${way}${quantization ? ` (${quantization})` : ''}${ranked}, ${ms.toFixed(1)} ms`);
+    });
     cli.print(answer, [matches, ...ways].join('\n'));
   },
 });

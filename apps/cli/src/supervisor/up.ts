@@ -193,7 +193,7 @@ async function serve(
   const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
   try {
     // If replication is stuck, write cluster.json early: the commands that repair it need the node addresses.
-    const board = new StatusBoard(starting, settings, 100);
+    const board = new StatusBoard(starting, settings, { keptMs: 100 });
     await applications.waitUntilReady(board, stop.signal, () => writeAddresses(nodes));
   } finally {
     await starting.close();

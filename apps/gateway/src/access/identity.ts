@@ -1,7 +1,7 @@
 /** The identity of a caller, and how long it is valid. */
 import type { Rights } from '#core/platform/access/rights.ts';
 import type { Claimant } from '#core/platform/requests/shares.ts';
-import { timeoutSignal, wallClockMs } from '#core/platform/runtime.ts';
+import { timeoutSignal, machineClockMs } from '#core/platform/runtime.ts';
 
 export interface Identity {
   /** `key:…`, `jwt:<subject>` or `anonymous`. It is shown in logs, and rate limits are counted per principal. */
@@ -23,8 +23,8 @@ export const callerOf = ({ principal, rights }: Identity): Claimant => ({ princi
  */
 export function whileKnown({ expiresAtMs }: Identity, signal: AbortSignal): AbortSignal {
   if (expiresAtMs === undefined) return signal;
-  return AbortSignal.any([signal, timeoutSignal(expiresAtMs - wallClockMs())]);
+  return AbortSignal.any([signal, timeoutSignal(expiresAtMs - machineClockMs())]);
 }
 
 export const isOver = ({ expiresAtMs }: Identity): boolean =>
-  expiresAtMs !== undefined && wallClockMs() >= expiresAtMs;
+  expiresAtMs !== undefined && machineClockMs() >= expiresAtMs;

@@ -59,7 +59,9 @@ export class TransactionsController {
     { transaction, ...options }: Input<'commitTransaction'>,
     call: Call,
   ): Promise<Result<'commitTransaction'>> {
-    return this.#withAliases(await this.transactions.commit(transaction, callOf(options, call)));
+    return this.#withAliases(
+      await this.transactions.commit(transaction, callOf(options, call)).catch(throwPlain(call.tenant)),
+    );
   }
 
   @Serves(api.rollbackTransaction)

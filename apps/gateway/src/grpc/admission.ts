@@ -19,6 +19,9 @@ import { callerOf, type Identity } from '../access/identity.ts';
 import type { HeldSlot } from '../access/limits.ts';
 import { limitMessages } from './private-parts.ts';
 
+/** Every call aborts its signals when it ends. Without a reason, each abort would capture a stack trace. */
+export const callEnded = new DOMException('the call has ended', 'AbortError');
+
 /**
  * How many streams one connection may have open at once. A client library that needs more opens another connection, or
  * waits.
@@ -72,7 +75,7 @@ export class Admission {
               refuse,
             );
           },
-          onCancel: () => gone.abort(),
+          onCancel: () => gone.abort(callEnded),
         }),
     });
   };

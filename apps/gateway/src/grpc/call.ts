@@ -14,14 +14,14 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { ValueBudget, valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
-import { monotonicMs, randomId, timeoutSignal, wallClockMs } from '#core/platform/runtime.ts';
+import { monotonicMs, randomId, timeoutSignal, machineClockMs } from '#core/platform/runtime.ts';
 import { deadlineIn, within } from '#core/postgres/deadline.ts';
 import type { Access } from '../access/access.ts';
 import { isOver, whileKnown, type Identity } from '../access/identity.ts';
 import { toPgquorumError } from '../http/problem.ts';
 import type { GatewayMetrics } from '../metrics.ts';
 import type { Caller } from '../serving/caller.ts';
-import type { Admission, Admitted } from './admission.ts';
+import { callEnded, type Admission, type Admitted } from './admission.ts';
 import { parseJsonFields } from './decoding.ts';
 import { requestTypeAt } from './message-types.ts';
 import { RequestStream, type RequestCall } from './request-stream.ts';
@@ -84,8 +84,8 @@ export class RpcCall {
     this.#call = call;
     this.#parts = parts;
     this.#isStream = 'write' in call;
-    if (call.cancelled) this.#gone.abort();
-    call.on('cancelled', () => this.#gone.abort());
+    if (call.cancelled) this.#gone.abort(callEnded);
+    call.on('cancelled', () => this.#gone.abort(callEnded));
   }
 
   /** `path` is `<full service name>/<method>`. */
@@ -126,7 +126,7 @@ export class RpcCall {
   context(): CallContext {
     const { identity, slot } = this.#admitted!;
     const at = Number(this.#call.getDeadline());
-    const leftMs = Math.max(1, at - wallClockMs());
+    const leftMs = Math.max(1, at - machineClockMs());
     const timeoutMs = Number.isFinite(at)
       ? Math.min(longestTimeoutMs, Math.ceil(leftMs - Math.min(answerMsMax, leftMs / 5)))
       : undefined;

@@ -56,6 +56,7 @@ export class GrpcServer extends ServerGrpc {
     const { admission, settings, access } = this.#parts;
     const server = new grpc.Server({
       interceptors: [admission.interceptor, readOnDemand],
+      'grpc.enable_channelz': 0,
       'grpc.max_concurrent_streams': streamsPerConnectionMax,
       'grpc.max_receive_message_length': settings.bodyBytesMax,
       'grpc.max_send_message_length': -1,

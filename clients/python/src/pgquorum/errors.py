@@ -714,6 +714,16 @@ class TransactionCommitted(PgquorumError):
     code = "transaction_committed"
 
 
+class PatchContested(PgquorumError):
+    """The transaction is committed, but one of its patches may lose. Another node has patched the same row at the
+    same time, usually because a node or a link has failed. Do not repeat the transaction. Send each of its patched
+    rows a patch with empty metadata at quorum, which decides the race. Then read the rows, and write the missing
+    fields again.
+    """
+
+    code = "patch_contested"
+
+
 class TransactionTooLarge(PgquorumError):
     """The transaction has too many or too large rows. Divide the work into smaller transactions, or raise
     PGQUORUM_WHOLE_TRANSACTION_BYTES_MAX on all gateways and replicators.
@@ -736,6 +746,15 @@ class ConditionFailed(PgquorumError):
     """
 
     code = "condition_failed"
+
+
+class WriteNotRepeatable(PgquorumError):
+    """A second write would make a trigger count twice. The first write may be committed, and may have lost a
+    conflict. Read the row. If it lacks your change, send a request with a new Idempotency-Key, which counts as
+    another write.
+    """
+
+    code = "write_not_repeatable"
 
 
 class WriteOutcomeUnknown(PgquorumError):

@@ -23,7 +23,7 @@ __all__ = ["PgquorumVectorStore"]
 class PgquorumVectorStore(VectorStore):
     """Keeps each document as a row. Its text is a field of the metadata, beside the metadata of the document.
 
-    Searches take the arguments of `vectors.search`, such as `filter` and `ef_search`. A greater score is better.
+    Searches take the arguments of `vectors.search`, such as `filter` and `recall`. A greater score is better.
     A score says how near the vectors are, also with `text_search`, which decides only the matches and their order.
 
     Args:

@@ -35,7 +35,7 @@ Filter = dict[str, Any]
 class PgquorumVectorStore(BasePydanticVectorStore):
     """Keeps each node as a row, with its text and its metadata.
 
-    A retriever passes its `vector_store_kwargs` to `vectors.search`, for example `ef_search`.
+    A retriever passes its `vector_store_kwargs` to `vectors.search`, for example `recall`.
 
     Args:
         collection: The name of a collection, or an alias.

@@ -51,13 +51,18 @@ class CollectionDefinitionConflicts(TypedDict):
 
 @final
 class CollectionDefinitionIndex(TypedDict):
-    type: Literal["async", "hnsw"]
+    type: Literal["async"]
+
+
+@final
+class CollectionDefinitionIndex2(TypedDict):
+    type: Literal["hnsw"]
     m: int
     efConstruction: int
 
 
 @final
-class CollectionDefinitionIndex2(TypedDict):
+class CollectionDefinitionIndex3(TypedDict):
     type: Literal["none"]
 
 
@@ -82,6 +87,8 @@ class Embedder(TypedDict):
     passagePrefix: NotRequired[str]
     queryPrefix: NotRequired[str]
     dimensions: NotRequired[int]
+    isPending: NotRequired[Literal[True]]
+    """The embedder starts when all nodes have it."""
 
 
 @final
@@ -95,6 +102,8 @@ class NextEmbedder(TypedDict):
     passagePrefix: NotRequired[str]
     queryPrefix: NotRequired[str]
     dimensions: NotRequired[int]
+    isPending: NotRequired[Literal[True]]
+    """The embedder starts when all nodes have it."""
     into: str
     """The column that it fills."""
     dimension: int
@@ -138,7 +147,7 @@ class CollectionDefinition(TypedDict):
     readOnly: NotRequired[Literal[True]]
     writes: Literal["any", "leased"]
     conflicts: CollectionDefinitionConflicts
-    index: CollectionDefinitionIndex | CollectionDefinitionIndex2
+    index: CollectionDefinitionIndex | CollectionDefinitionIndex2 | CollectionDefinitionIndex3
     quantization: NotRequired[Literal["halfvec", "binary"]]
     metadataIndex: NotRequired[Literal[True]]
     rangeFields: NotRequired[Sequence[str]]
@@ -199,14 +208,10 @@ class VectorIndexState(TypedDict):
     node: str
     quantization: Quantization | None
     """What the index holds of each vector. Null while searches compare all rows, as in a small collection."""
-    waiting: int
-    """About how many rows are not in the graph yet. Searches find them too, but have to read them all."""
-    waitingMax: int | None
-    """While this many rows wait, writers insert into the graph themselves, which slows them down."""
+    rows: int
+    """About how many vectors the node has."""
     buildProgress: float | None
-    """From 0 to 1 while a new graph is built."""
-    buildWaits: bool
-    """The build waits for older transactions, such as pg_dump."""
+    """From 0 to 1 while new codes are made."""
     problem: str | None
     """Why the last attempt to build or maintain the index has failed."""
 
@@ -280,8 +285,8 @@ class ConflictRules(TypedDict):
 @final
 class IndexRequest(TypedDict):
     type: NotRequired[Literal["async", "hnsw", "none"]]
-    """`async`: an HNSW index beside the table, for which writes do not wait. `hnsw`: the index of pgvector on the
-    table, which plain SQL uses too.
+    """`async`: codes of the vectors, which gateways compare in memory. `hnsw`: the index of pgvector on the table,
+    which plain SQL uses too.
     """
     m: NotRequired[int]
     efConstruction: NotRequired[int]
@@ -714,14 +719,14 @@ class ItemProblem(TypedDict):
         "backup_not_found", "pg_dump_missing", "pg_dump_failed", "job_not_cancellable", "job_cancelled",
         "job_abandoned", "lease_held", "lease_lost", "fenced", "lease_holder_unknown", "lease_ttl_too_short",
         "lease_unsupported", "writer_elsewhere", "replicas_unavailable", "stale_shard_map", "timeout",
-        "transaction_aborted", "transaction_not_found", "transaction_committed", "transaction_too_large",
-        "too_many_transactions", "condition_failed", "write_outcome_unknown", "overloaded", "not_ready",
-        "shutting_down", "settings_invalid", "program_too_old", "upgrade_unfinished", "migration_changed",
-        "migration_failed", "node_cannot_serve", "node_unreachable", "node_misfit", "preflight_failed",
-        "position_lost", "slot_in_use", "lock_lost", "schema_drift", "backup_target_not_allowed",
-        "backup_target_refused", "backup_target_unreachable", "backup_target_full", "backup_file_missing",
-        "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed", "not_embedded",
-        "majority_needed", "already_running", "invariant_broken", "internal"]
+        "transaction_aborted", "transaction_not_found", "transaction_committed", "patch_contested",
+        "transaction_too_large", "too_many_transactions", "condition_failed", "write_not_repeatable",
+        "write_outcome_unknown", "overloaded", "not_ready", "shutting_down", "settings_invalid", "program_too_old",
+        "upgrade_unfinished", "migration_changed", "migration_failed", "node_cannot_serve", "node_unreachable",
+        "node_misfit", "preflight_failed", "position_lost", "slot_in_use", "lock_lost", "schema_drift",
+        "backup_target_not_allowed", "backup_target_refused", "backup_target_unreachable", "backup_target_full",
+        "backup_file_missing", "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed",
+        "not_embedded", "majority_needed", "already_running", "invariant_broken", "internal"]
     )
     detail: str
     hint: str
@@ -944,10 +949,13 @@ class SearchRequest(TypedDict):
     """Returns the best matches of the best groups. `k` and `offset` then count groups."""
     filter: NotRequired[Mapping[str, Any] | None]
     exact: NotRequired[bool]
+    recall: NotRequired[float]
+    """The share of the nearest rows to find, on average. Default: 0.99. Less is faster, and 1 is exact."""
     efSearch: NotRequired[int]
+    """How many candidates `hnsw` keeps. The index `async` ignores it."""
     probes: NotRequired[int]
     candidates: NotRequired[int]
-    """How many rows a quantized index finds, to be ranked by their whole vectors. At least `k`."""
+    """How many rows a quantized `hnsw` finds, to be ranked by their whole vectors. At least `k`."""
     include: NotRequired[Sequence[Literal["embedding", "metadata", "version", "crdt"]]]
     fields: NotRequired[Sequence[str]]
     """Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table."""
@@ -998,6 +1006,10 @@ class SearchAnswerExplainItem(TypedDict):
     """Estimated number of rows that match the filter. Null if no estimate was needed."""
     quantization: NotRequired[Literal["halfvec", "binary"]]
     """Set if a quantized index has found the candidates."""
+    codes: NotRequired[Literal["gateway", "node"]]
+    """With the index `async`: who has compared the codes. The node does while the gateway lacks them."""
+    candidates: NotRequired[int]
+    """With the index `async`: how many keys the node was sent to rank."""
     ms: float
 
 
@@ -2334,9 +2346,9 @@ class HealthProblem(TypedDict):
         "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters", "nodes_differ",
         "collection_paused", "collection_behind", "shards_without_writer", "transaction_in_doubt", "no_schema_node",
         "node_closed", "table_changed", "table_inherited", "large_objects", "merge_unfit", "schemas_differ",
-        "rows_unversioned", "index_broken", "index_behind", "index_failed", "embedding_behind", "embedding_failed",
-        "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind",
-        "archive_broken"]
+        "rows_unversioned", "index_broken", "index_failed", "sql_needs_index", "search_memory_full",
+        "codes_unreadable", "embedding_behind", "embedding_failed", "sequence_near_end", "sequence_unchecked",
+        "backup_failed", "backup_overdue", "archive_behind", "archive_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""
@@ -2404,16 +2416,33 @@ class BusyVectorIndex(TypedDict):
     node: str
     quantization: Quantization | None
     """What the index holds of each vector. Null while searches compare all rows, as in a small collection."""
-    waiting: int
-    """About how many rows are not in the graph yet. Searches find them too, but have to read them all."""
-    waitingMax: int | None
-    """While this many rows wait, writers insert into the graph themselves, which slows them down."""
+    rows: int
+    """About how many vectors the node has."""
     buildProgress: float | None
-    """From 0 to 1 while a new graph is built."""
-    buildWaits: bool
-    """The build waits for older transactions, such as pg_dump."""
+    """From 0 to 1 while new codes are made."""
     problem: str | None
     """Why the last attempt to build or maintain the index has failed."""
+
+
+@final
+class CodesInMemory(TypedDict):
+    collection: str
+    bytes: int
+    codes: int
+    """How many codes are in memory. Replicas share theirs."""
+    nodes: Sequence[str]
+    """The nodes whose codes are in memory."""
+    neededBytes: int | None
+    """About how much the collection needs, if it does not fit."""
+    problem: str | None
+    """Why the attempts to read the codes from a node keep failing."""
+
+
+@final
+class SearchMemory(TypedDict):
+    bytes: int
+    bytesMax: int
+    collections: Sequence[CodesInMemory]
 
 
 @final
@@ -2460,7 +2489,9 @@ class Health(TypedDict):
     localTables: NotRequired[Sequence[LocalTable]]
     """The tables of attached schemas that are not replicated. Absent if there is none."""
     vectorIndexes: NotRequired[Sequence[BusyVectorIndex]]
-    """The indexes `async` that have waiting rows, a build or a problem. Absent if there is none."""
+    """The indexes `async` that lack their codes, or have a build or a problem. Absent if there is none."""
+    searchMemory: NotRequired[SearchMemory]
+    """The codes in the memory of the gateway that answers. Absent if it has not needed any lately."""
     embedding: NotRequired[Sequence[BusyEmbedding]]
     """The nodes with rows that wait for their embedding, or have failed. Absent if there is none."""
     upgrade: NotRequired[Upgrade]

@@ -65,14 +65,18 @@ const mergingOf = ({ counters, merge, together }: Settings): ConflictRules => ({
   together: (merge === 'rows' ? [] : together.split(';').map(namesIn)).filter(({ length }) => length > 0),
 });
 
+/** The form may still hold half precision from `hnsw`, which the index `async` does not have. */
+const quantizationOf = ({ index, quantization }: Settings): Settings['quantization'] =>
+  index === 'async' && quantization === 'halfvec' ? 'none' : quantization;
+
 function requestOf(settings: Settings): Omit<CollectionChange, 'embedder'> {
   const { index: type, textIn, text, language, strategy } = settings;
   const hnsw = { m: numberIn(settings.m), efConstruction: numberIn(settings.efConstruction) };
   const crdt =
     strategy === 'crdt' ? (readObject('CRDT fields', settings.crdt) as ConflictRules['crdt']) : undefined;
   return {
-    index: { type, ...(type !== 'none' && hnsw) },
-    quantization: (type !== 'none' && settings.quantization) || undefined,
+    index: { type, ...(type === 'hnsw' && hnsw) },
+    quantization: (type !== 'none' && quantizationOf(settings)) || undefined,
     metadataIndex: settings.metadataIndex,
     rangeFields: namesIn(settings.rangeFields),
     textSearch:
@@ -92,10 +96,10 @@ function requestOf(settings: Settings): Omit<CollectionChange, 'embedder'> {
   };
 }
 
-const indexLabels = { async: 'Async HNSW', hnsw: 'HNSW', none: 'None' } as const;
+const indexLabels = { async: 'Async', hnsw: 'HNSW', none: 'None' } as const;
 
 const indexHints = {
-  async: 'Writes do not wait for it. Plain SQL does not use it.',
+  async: 'Gateways search it in memory. Plain SQL does not use it.',
   hnsw: 'On the table, so plain SQL uses it. Writes are slower.',
   none: 'Searches compare all rows.',
 } as const;
@@ -127,10 +131,10 @@ function IndexFields({
   const types = optionsOf(indexLabels).filter(
     ({ value }) => !before?.attached || value === 'async' || value === other,
   );
-  const hasGraph = isOurs && index !== 'none';
+  const hasGraph = isOurs && index === 'hnsw';
   const quantizations =
     index === 'async'
-      ? optionsOf({ ...quantizationLabels, none: 'Each node chooses' })
+      ? optionsOf({ none: 'Each node chooses', binary: quantizationLabels.binary })
       : [...(before ? [] : byDefault), ...optionsOf(quantizationLabels)];
   return (
     <div class="columns thirds">
@@ -139,12 +143,12 @@ function IndexFields({
       {hasGraph && (
         <Field label="ef_construction" type="number" placeholder="64" {...field('efConstruction')} />
       )}
-      {hasGraph && (
+      {isOurs && index !== 'none' && (
         <Select
           label="Quantization"
           options={quantizations}
           {...field('quantization')}
-          value={values.quantization || (index === 'async' ? 'none' : '')}
+          value={quantizationOf(values) || (index === 'async' ? 'none' : '')}
         />
       )}
     </div>
@@ -296,6 +300,11 @@ export function CreateDialog({ onClose }: { readonly onClose: () => void }) {
   const { name, source, vectorType } = values;
   const metrics = metricsOf(vectorType);
   const metric = metrics.includes(values.metric) ? values.metric : metrics[0]!;
+  const chooseType = (type: VectorType): void => {
+    field('vectorType').onChange(type);
+    // The index `async` does not serve sparse vectors.
+    if (type === 'sparsevec' && settings.values.index === 'async') settings.field('index').onChange('hnsw');
+  };
   const run = async (): Promise<void> => {
     const { textSearch, ...request } = requestOf(settings.values);
     await client.collections.put(name, {
@@ -338,7 +347,12 @@ export function CreateDialog({ onClose }: { readonly onClose: () => void }) {
             {...field('dimension')}
           />
         )}
-        <Select label="Type" options={['vector', 'halfvec', 'sparsevec', 'bit']} {...field('vectorType')} />
+        <Select
+          label="Type"
+          options={['vector', 'halfvec', 'sparsevec', 'bit']}
+          value={vectorType}
+          onChange={chooseType}
+        />
         <Select label="Distance" options={metrics} {...field('metric')} value={metric} />
       </div>
       {source === 'texts' && <EmbedderFields {...embedder} asks={['field']} />}

@@ -126,16 +126,13 @@ function Indexes({ collection: { name, definition } }: { readonly collection: Co
   );
 }
 
-const buildText = ({ buildProgress, buildWaits }: VectorIndexState): string =>
-  buildProgress === null
-    ? dash
-    : `${Math.floor(100 * buildProgress)} %${buildWaits ? ', waits for older transactions' : ''}`;
+const buildText = ({ buildProgress }: VectorIndexState): string =>
+  buildProgress === null ? dash : `${Math.floor(100 * buildProgress)} %`;
 
 const stateColumns: Column<VectorIndexState>[] = [
   { title: 'Node', cell: ({ node }) => <strong>{node}</strong> },
-  { title: 'Quantization', wide: true, cell: ({ quantization }) => quantization ?? 'no graph yet' },
-  { title: 'Waiting rows', kind: 'number', cell: ({ waiting }) => countText(waiting) },
-  { title: 'Limit', kind: 'number', wide: true, cell: ({ waitingMax }) => countText(waitingMax) },
+  { title: 'Quantization', wide: true, cell: ({ quantization }) => quantization ?? 'no codes yet' },
+  { title: 'Rows', kind: 'number', cell: ({ rows }) => countText(rows) },
   { title: 'Build', cell: buildText },
 ];
 
@@ -148,7 +145,7 @@ function IndexStates({ name }: { readonly name: string }) {
     <Card
       flush
       title="Vector index by node"
-      description="Searches also find the rows that wait for the graph. At the limit, writes get slower."
+      description="Without codes, searches compare all rows. A small collection needs none."
     >
       {states.map(
         ({ node, problem }) =>

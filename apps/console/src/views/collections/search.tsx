@@ -28,13 +28,19 @@ interface Query {
   readonly by: string;
   readonly q: string;
   readonly k: string;
+  /** Empty for the gateway's default. */
+  readonly recall: string;
   readonly filter: string;
 }
 
 export const likeHref = (collection: string, id: string): string =>
   href(['collections', collection], { tab: 'search', by: 'row', q: id });
 
-async function run({ name, definition }: Collection, { by, q, k, filter }: Query, options: CallOptions) {
+async function run(
+  { name, definition }: Collection,
+  { by, q, k, recall, filter }: Query,
+  options: CallOptions,
+) {
   const embedding = by === 'vector' ? (readEmbedding(q, definition) ?? undefined) : undefined;
   const origin = { embedding: embedding as Embedding | undefined, id: by === 'row' ? q : undefined };
   // With an embedder, the gateway always returns the text column, so the request need not name it.
@@ -42,6 +48,7 @@ async function run({ name, definition }: Collection, { by, q, k, filter }: Query
   const request: SearchRequest = {
     ...(by === 'row' ? { id: q } : by === 'text' ? { text: q } : { embedding: origin.embedding! }),
     k: Number(k),
+    recall: recall === '' ? undefined : Number(recall),
     filter: readFilter(filter),
     fields: column !== undefined && definition.attached && by === 'text' ? [`$columns.${column}`] : undefined,
   };
@@ -54,9 +61,9 @@ async function run({ name, definition }: Collection, { by, q, k, filter }: Query
 
 export function Search({ collection }: { readonly collection: Collection }) {
   const usual = collection.definition.embedder ? 'text' : 'row';
-  const { by = usual, q = '', k = '50', filter = '' } = useRoute().query;
-  const query = { by, q, k, filter };
-  const found = useLoad((options) => run(collection, query, options), [by, q, k, filter], {
+  const { by = usual, q = '', k = '50', recall = '', filter = '' } = useRoute().query;
+  const query = { by, q, k, recall, filter };
+  const found = useLoad((options) => run(collection, query, options), [by, q, k, recall, filter], {
     when: q !== '',
   });
   const start = async (): Promise<void> => {
@@ -96,6 +103,12 @@ const ways = [
   { value: 'text', label: 'Text' },
 ];
 const counts = ['10', '50', '100', '200'].map((value) => ({ value, label: `${value} matches` }));
+const recalls = [
+  { value: '0.9', label: 'Recall 0.9' },
+  { value: '', label: 'Recall 0.99' },
+  { value: '0.999', label: 'Recall 0.999' },
+  { value: '1', label: 'Exact' },
+];
 
 interface FormProps {
   readonly collection: Collection;
@@ -142,6 +155,13 @@ function SearchForm({ collection: { definition }, query, onSubmit }: FormProps) 
           options={counts}
           value={draft.k}
           onChange={(k) => change({ k })}
+        />
+        <Select
+          label="Recall"
+          hideLabel
+          options={recalls}
+          value={draft.recall}
+          onChange={(recall) => change({ recall })}
         />
         <Button type="submit" kind="primary" icon={SearchIcon} disabled={lacksText}>
           Search

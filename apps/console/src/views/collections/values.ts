@@ -27,10 +27,7 @@ export function indexesOf({
 }: CollectionDefinition) {
   const indexes: { name: string; about: string }[] = [];
   if (index.type === 'async')
-    indexes.push({
-      name: 'Async HNSW',
-      about: `beside the table, m ${index.m}, ef_construction ${index.efConstruction}`,
-    });
+    indexes.push({ name: 'Async', about: 'codes beside the table, which gateways compare in memory' });
   if (index.type === 'hnsw')
     indexes.push({ name: 'HNSW', about: `m ${index.m}, ef_construction ${index.efConstruction}` });
   if (quantization && index.type !== 'none')

@@ -2,7 +2,7 @@
 import './overview.css';
 import type { Health, Overview } from '#client/index.ts';
 import { Loaded, Notice, toneIcons } from '../../parts/feedback.tsx';
-import { compactText, countText, durationText, plural } from '../../parts/format.ts';
+import { bytesText, compactText, countText, durationText, plural } from '../../parts/format.ts';
 import { Page, Stat, Stats } from '../../parts/layout.tsx';
 import { useLoad } from '../../state/load.ts';
 import { client, may } from '../../state/session.ts';
@@ -43,6 +43,7 @@ export function OverviewView() {
                 <TrafficCard nodes={now.nodes.map(({ name }) => name)} />
               </div>
             )}
+            {now.health.searchMemory && <SearchMemory {...now.health.searchMemory} />}
           </>
         )}
       </Loaded>
@@ -67,6 +68,17 @@ function LostWrites({ all }: { readonly all: NonNullable<Health['lostWrites']> }
     ({ collection, count, perMinute }) => `${collection} ${count} (${perMinute} per minute)`,
   );
   return <p>Writes that were lost in conflicts in the last 5 minutes: {each.join(', ')}.</p>;
+}
+
+function SearchMemory({ bytes, bytesMax, collections }: NonNullable<Health['searchMemory']>) {
+  const largest = collections.toSorted((a, b) => b.bytes - a.bytes).slice(0, 5);
+  return (
+    <p class="muted">
+      This gateway uses {bytesText(bytes)} of its {bytesText(bytesMax)} for searches:{' '}
+      {largest.map((codes) => `${codes.collection} ${bytesText(codes.bytes)}`).join(', ')}
+      {collections.length > largest.length && ', and others'}.
+    </p>
+  );
 }
 
 function LocalTables({ tables }: { readonly tables: NonNullable<Health['localTables']> }) {

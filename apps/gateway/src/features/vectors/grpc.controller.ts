@@ -221,6 +221,7 @@ interface SearchMessage {
   readonly k?: number;
   readonly filterJson?: SentJson;
   readonly exact?: boolean;
+  readonly recall?: number;
   readonly efSearch?: number;
   readonly probes?: number;
   readonly candidates?: number;

@@ -8,6 +8,7 @@ import {
   RowChanger,
   RowScanner,
   Searcher,
+  SearchMemory,
 } from '#core/data/index.pg.ts';
 import { Embedders, LevelReader, QuorumReplicator, Reader, Writer } from '#core/data/index.ts';
 import { provide, SETTINGS } from '../../core.module.ts';
@@ -39,9 +40,9 @@ import { VectorOperations } from './vectors.ts';
     ),
     provide(
       Searcher,
-      [ReplicaRouter, Reader, GatewayMetrics],
-      (router, reader, metrics) =>
-        new Searcher({ router, reader, onSecondRead: (read) => metrics.countSecondRead(read) }),
+      [ReplicaRouter, Reader, SearchMemory, GatewayMetrics],
+      (router, reader, memory, metrics) =>
+        new Searcher({ router, reader, memory, onSecondRead: (read) => metrics.countSecondRead(read) }),
     ),
     provide(
       VectorOperations,

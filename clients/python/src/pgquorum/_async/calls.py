@@ -816,6 +816,7 @@ class AsyncVectorsCalls(AsyncCalls):
         group_by: api.GroupBy | None = None,
         filter: Mapping[str, Any] | None | Unset = UNSET,
         exact: bool | None = None,
+        recall: float | None = None,
         ef_search: int | None = None,
         probes: int | None = None,
         candidates: int | None = None,
@@ -836,7 +837,10 @@ class AsyncVectorsCalls(AsyncCalls):
             timeout_ms: How long the gateway tries before it fails with timeout.
             offset: Leaves out this many of the best matches.
             group_by: Returns the best matches of the best groups. `k` and `offset` then count groups.
-            candidates: How many rows a quantized index finds, to be ranked by their whole vectors. At least
+            recall: The share of the nearest rows to find, on average. Default: 0.99. Less is faster, and 1 is
+                exact.
+            ef_search: How many candidates `hnsw` keeps. The index `async` ignores it.
+            candidates: How many rows a quantized `hnsw` finds, to be ranked by their whole vectors. At least
                 `k`.
             fields: Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached
                 table.
@@ -863,6 +867,7 @@ class AsyncVectorsCalls(AsyncCalls):
                 "groupBy": group_by,
                 "filter": filter,
                 "exact": exact,
+                "recall": recall,
                 "efSearch": ef_search,
                 "probes": probes,
                 "candidates": candidates,

@@ -218,6 +218,8 @@ class Transaction:
                 doubt = _stronger_doubt(doubt, error)
             if not (is_doubt or is_busy(error)) or not attempts.pause(error):
                 break
+        if error.body.get("committed"):
+            raise error
         if doubt is not None and doubt.body.get("committed"):
             raise doubt
         if isinstance(error, TransactionAborted):
