@@ -7,13 +7,13 @@
 import { figureOf } from './bench-results.mjs';
 
 /** A bar has its label, its benchmark, and the name of its figure there. With `isTime`, a smaller figure is better. */
-const groups = [
+const wanted = [
   {
     title: 'Beside Weaviate: three nodes, writes to a majority, the default index',
     bars: [
       { label: 'Single writes, 16 clients', bench: 'beside-weaviate', name: 'single upserts, 16 clients' },
       { label: 'Loading in batches', bench: 'beside-weaviate', name: 'loading in batches of 200, 2 clients' },
-      { label: 'Searches, 8 clients', bench: 'beside-weaviate', name: 'searches, 8 clients, by default' },
+      { label: 'Searches at recall 0.98, 8 clients', bench: 'beside-weaviate', name: 'searches at 0.98' },
       {
         label: 'One write at a time',
         bench: 'beside-weaviate',
@@ -34,6 +34,10 @@ const groups = [
     ],
   },
 ];
+
+const groups = wanted
+  .map(({ title, bars }) => ({ title, bars: bars.filter((bar) => figureOf(bar) !== undefined) }))
+  .filter(({ bars }) => bars.length > 0);
 
 function speedOf(bar) {
   const { ratio } = figureOf(bar);
@@ -62,7 +66,7 @@ for (const { title, bars } of groups) {
   const top = (y += 34);
   for (const bar of bars) {
     const speed = speedOf(bar);
-    const { value } = figureOf(bar);
+    const [value] = figureOf(bar).value.split(', ');
     const color = speed >= 1 ? '#2f7d5b' : '#b9652a';
     shapes.push(
       text(16, y + 18, bar.label),

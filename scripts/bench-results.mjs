@@ -1,23 +1,35 @@
 /** Reads the figures that the benchmarks have recorded in bench/results. */
-import { readFileSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from './prepare.mjs';
 
 const read = (path) => JSON.parse(readFileSync(join(projectRoot, path), 'utf8'));
 
+export const hasResult = (bench) => existsSync(join(projectRoot, `bench/results/${bench}.json`));
+
 /** Throws if the figures were measured with another version of pgquorum. */
-export function resultOf(bench) {
+function resultOf(bench) {
   const result = read(`bench/results/${bench}.json`);
   if (result.version !== read('package.json').version)
     throw new Error(`bench/results/${bench}.json is of version ${result.version}: run the benchmark again`);
   return result;
 }
 
-/** Returns the first figure with this name whose title contains `title`. */
+const sourceOf = (bench) => readFileSync(join(projectRoot, `bench/${bench.split('.')[0]}.bench.ts`), 'utf8');
+
+/**
+ * Returns the first figure with this name whose title contains `title`. Returns undefined if the benchmark has no
+ * result, or if its source names the figure and that part has not run. Throws for any other name or title.
+ */
 export function figureOf({ bench, name, title = '' }) {
-  const figure = resultOf(bench).figures.find(
-    (candidate) => candidate.name === name && candidate.title.includes(title),
-  );
-  if (figure === undefined) throw new Error(`bench/results/${bench}.json has no figure "${name}"`);
+  if (!hasResult(bench)) return undefined;
+  const named = resultOf(bench).figures.filter((candidate) => candidate.name === name);
+  if (named.length === 0 && sourceOf(bench).includes(`name: '${name}'`)) return undefined;
+  const figure = named.find((candidate) => candidate.title.includes(title));
+  if (figure === undefined)
+    throw new Error(
+      `bench/results/${bench}.json has no figure "${name}"${title && ` under the title "${title}"`}: ` +
+        'correct the name, or run the whole benchmark again',
+    );
   return figure;
 }

@@ -2,7 +2,7 @@
 /** Prints the table of bench/README.md from the figures in bench/results. `npm run generate` writes it there. */
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { figureOf } from './bench-results.mjs';
+import { figureOf, hasResult } from './bench-results.mjs';
 import { projectRoot } from './prepare.mjs';
 
 /**
@@ -13,7 +13,12 @@ const results = {
   'beside-weaviate': [
     ['single writes, 16 clients', 'single upserts, 16 clients', "Weaviate's rate"],
     ['loading in batches', 'loading in batches of 200, 2 clients', "Weaviate's rate"],
-    ['searches, 8 clients', 'searches, 8 clients, by default', "Weaviate's rate"],
+    ['processor until indexed', 'processor time until all is indexed', "Weaviate's time"],
+    ['searches by default', 'searches by default', "Weaviate's rate"],
+    ['at recall 0.98', 'searches at 0.98', "Weaviate's rate"],
+    ['at 0.995', 'searches at 0.995', "Weaviate's rate"],
+    ['10 % pass a filter', 'searches at 0.995, 10 % pass', "Weaviate's rate"],
+    ['1 % pass', 'searches at 0.995, 1 % pass', "Weaviate's rate"],
     ['one write at a time', 'one upsert, one client, median', "Weaviate's time"],
   ],
   'gateway-levels': [
@@ -25,11 +30,23 @@ const results = {
     ['for a row of a batch, 6 nodes', 'processor for a row in a batch, ms', 'that with 3', '6 nodes'],
   ],
   'vector-index': [
-    ['a short load into 30,000 rows', 'async: rate of writes', 'the rate of `hnsw`', 's of writes'],
-    ['a search during that load', 'async: a search meanwhile, p50', 'the time of `hnsw`', 's of writes'],
-    ['a load after up to a minute', 'async: rate of writes', 'the rate of `hnsw`', 'never ends'],
-    ['a search during that load', 'async: a search meanwhile, p50', 'the time of `hnsw`', 'never ends'],
-    ['a search without a load', 'no filter: async', 'the time of `hnsw`'],
+    ['a search at recall 0.98', 'no filter, at 0.98: async', 'the time of `hnsw`'],
+    ['10 % pass a filter', '10 % pass, at 0.98: async', 'the time of `hnsw`'],
+    ['1 % pass', '1 % pass, at 0.98: async', 'the time of `hnsw`'],
+    ['a search during a load', 'a search during the load', 'an idle one'],
+    ['`pgquorum.search`', 'no filter: pgquorum.search', 'the time of `order by`'],
+    ['processor for inserts', 'inserts of 100 rows: async', 'that without an index'],
+  ],
+  million: [
+    ['loading', 'loading the rest, until all is indexed'],
+    ['a search at recall 0.98', 'no filter, at 0.98', 'that in a quarter', 'among all'],
+    ['10 % pass a filter', '10 % pass, at 0.98', 'that in a quarter', 'among all'],
+    ['1 % pass', '1 % pass, at 0.98', 'that in a quarter', 'among all'],
+    ['memory of the gateway', 'highest resident memory of the gateway', '400 MiB', 'among all'],
+    ['a new gateway has the codes', 'until it compares the codes'],
+    ['a node joins', 'a join, until all is indexed'],
+    ['a backup', 'a backup'],
+    ['its restore', 'a restore, until all is indexed'],
   ],
   search: [
     ['20,000 rows, 10 % pass a filter', '10 %: async', 'the time of `hnsw`'],
@@ -89,11 +106,13 @@ const head = ['benchmark', 'what', 'pgquorum', 'compared with its baseline', 'li
 const lines = [line(head), line(head.map(() => '---'))];
 for (const [bench, rows] of Object.entries(results))
   for (const [at, [what, name, baseline, title]] of rows.entries()) {
-    const { value, ratio, limit } = figureOf({ bench, name, title });
-    const compared = ratio === undefined ? '' : `${ratio.toFixed(2)} times ${baseline}`;
+    const { value, ratio, limit } = figureOf({ bench, name, title }) ?? { value: 'not measured' };
+    const compared = typeof ratio !== 'number' ? '' : `${ratio.toFixed(2)} times ${baseline}`;
     // Further values follow a comma or a parenthesis. Percentiles have their unit only at the end.
     const first = value.replace(/^p50 ([\d.,]+), p99 .* ms$/, 'p50 $1 ms').split(/, | \(/)[0];
     lines.push(line([at === 0 ? `[${bench}]` : '', what, first, compared, limitText(limit)]));
   }
-const links = Object.keys(results).map((bench) => `[${bench}]: results/${bench}.json`);
+const links = Object.keys(results).map(
+  (bench) => `[${bench}]: ${hasResult(bench) ? `results/${bench}.json` : `${bench}.bench.ts`}`,
+);
 process.stdout.write(`${[...lines, '', ...links].join('\n')}\n`);

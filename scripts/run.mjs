@@ -87,9 +87,9 @@ if (process.argv[1] !== undefined && realpathSync(process.argv[1]) === fileURLTo
   }
   endWithNpx();
   // The command runs in this process, unless it needs a newer Node. A child process would double the start time.
-  const [major, minor] = process.versions.node.split('.').map(Number);
+  const [major] = process.versions.node.split('.').map(Number);
   if (major < 24 && existsSync(projectNode)) process.exitCode = await runPgquorum(process.argv.slice(2));
-  else if (major > 22 || (major === 22 && minor >= 15)) await import(pathToFileURL(program).href);
+  else if (major >= 24) await import(pathToFileURL(program).href);
   else {
     const { fetchNode } = await import('./fetch-node.mjs');
     process.exitCode = await runPgquorum(process.argv.slice(2), { node: fetchNode() });

@@ -37,10 +37,10 @@ const timed = pathsOf(
 
 const onlyDelayed = pathsOf('capture/reread', 'apply/batches');
 const alsoDelayed = pathsOf('apply/commit', 'changelog/feed');
-const chaos = 'test/guarantees/chaos.test.ts';
+const chaos = pathsOf('guarantees/chaos', 'guarantees/chaos-drawn');
 
 /** The files that the lists name. */
-export const listed = [...mainPaths, ...houseRules, ...timed, ...onlyDelayed, ...alsoDelayed, chaos];
+export const listed = [...mainPaths, ...houseRules, ...timed, ...onlyDelayed, ...alsoDelayed, ...chaos];
 
 /** The groups in the order in which they run, and how many files of each run at once on two cores. */
 export const groups = {
@@ -64,7 +64,7 @@ const isInGuard = (path) =>
 
 function groupsOf(path) {
   if (isInGuard(path)) return /\bhistories\(/.test(textOf(path)) ? ['guard', 'others'] : ['guard'];
-  if (path === chaos) return ['chaos'];
+  if (chaos.includes(path)) return ['chaos'];
   if (timed.includes(path)) return ['timed'];
   if (path.startsWith('test/containers/')) return ['containers'];
   if (onlyDelayed.includes(path)) return ['delayed'];

@@ -286,7 +286,7 @@ const collections: ProblemCase[] = [
     'a halfvec index of too many dimensions',
     'PUT',
     '/v1/collections/x',
-    { body: { dimension: 4001, quantization: 'halfvec' } },
+    { body: { dimension: 4001, index: { type: 'hnsw' }, quantization: 'halfvec' } },
     400,
     'invalid_request',
     /4000/,

@@ -7,15 +7,15 @@ import { Clashes } from '#core/data/clashes/clashes.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { checkReferences } from '#core/replication/verify/orphans.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
 import { runVerify } from '../verify/run-verify.ts';
 import { attachAll, rowsOf } from './attaching.ts';
 
 const logger = createLogger({ app: 'test', level: 'silent' });
 const tables = ['users', 'orders'];
 
-async function start(): Promise<Cluster> {
-  const cluster = await startCluster({ count: 2, started: 'nodes' });
+async function start(options: ClusterOptions = {}): Promise<Cluster> {
+  const cluster = await startCluster({ count: 2, started: 'nodes', ...options });
   await cluster.everywhere(
     `create table users (id int primary key, email text, folded text generated always as (lower(email)) stored unique,
        bio text);
@@ -55,6 +55,8 @@ test('of two opposite decisions one is made, and the dead letters of both nodes 
   await cluster.replicator.start();
   const { items } = await clashes.list(null);
   const [ann, bob] = ['1,2', '3,4'].map((keys) => items.find((clash) => clash.keys.join() === keys)!.id);
+  const withoutOrigin = new Clashes(cluster.name, () => cluster.numbered.slice(1));
+  await expect(withoutOrigin.get(bob!)).resolves.toMatchObject({ rows: [{ row: { email: 'Bob' } }, {}] });
   const decide = (id: string, keep: string, merge = false) =>
     clashes.resolve(id, { keep, merge, decidedBy: 'user' });
 
@@ -62,6 +64,9 @@ test('of two opposite decisions one is made, and the dead letters of both nodes 
     await expect(decide(bob!, '3', true)).rejects.toThrow(/grant set on parameter session_replication_role/);
     return true;
   });
+  await expect(withoutOrigin.resolve(bob!, { keep: '4', merge: false, decidedBy: 'user' })).rejects.toThrow(
+    /cannot switch off the triggers or foreign keys/,
+  );
   await cluster.query(
     1,
     'create table notes (owner int references users on delete cascade); insert into notes values (4)',
@@ -87,6 +92,48 @@ test('of two opposite decisions one is made, and the dead letters of both nodes 
     expect(await runVerify(cluster, { collection })).toMatchObject({ differences: 0 });
 });
 
+test('a row that only a lost node has applied can stay, or be deleted', async () => {
+  await using cluster = await start({ originPrivileges: true });
+  await cluster.query(0, `insert into users values (5, 'old')`);
+  await cluster.edges.caughtUp();
+  await cluster.edges.stop();
+  await cluster.query(0, `update users set email = 'Cy'; insert into users values (1, 'Ann'), (3, 'Bob')`);
+  await cluster.query(0, 'insert into orders values (10, 1), (30, 3), (50, 5)');
+  await cluster.query(1, `insert into users values (2, 'ann'), (4, 'bob'), (6, 'cy')`);
+  await cluster.query(1, 'insert into orders values (20, 2), (40, 4), (60, 6)');
+  cluster.edges.startAll({ otherWithinMs: 0 });
+  await untilLetters(cluster, 3);
+  await cluster.edges.stop();
+  await cluster.replicator.start();
+  // The decisions do without the first node. It goes on running, to show that they are replicated.
+  const clashes = new Clashes(cluster.name, () => cluster.numbered.slice(1));
+  const { items } = await clashes.list(null);
+  const decide = (keep: string, merge: boolean) =>
+    clashes.resolve(items.find(({ keys }) => keys.includes(keep))!.id, { keep, merge, decidedBy: 'user' });
+  expect(await decide('1', true)).toMatchObject({ deleted: '2', conflicts: 1, moved: 1 });
+  expect(await decide('4', true)).toMatchObject({ deleted: '3', conflicts: 1, moved: 1 });
+  expect(await decide('6', false)).toMatchObject({ deleted: '5', conflicts: 2, moved: 0 });
+  await expect(decide('5', false)).rejects.toMatchObject({ code: 'clash_not_found' });
+
+  await untilLetters(cluster, 0);
+  const losersSql = `select string_agg(loser_row ->> 'email', ' ' order by key) as emails from pgquorum.conflict`;
+  for (const place of [0, 1]) {
+    expect(await rowsOf(cluster, place, 'users')).toEqual(['(1,Ann,ann,)', '(4,bob,bob,)', '(6,cy,cy,)']);
+    expect(await rowsOf(cluster, place, 'orders')).toEqual([
+      '(10,1)',
+      '(20,1)',
+      '(30,4)',
+      '(40,4)',
+      '(60,6)',
+    ]);
+    expect(await cluster.query(place, losersSql)).toEqual([{ emails: 'ann Bob Cy' }]);
+    expect(
+      await cluster.query(place, 'select from pgquorum.collection where unversioned_at is not null'),
+    ).toEqual([]);
+  }
+  expect(await runVerify(cluster, { collection: 'users' })).toMatchObject({ differences: 0 });
+});
+
 test('a foreign key is checked for orphans only after writes, and a child that waits a moment is none', async () => {
   await using cluster = await start();
   await cluster.edges.stop();
@@ -105,12 +152,19 @@ test('a foreign key is checked for orphans only after writes, and a child that w
     return found!.orphans;
   };
   expect(await settled(0)).toBe(0);
+  const replaceParked = `with applied as (delete from pgquorum.parked)
+    insert into pgquorum.parked (origin, collection, key, payload) values (2, 'users', '1', '')`;
+  await client.query(replaceParked);
   await write('insert into orders values (1, 1), (2, null)');
   await eventually('the tables are read', async () => (await checkReferences(client, logger)) > 0);
   expect(await cluster.query(0, 'select orphans::int from pgquorum.reference_check')).toEqual([
     { orphans: 0 },
   ]);
+  // The second check waits for the change that was parked during the first, but not for later ones.
+  expect(await checkReferences(client, logger)).toBe(0);
+  await client.query(replaceParked);
   expect(await settled(2)).toBe(1);
+  await client.query('delete from pgquorum.parked');
   await write('insert into users values (1)');
   await eventually('the parent is found', async () => (await settled(2)) === 0);
   await client.end();

@@ -23,6 +23,7 @@ const growing = [
   'request',
   'gateway_request',
   'request_record',
+  'patch_reservation',
   'conflict',
   'event',
   'unfolded',

@@ -53,6 +53,8 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
         `do $$ begin while (select log_cnt from pgquorum.dot) > 0 loop perform nextval('pgquorum.dot'); end ` +
           'loop; end $$',
       );
+      // The WAL writer writes full pages at once. On a new page, the whole transaction stays in memory.
+      await cluster.asSuper(0, 'select pg_switch_wal()');
       const client = await cluster.session(0);
       await client.query(
         `set synchronous_commit = off; update docs set metadata = '{"n":${n}}', embedding = '${vector(n)}'`,

@@ -72,7 +72,22 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     });
     expect(Number(b!.counter)).toBe(Number(a!.counter) + 1);
     expect(BigInt(a!.hlc)).toBeGreaterThan(before);
-    expect(BigInt(a!.hlc) & 0xffffn).toBe(0n);
+    expect(BigInt(a!.hlc)).toBeLessThan(BigInt(Date.now() + 1) << 16n);
+  });
+
+  test('all writes of a transaction have the time of its first write, which no session can put ahead', async () => {
+    const { sql, versions } = await collection();
+    await sql(`insert into docs values ('a'), ('b')`);
+    await sql(`begin; update docs set embedding = null where id = 'a'; select pg_sleep(0.002);
+      delete from docs where id = 'b'; savepoint s; insert into docs values ('c'), ('d'); commit;
+      insert into docs values ('e'); commit;
+      set local pgquorum.transaction_hlc = ${BigInt(Date.now() + 3_600_000) << 16n}; insert into docs values ('f');
+      set local pgquorum.transaction_hlc = -1; insert into docs values ('g')`);
+    const [a, b, c, d, e, f, g] = (await versions()).map(({ hlc }) => BigInt(hlc));
+    expect([b, c, d]).toEqual([a, a, a]);
+    expect(e).toBeGreaterThan(a!);
+    expect(g).toBe(0n);
+    expect(f).toBeLessThan(BigInt(Date.now() + 1) << 16n);
   });
 
   test('writes are made under a changed number from its commit on, whether it is noted or not', async () => {

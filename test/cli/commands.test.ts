@@ -103,7 +103,7 @@ test('rows are written, changed, read, found and deleted, and tail prints each c
   ]);
   await runCli('put docs b --embedding @-'.split(' '), { env, input: '[1, 1, 0]\n' });
   await text('patch docs b --metadata {"year":2024}');
-  expect(await text('search docs --like a -k 2')).toMatch(
+  expect(await text('search docs --like a -k 2 --recall 0.9')).toMatch(
     /^ID .*\na +1 +0 .*\nb +0.7071 +0.2929 +\{"year":2024\}\n$/,
   );
   expect(await json('search docs --embedding [1,0,0] --filter {"year":2024}')).toMatchObject({
@@ -288,7 +288,7 @@ test('a table with rows on two nodes is attached after a preview, and detached',
   );
   await text('collections change old --index async');
   expect(await text('collections show old')).toMatch(
-    /^quantization +each node chooses$.*^n2 +no graph yet /ms,
+    /^quantization +each node chooses$.*^n2 +no codes yet /ms,
   );
   expect(await run('detach old --losers public.lost')).toMatchObject({
     code: 2,

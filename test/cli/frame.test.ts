@@ -118,6 +118,15 @@ test('settings lists every setting, and neither it nor an error prints a secret'
   });
 });
 
+test('settings fails if a setting is invalid, and still lists the defaults', async () => {
+  for (const args of [['settings'], ['settings', 'port']])
+    expect(await runCli(args, { env: { PGQUORUM_HTTP_PORT: 'x' } })).toMatchObject({
+      code: 1,
+      stdout: expect.stringContaining('8080'),
+      stderr: expect.stringContaining('PGQUORUM_HTTP_PORT'),
+    });
+});
+
 /** Runs the real entry point. Returns the files that its process has loaded, and the sources bundled in them. */
 async function loadedBy(args: string[], settings: Record<string, string> = {}) {
   const hook = `import { registerHooks } from 'node:module';

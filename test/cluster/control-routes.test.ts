@@ -58,6 +58,10 @@ test('without replicators there is no leader, also after a decision, and waiting
     expect.stringMatching(/^node n1 has not reconciled decision \d+ yet: no replicator serves it$/),
   ]);
   expect(await get('leader')).toMatchObject({ leader: null, since: null });
+  // A starting replicator would seem to make such a claim its own, until it has reported for the first time.
+  expect((await cluster.everywhere('select from pgquorum.topology where leader = member')).flat()).toEqual(
+    [],
+  );
   expect((await send('POST', 'cluster/leader/transfer')).body).toMatchObject({ code: 'not_ready' });
 
   const waiting = stable();

@@ -114,6 +114,19 @@ interface NodeItem {
   const records = async (id: string) =>
     cluster.query(0, 'select from pgquorum.conflict where key = $1', [id]);
 
+  test('a session of pgquorum that waits in SQL does not sleep on when the clock is set back', async () => {
+    await using waiter = await cluster.session(wrong, { application_name: 'pgquorum waiter' });
+    const sleepSql = `select from pg_stat_activity
+      where application_name = 'pgquorum waiter' and wait_event = 'PgSleep'`;
+    const ended = waiter.query('select pg_sleep(600)').catch((cause: unknown) => cause);
+    await eventually('the session sleeps', async () => (await cluster.query(wrong, sleepSql)).length > 0);
+    clock.set(-day);
+    await eventually('the sleep has ended', async () => (await cluster.query(wrong, sleepSql)).length === 0);
+    expect(await ended).toMatchObject({ code: '57P01' });
+    clock.set(0);
+    await offsetIs(0);
+  });
+
   test.each([
     ['an hour ahead', hour],
     ['a day behind', -day],

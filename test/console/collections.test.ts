@@ -74,7 +74,7 @@ describeInBrowser('the collections', (open) => {
   test('a collection is created, changed and dropped, and the list needs one request', async () => {
     const { page, requests, allowErrors, checkAppearance } = await visit('');
     await rowsOf(page, 'Collections')
-      .filter({ hasText: /papers\s*61.*kB.*vector\(32\).*HNSW.*Text/ })
+      .filter({ hasText: /papers\s*61.*kB.*vector\(32\).*Async.*Text/ })
       .waitFor();
     expect(new Set(requests.filter((request) => request.includes('collection')))).toEqual(
       new Set(['GET /v1/collection-sizes']),

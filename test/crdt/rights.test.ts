@@ -101,8 +101,8 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       'crdt_change',
       'crdt_get',
       'fence',
+      'plan_search',
       'replicas_have',
-      'search_near',
       'set_merge',
       'write_token',
     ]);

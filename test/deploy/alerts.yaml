@@ -158,6 +158,21 @@ tests:
         expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
         exp_samples: []
 
+  - name: one gateway whose memory is too small alerts
+    interval: 1m
+    input_series:
+      - { series: 'pgquorum_problems{cluster="a", instance="g", code="search_memory_full"}', values: 1x16 }
+      - { series: 'pgquorum_problems{cluster="a", instance="h", code="search_memory_full"}', values: 0x16 }
+    alert_rule_test:
+      - { eval_time: 14m, alertname: PgquorumSearchesSlow, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: PgquorumSearchesSlow
+        exp_alerts:
+          - exp_labels: { cluster: a, code: search_memory_full, severity: warning }
+            exp_annotations:
+              summary: Searches in cluster a are slower than they need be (search_memory_full).
+              runbook_url: docs/operating/health.md#vector-indexes
+
   - name: a problem without a rule of its own alerts too, also while another problem alerts
     interval: 1m
     input_series:

@@ -71,11 +71,24 @@ test.each<[string, () => string]>([
   expect(readFileSync(path, 'utf8')).toBe(text);
 });
 
+test.each([`name: 'a bakcup'`, `name: 'a backup', title: 'bakcup'`])(
+  'a figure with %s is refused',
+  (figure) => {
+    const script = `import { figureOf } from './scripts/bench-results.mjs'; figureOf({ bench: 'million', ${figure} })`;
+    expect(() =>
+      execFileSync(process.execPath, ['--input-type=module', '-e', script], {
+        cwd: projectRoot,
+        stdio: 'pipe',
+      }),
+    ).toThrow('has no figure');
+  },
+);
+
 interface Descriptors {
   readonly file: readonly { readonly sourceCodeInfo: { location: { leadingComments: string }[] } | null }[];
 }
 
-// This test must come after the one above, which may just have regenerated the .proto files.
+// This test must come after the first one, which may just have regenerated the .proto files.
 test('the descriptors for reflection are those of the .proto files, of health and of errors', () => {
   const buf = join(projectRoot, 'node_modules/@bufbuild/buf/bin/buf');
   const compiled = (folder: string): Buffer =>

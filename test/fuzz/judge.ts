@@ -5,6 +5,7 @@
 import type { TestServer } from '#testing/servers.pg.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { query } from '#testing/query.pg.ts';
+import type { HealthProblem } from '../../libs/client/index.ts';
 import { Ledger } from '../harness/checkers/ledger.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import type { Journal, Written } from './journal.ts';
@@ -118,7 +119,8 @@ async function settled(judged: Judged): Promise<void> {
   }
 }
 
-async function troublesIn({ cluster, jobs, replaced }: Judged): Promise<string[]> {
+async function troublesIn(judged: Judged): Promise<string[]> {
+  const { cluster, jobs, replaced } = judged;
   // A delta carries only the changed columns. If the table was replaced on its origin, it is possible that no node has
   // the whole row any more. An operator would discard such a dead letter.
   for (const node of cluster.servers)
@@ -133,8 +135,27 @@ async function troublesIn({ cluster, jobs, replaced }: Judged): Promise<string[]
     if (state !== 'done') found.push(`the job of an attach is ${state}: ${JSON.stringify(error)}`);
   }
   const { status, problems } = await cluster.client().cluster.health();
-  const said = problems.map(({ what, why }) => `${what} (${why})`).join('; ');
-  return status === 'healthy' ? found : [...found, `health says ${status}: ${said}`];
+  if (status === 'healthy') return found;
+  const expected = await Promise.all(problems.map((problem) => reportsTrueOrphans(judged, problem)));
+  if (problems.length > 0 && expected.every(Boolean)) return found;
+  return [
+    ...found,
+    `health says ${status}: ${problems.map(({ what, why }) => `${what} (${why})`).join('; ')}`,
+  ];
+}
+
+/**
+ * If all nodes write a family of tables, one may delete a parent while another gives it a child. Health is then right
+ * to report the child, as soon as its checks have come round.
+ */
+async function reportsTrueOrphans(
+  { cluster, tables }: Judged,
+  { code, collection, next }: HealthProblem,
+): Promise<boolean> {
+  if (code !== 'rows_orphaned' || tables.find(({ name }) => name === collection)?.writer !== null)
+    return false;
+  const orphansSql = next.slice(next.indexOf('select * from'));
+  return (await query(cluster.servers[0]!, orphansSql)).length > 0;
 }
 
 async function differencesOf(nodes: readonly TestServer[], table: Table): Promise<Difference[]> {

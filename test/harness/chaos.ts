@@ -3,6 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { findFakeClock } from '#testing/fake-clock.ts';
 import { pgBin } from '../backup/taking.ts';
 import {
   healthHasNoProblem,
@@ -15,6 +16,7 @@ import type { Choice } from './choice.ts';
 import { startCluster, type Cluster, type ClusterOptions } from './cluster.ts';
 import { publicationRemade, sessionsEnded, slotDropped } from './faults/database.ts';
 import {
+  allRegionsCutOff,
   connectionsReset,
   linksAfflicted,
   regionCutOff,
@@ -22,7 +24,7 @@ import {
   twoNodesLostOneWay,
 } from './faults/network.ts';
 import * as processes from './faults/processes.ts';
-import { nodeJoins, nodeLeaves, shardMoves, writersHandedOver } from './faults/topology.ts';
+import { clusterResized, nodeJoins, nodeLeaves, shardMoves, writersHandedOver } from './faults/topology.ts';
 import type { Fault, Run, Workload } from './run.ts';
 import { application } from './workloads/application.ts';
 import { backups } from './workloads/backups.ts';
@@ -58,17 +60,18 @@ export const workloads: readonly Workload[] = [
 export const finish = (run: Run): Promise<void> =>
   run.finish([healthHasNoProblem, replicasAreEqual], [nothingIsLeft, slotsHaveReaders, programsStopInOrder]);
 
-const clock = processes.wrongClock();
-if (clock === null)
-  process.stderr.write('skipped: the fault of a wrong clock (libfaketime is not installed)\n');
-export const clockFaults = clock === null ? [] : ['clock wrong'];
+const fakeClock = findFakeClock();
+if ('missing' in fakeClock) process.stderr.write(`skipped: the faults of clocks (${fakeClock.missing})\n`);
+export const clockFaults = 'missing' in fakeClock ? [] : ['clock wrong'];
 export const clockPlace = 1;
 
 export const faults: Readonly<Record<string, Fault | undefined>> = {
   'server stopped': processes.serverStopped,
   'server killed': processes.serverKilled,
   'server frozen': processes.serverFrozen,
-  'clock wrong': clock?.fault,
+  'clock wrong': processes.clockSteps([-45, -20]),
+  'clock ahead': processes.clockSteps([10, 3600]),
+  'clock back': processes.clockSteps([-10, -3600]),
   'replicator killed': processes.replicatorKilled,
   'replicator frozen': processes.replicatorFrozen,
   'gateway frozen': processes.gatewayFrozen,
@@ -76,6 +79,7 @@ export const faults: Readonly<Record<string, Fault | undefined>> = {
   'broker killed': processes.brokerKilled,
   'broker frozen': processes.brokerFrozen,
   'region cut off': regionCutOff,
+  'all regions cut off': allRegionsCutOff,
   'two nodes lost one way': twoNodesLostOneWay,
   'regions 150 ms apart': regionsFarApart,
   'links afflicted': linksAfflicted,
@@ -85,6 +89,7 @@ export const faults: Readonly<Record<string, Fault | undefined>> = {
   'publication remade': publicationRemade,
   'node joins': nodeJoins,
   'node leaves': nodeLeaves,
+  resize: clusterResized,
   'shard moves': shardMoves('single'),
   'searched shard moves': shardMoves('searched'),
   'writers handed over': writersHandedOver,
@@ -115,7 +120,7 @@ export function actsOf({ cluster, choice, initialNodes }: Run, round = 0): Act[]
   const acts: Act[] = [
     { faults: ['region cut off'], place: 0 },
     { faults: ['server frozen'] },
-    { faults: ['searched shard moves', 'gateway frozen', 'replicator frozen'] },
+    { faults: ['new gateway searches', 'searched shard moves', 'gateway frozen', 'replicator frozen'] },
     {
       faults: [...clockFaults, 'sessions ended', 'links afflicted'],
       place: clockPlace,
@@ -211,14 +216,12 @@ export async function startChaosCluster(options: ClusterOptions): Promise<Cluste
     children: 'all',
     supervised: true,
     originPrivileges: true,
-    servers: {
-      settings: { max_connections: '300' },
-      environment: (place) => (place === clockPlace && clock?.environment) || {},
-    },
+    servers: { settings: { max_connections: '300' } },
+    clockLibrary: 'library' in fakeClock ? fakeClock.library : undefined,
     ...options,
     env: { PGQUORUM_BACKUP_TARGET: target, PGQUORUM_PG_BIN: pgBin, ...options.env },
   });
   cluster.outlasting({ [Symbol.asyncDispose]: () => Promise.resolve(rmSync(target, { recursive: true })) });
-  await cluster.ready();
+  if (options.started === undefined) await cluster.ready();
   return cluster;
 }

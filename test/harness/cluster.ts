@@ -36,6 +36,7 @@ import type { Regions } from '#embedded/regions.ts';
 import type { KafkaBroker } from '#testing/broker.kafka.ts';
 import type { LogName } from '#testing/change-logs.ts';
 import { testDefinition } from '#testing/definition.ts';
+import { FakeClock } from '#testing/fake-clock.ts';
 import { freshNodes, type FreshNodesOptions } from '#testing/fresh-nodes.pg.ts';
 import { noteResults, query, readOn } from '#testing/query.pg.ts';
 import { startServers, type Servers, type ServersOptions } from '#testing/servers.pg.ts';
@@ -59,6 +60,8 @@ export interface ClusterOptions extends FreshNodesOptions {
   readonly spare?: number;
   /** Gives each database a server of its own. */
   readonly servers?: true | Pick<ServersOptions, 'settings' | 'environment' | 'fsync'>;
+  /** The library of `findFakeClock`. Each server then shares a clock with the child processes beside it. */
+  readonly clockLibrary?: string | undefined;
   readonly weights?: readonly number[];
   /** Default: `wal`, unless `brokers` is set. */
   readonly log?: LogName;
@@ -122,9 +125,15 @@ const logFolders = (globalThis as Record<symbol, string[] | undefined>)[Symbol.f
 /** Resolves when all programs run. Their edges may not be ready yet: see `healthy`. */
 export async function startCluster(options: ClusterOptions = {}): Promise<Cluster> {
   await using stack = new AsyncDisposableStack();
-  const { servers: own, regions } = options;
+  const { servers: own, regions, clockLibrary } = options;
   const databases = { ...options, count: (options.count ?? 3) + (options.spare ?? 0) };
-  const servers = own && stack.use(await startServers({ ...databases, ...(own === true ? {} : own) }));
+  const clocks =
+    clockLibrary === undefined
+      ? []
+      : Array.from({ length: databases.count }, () => stack.use(new FakeClock(clockLibrary)));
+  const environment = (place: number) => clocks[place]?.environment ?? {};
+  const servers =
+    own && stack.use(await startServers({ ...databases, environment, ...(own === true ? {} : own) }));
   const existingNodes = options.nodes ?? servers?.nodes;
   const { nodes, cluster: name } = existingNodes
     ? { nodes: existingNodes, cluster: `t${randomBytes(5).toString('hex')}` }
@@ -134,7 +143,15 @@ export async function startCluster(options: ClusterOptions = {}): Promise<Cluste
     nodes.map(({ name, url }, at) => ({ name, url, region: regions === true ? name : regions[at]! }));
   const brokers = options.brokers ?? (options.log === 'kafka' ? 'shared' : []);
   const network = await startNetwork(endpoints, brokers, stack);
-  const cluster = new Cluster(options, { name, nodes, servers, endpoints, network, stack: stack.move() });
+  const cluster = new Cluster(options, {
+    name,
+    nodes,
+    servers,
+    clocks,
+    endpoints,
+    network,
+    stack: stack.move(),
+  });
   try {
     options.shape?.(cluster.regions);
     if (options.started !== false) await cluster.start();
@@ -155,6 +172,7 @@ interface Parts {
   readonly name: string;
   readonly nodes: readonly TestNode[];
   readonly servers: Servers | undefined;
+  readonly clocks: readonly FakeClock[];
   readonly endpoints: readonly Endpoint[] | undefined;
   readonly network: Network;
   readonly stack: AsyncDisposableStack;
@@ -204,6 +222,10 @@ export class Cluster implements AsyncDisposable {
   /** The servers of all databases. */
   get servers(): readonly TestServer[] {
     return this.#parts.servers?.nodes ?? missing('servers');
+  }
+
+  get clocks(): readonly FakeClock[] {
+    return this.#parts.clocks;
   }
 
   get regions(): Regions<Endpoint> {
@@ -317,10 +339,11 @@ export class Cluster implements AsyncDisposable {
       ...(node && { PGQUORUM_REPLICATOR_NODES: node }),
     };
     const name = `${app}-${node ?? 'all'}-${this.#programs.length + 1}`;
+    const clock = beside === undefined ? undefined : this.clocks[beside];
     const program = new Program({
       app,
       name,
-      env: () => ({ ...this.env(beside), ...own, ...env }),
+      env: () => ({ ...this.env(beside), ...clock?.environment, ...own, ...env }),
       tuning: { ...this.#options.tuning, ...tuning },
       logFile: join(this.folder, `${name}.log`),
       isChild: isChild ?? (children === 'all' || children === `${app}s`),

@@ -29,7 +29,7 @@ export type Fault<Needs extends keyof Target = keyof Target> = (
 /** Prepares the data of a workload, and returns the steps that its clients repeat. */
 export type Workload = (run: Run) => Promise<Load>;
 /** Checks the cluster after all clients have stopped. Throws if something is wrong. */
-export type Checker = (run: Run) => Promise<unknown>;
+export type Checker = (run: Run) => unknown;
 
 export type Heal = () => unknown;
 
@@ -56,7 +56,7 @@ export interface Load {
   /** Faults that only this workload can cause or check, by name. */
   readonly faults?: Readonly<Record<string, Fault>>;
   /** Throws unless the data agrees with the responses that the clients have received. */
-  check(): Promise<unknown>;
+  check?(): Promise<unknown>;
 }
 
 export interface Client {
@@ -77,8 +77,9 @@ const layouts = {
   searched: {
     replicationFactor: 2,
     shards: 3,
-    dimension: 8,
+    dimension: 64,
     metric: 'l2',
+    quantization: 'binary',
   },
   counted: {
     conflicts: { strategy: 'crdt', crdt: { views: 'g-counter', stock: 'pn-counter', tags: 'or-set' } },
@@ -102,7 +103,7 @@ export const isExplained = (cause: unknown): boolean =>
   cause instanceof PgquorumError
     ? [503, 504].includes(cause.status) ||
       hasCode(cause, 'connection_failed', 'deadline_exceeded', 'write_outcome_unknown') ||
-      hasCode(cause, 'transaction_aborted', 'transaction_not_found')
+      hasCode(cause, 'transaction_aborted', 'transaction_not_found', 'write_not_repeatable')
     : isUnreachable(cause) || isKind(cause, 'deadlock');
 
 /** Retries `work` while it fails with an error that an injected fault can cause, or with one of the `codes`. */
@@ -125,6 +126,20 @@ export interface RunOptions {
   readonly slowdown?: number;
   /** Whether tombstones are purged during the run. */
   readonly purges?: boolean;
+  /** Default: the seed of the test file. */
+  readonly seed?: string;
+}
+
+/** The failure of a run. A long output may be cut to its last lines, so it repeats the first finding of each kind. */
+export class Findings extends Error {
+  /** In the order in which they were found. */
+  readonly kinds: readonly string[];
+
+  constructor(runSeed: string, findings: ReadonlyMap<string, readonly string[]>) {
+    const lines = [...findings].map(([kind, texts]) => `${kind} (${texts.length}): ${texts[0]}`);
+    super(`PGQUORUM_TEST_SEED=${runSeed}: ${lines.join('\n')}`);
+    this.kinds = [...findings.keys()];
+  }
 }
 
 const printedOfOneKind = 3;
@@ -133,7 +148,7 @@ let runs = 0;
 export class Run implements AsyncDisposable {
   readonly cluster: Cluster;
   readonly options: RunOptions;
-  readonly choice = new Choice(seed);
+  readonly choice: Choice;
   /** The places of the nodes that stay for the whole run. */
   readonly initialNodes: readonly number[];
   /** The faults of the workloads. */
@@ -142,6 +157,7 @@ export class Run implements AsyncDisposable {
   readonly avoided = new Set<Program>();
   /** True while a fault causes a resync. A resync ignores transaction boundaries, so readers may see partial ones. */
   isCopying = false;
+  readonly #seed: string;
   readonly #number = (runs += 1);
   readonly #beganMs = performance.now();
   readonly #collections = new Set<string>();
@@ -157,6 +173,8 @@ export class Run implements AsyncDisposable {
   private constructor(cluster: Cluster, options: RunOptions) {
     this.cluster = cluster;
     this.options = options;
+    this.#seed = options.seed ?? seed;
+    this.choice = new Choice(this.#seed);
     this.initialNodes = cluster.places;
   }
 
@@ -167,7 +185,7 @@ export class Run implements AsyncDisposable {
     options: RunOptions = {},
   ): Promise<Run> {
     const run = cluster.use(new Run(cluster, options));
-    run.say(`PGQUORUM_TEST_SEED=${seed}; the logs are in ${cluster.folder}`);
+    run.say(`PGQUORUM_TEST_SEED=${run.#seed}; the logs are in ${cluster.folder}`);
     for (const workload of workloads) {
       const load = await workload(run);
       run.#loads.set(Object.keys(load.steps).join(', '), load);
@@ -265,16 +283,12 @@ export class Run implements AsyncDisposable {
   async finish(checkers: readonly Checker[], last: readonly Checker[] = []): Promise<void> {
     await this[Symbol.asyncDispose]();
     for (const [kind, counts] of this.#work) this.say(`${kind}: ${JSON.stringify(counts)}`);
-    for (const checker of checkers) await this.guard(checker.name, () => checker(this));
+    for (const checker of checkers) await this.#check(checker);
     this.say('the nodes are idle');
-    await Promise.all([...this.#loads].map(([kinds, load]) => this.guard(kinds, () => load.check())));
-    for (const checker of last) await this.guard(checker.name, () => checker(this));
+    await Promise.all([...this.#loads].map(([kinds, load]) => this.guard(kinds, () => load.check?.())));
+    for (const checker of last) await this.#check(checker);
     this.say('the checks have ended');
-    // A long output may be cut down to its last lines. So the error repeats the first finding of each kind.
-    const found = [...this.#findings].map(
-      ([kind, [first, ...more]]) => `${kind} (${1 + more.length}): ${first}`,
-    );
-    if (found.length > 0) throw new Error(`PGQUORUM_TEST_SEED=${seed}: ${found.join('\n')}`);
+    if (this.#findings.size > 0) throw new Findings(this.#seed, this.#findings);
   }
 
   say(text: string): void {
@@ -284,7 +298,7 @@ export class Run implements AsyncDisposable {
   }
 
   /** Runs `work`. If it throws, the error is recorded as a finding, which fails the run at its end. */
-  async guard(kind: string, work: () => Promise<unknown>): Promise<void> {
+  async guard(kind: string, work: () => unknown): Promise<void> {
     try {
       await work();
     } catch (cause) {
@@ -299,10 +313,23 @@ export class Run implements AsyncDisposable {
     }
   }
 
+  /** Like `guard`, for work without which the run cannot go on. If it throws, the run fails at once. */
+  async require<T>(kind: string, work: () => Promise<T>): Promise<T> {
+    const result = work();
+    await this.guard(kind, () => result);
+    return result.catch(() => Promise.reject(new Findings(this.#seed, this.#findings)));
+  }
+
   /** Stops the clients after their current steps. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#end.abort();
     await Promise.all(this.#loops);
+  }
+
+  async #check(checker: Checker): Promise<void> {
+    const beganSeconds = this.seconds;
+    await this.guard(checker.name, () => checker(this));
+    if (this.seconds - beganSeconds > 5) this.say(`  ${checker.name} has ended`);
   }
 
   async #loop(client: Client, kind: string, step: Load['steps'][string], pauseMs: number): Promise<void> {

@@ -35,7 +35,10 @@ function parsed(line: string) {
 
 test.each(all)('the command line accepts $command', ({ command, input = {} }) => {
   const { given } = parsed(command);
-  expect(Object.values(given).flat()).toEqual(expect.arrayContaining(Object.values(input)));
+  const values = Object.values(input).flatMap((value) =>
+    typeof value === 'object' ? Object.values(value!) : value,
+  );
+  expect(Object.values(given).flat()).toEqual(expect.arrayContaining(values));
 });
 
 test.each(all.filter(({ operation }) => operation))('$operation accepts the input of $name', (action) => {

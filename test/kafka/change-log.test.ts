@@ -3,7 +3,7 @@ import { describe, expect, jest, test } from '@jest/globals';
 import { once } from 'node:events';
 import net from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
-import { Kafka, logLevel } from 'kafkajs';
+import { Kafka, logLevel, type Admin } from 'kafkajs';
 import type { Change } from '#core/model/changes/change.ts';
 import { codecs } from '#core/changelog/encoding/record-batch.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
@@ -91,21 +91,20 @@ describeWithKafka('the topic of an origin', () => {
     ]);
   });
 
-  test('is refused when it is compacted', async () => {
-    const log = await newLog();
-    await withAdmin(log, (admin) =>
-      admin.createTopics({
-        waitForLeaders: false,
-        topics: [
-          {
-            topic: log.topic,
-            numPartitions: 1,
-            configEntries: [{ name: 'cleanup.policy', value: 'compact' }],
-          },
-        ],
-      }),
-    );
-    expect(await codeOf(openWriter(log))).toBe('preflight_failed');
+  test('is refused when it is compacted, also if that topic is being made at the same time', async () => {
+    const configEntries = [{ name: 'cleanup.policy', value: 'compact' }];
+    const create = (admin: Admin, topic: string): Promise<boolean> =>
+      admin.createTopics({ waitForLeaders: false, topics: [{ topic, numPartitions: 1, configEntries }] });
+    const earlier = await newLog();
+    await withAdmin(earlier, async (admin) => {
+      await create(admin, earlier.topic);
+      expect(await codeOf(openWriter(earlier))).toBe('preflight_failed');
+      for (let round = 0; round < 5; round += 1) {
+        const log = await newLog();
+        const [isCompacted, code] = await Promise.all([create(admin, log.topic), codeOf(openWriter(log))]);
+        expect(code).toBe(isCompacted ? 'preflight_failed' : null);
+      }
+    });
   });
 
   test.each(['from its creation', 'later'])(

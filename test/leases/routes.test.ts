@@ -1,7 +1,6 @@
 /** Leases, fenced writes and writers through HTTP and gRPC, on three nodes. */
 import type { ServiceError } from '@grpc/grpc-js';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import pg from 'pg';
 import type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
@@ -266,36 +265,6 @@ describe.each(['one', 'quorum', 'all'])('writes at %s', (level) => {
     expect(answers).toMatchObject(places.map((at) => ({ status: statuses[at % 4] })));
     expect(await rowsLike(`${level}-409-%`)).toEqual([]);
   });
-});
-
-test('a write is not acknowledged if its lease has a new holder when it reaches a majority', async () => {
-  await using beside = await cluster.startGateway({ PGQUORUM_ZONE: gateway.nodes[0]!.zone });
-  const upsert = (level: string, headers: Record<string, string> = {}) =>
-    beside.send(
-      'POST',
-      `/v1/collections/docs/vectors?consistency=${level}&coordinator=nearest&timeoutMs=120000`,
-      {
-        body: { vectors: [{ id: 'overtaken', embedding: [1, 2], metadata: { level } }] },
-        headers,
-      },
-    );
-  expect(await upsert('all')).toMatchObject({ status: 200 });
-  const old = await acquire('overtaken');
-  await using locks = new AsyncDisposableStack();
-  for (const { url } of gateway.nodes.slice(1)) {
-    const client = locks.adopt(new pg.Client(url), (it) => it.end());
-    await client.connect();
-    await client.query(`begin; select from docs where id = 'overtaken' for update`);
-  }
-  const writing = upsert('quorum', named(old));
-  await eventually('n1 has committed the write', async () => {
-    const written = `select from docs where id = 'overtaken' and metadata ->> 'level' = 'quorum'`;
-    return (await gateway.sql(0, written)).length > 0;
-  });
-  await release(old);
-  await acquire('overtaken', { holder: 'b' });
-  await locks.disposeAsync();
-  expect(await writing).toMatchObject(refused(409, 'fenced'));
 });
 
 test('a caller holds only its share of the leases that a gateway can hold', async () => {

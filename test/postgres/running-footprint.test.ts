@@ -232,7 +232,8 @@ test('all that, a standby that takes over, and the stop leave no error and no wa
   // COPY. The later statements of that transaction then fail too.
   const sessionOf = (line: string): string => /^\w+ .*?\[\d+\]/.exec(line)![0].replace(/ .* /, ' ');
   const raced = lines.filter(
-    (line, at) => / apply .*duplicate key/.test(line) && /COPY docs/.test(lines[at + 2]!),
+    (line, at) =>
+      / (apply |gateway replication:).*duplicate key/.test(line) && /COPY docs/.test(lines[at + 2]!),
   );
   const isOfRace = (line: string): boolean =>
     raced.some(

@@ -1,5 +1,7 @@
-/** Counts the bytes of a patch that the gateway itself delivers to the replicas. No replicator runs. */
+/** Patches that the gateway itself delivers to the replicas: their bytes, and their conflicts. No replicator runs. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { copyReservations } from '#core/changelog/index.pg.ts';
+import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
@@ -149,4 +151,78 @@ test('a replica with a concurrent vector keeps both rows whole', async () => {
     [id],
   );
   expect(found).toEqual([{ place: 'loser' }]);
+});
+
+/** Stores on a node the reservation of another gateway that patches the row there. */
+const reserveOn = (place: number, id: string, untilMs = Date.now() + 600_000) =>
+  cluster.query(
+    place,
+    `insert into pgquorum.patch_reservation (collection, key, writer, leads, until_ms, seen)
+      values ('docs', $1, $2, false, $3, '{}')`,
+    [id, place + 1, untilMs],
+  );
+
+test.each([
+  ['id', 'PATCH', 'id', {}],
+  ['filter', 'POST', 'patch', { filter: { by: 'filter' } }],
+] as const)(
+  'an outvoted patch by %s wins against the late patch of another node',
+  async (id, method, path, more) => {
+    const [home, other] = await put(id, 1);
+    await patch(id, { metadata: { by: id } });
+    const user = await cluster.session(home);
+    await user.query(`begin; select from docs where id = '${id}' for update`);
+    const patched = gateway.send(
+      method,
+      `/v1/collections/docs/vectors/${path}?consistency=all&coordinator=primary`,
+      {
+        body: { ...more, metadata: { kept: true } },
+        headers: { 'idempotency-key': id },
+      },
+    );
+    const waiting = `select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'`;
+    await eventually('the patch waits', async () => (await cluster.query(home, waiting)).length > 0);
+    await reserveOn(other, id);
+    await user.query('rollback');
+
+    expect(await patched).toMatchObject({ status: 200 });
+    const sql = `select t.metadata, v.hlc >> 16 >= r.until_ms as wins
+    from docs t join pgquorum.version_docs v using (id) join pgquorum.patch_reservation r on r.key = t.id
+    where t.id = $1 and not r.leads`;
+    expect(await cluster.query(other, sql, [id])).toEqual([{ metadata: { by: id, kept: true }, wins: true }]);
+  },
+);
+
+test('a new replica gets the bounds of reservations once, however old they look', async () => {
+  await reserveOn(0, 'copied', Date.now() - 3_600_000);
+  const source = await cluster.session(0);
+  const target = await cluster.session(1);
+  for (const _ of [1, 2]) await copyReservations(source, target, new AbortController().signal);
+  const sql = `select writer, until_ms, at from pgquorum.patch_reservation where key = 'copied'`;
+  expect(await cluster.query(1, sql)).toEqual(await cluster.query(0, sql));
+});
+
+test('a replica that has only the copy of a reservation does not confirm a patch that has lost', async () => {
+  const [home, other] = await put('moved', 1);
+  const send = (level: string) =>
+    gateway.send('PATCH', `/v1/collections/docs/vectors/moved?consistency=${level}&coordinator=primary`, {
+      body: { metadata: { stranded: true } },
+      headers: { 'idempotency-key': 'moved' },
+    });
+  expect(await send('one')).toMatchObject({ status: 200 });
+  await cluster.query(other, `update docs set metadata = '{"later": true}' where id = 'moved'`);
+  await reserveOn(other, 'moved');
+  await cluster.query(other, `update pgquorum.patch_reservation set seen = null where key = 'moved'`);
+  expect(await send('all')).toMatchObject({ body: { code: 'write_outcome_unknown' } });
+
+  await cluster.query(home, `update docs set metadata = '{"stranded": true}' where id = 'moved'`);
+  expect(await send('all')).toMatchObject({ status: 200 });
+});
+
+test('of the old reservations that reach into the future, only the last of each writer is kept', async () => {
+  const untilMs = Date.now() + 3_600_000;
+  for (const earlierMs of [1, 0, 0]) await reserveOn(0, 'future', untilMs - earlierMs);
+  await pruneRequests(await cluster.session(0), 0);
+  const sql = `select until_ms::float8 as "untilMs" from pgquorum.patch_reservation where key = 'future'`;
+  expect(await cluster.query(0, sql)).toEqual([{ untilMs }]);
 });

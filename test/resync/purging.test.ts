@@ -276,3 +276,24 @@ test('a counter is told once every transaction that drew one up to it has ended'
   await writing.query('commit');
   expect(await asked).toBeGreaterThan(before);
 });
+
+test('a purged tombstone with a time in the future raises the time of no other key', async () => {
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const kept = replicateAndKeep(cluster);
+  const inYears = (years: number) => `pgquorum.now_hlc() + (${years} * 31536000000 << 16)`;
+  await cluster.query(
+    0,
+    `select set_config('pgquorum.least_hlc', (${inYears(2)})::text, true);
+     insert into docs (id) values ('ahead'); delete from docs`,
+  );
+  await cluster.edges.caughtUp();
+  await purge(cluster, 'ahead');
+  await applyAgain(cluster, 1, kept.splice(0));
+  await cluster.query(1, `insert into docs (id) values ('ahead'), ('other')`);
+  await cluster.edges.caughtUp();
+  const [first, second] = await cluster.states('docs');
+  expect(second).toEqual(first);
+  expect(
+    await cluster.query(0, `select id, deleted from pgquorum.version_docs where hlc > ${inYears(1)}`),
+  ).toEqual([{ id: 'ahead', deleted: false }]);
+});

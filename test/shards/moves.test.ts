@@ -181,6 +181,10 @@ test.each(cutAt)('a move that ends while it is %s goes on from there', async (at
   await untilPlaced(cluster, name);
   const [entry] = await cluster.map(name);
   const args = { collection: name, shard: 0, from: entry!.replicas[0]!, to: elsewhere(entry!) };
+  const patchPath = `/v1/collections/${name}/vectors/k1?consistency=all`;
+  expect(await cluster.gateway.send('PATCH', patchPath, { body: { metadata: {} } })).toMatchObject({
+    status: 200,
+  });
   const killed = new Error('killed');
   await expect(
     move(args, {
@@ -194,6 +198,9 @@ test.each(cutAt)('a move that ends while it is %s goes on from there', async (at
   await untilPlaced(cluster, name);
   const places = [...(await holdersOf(cluster, name)).values()];
   expect(places).toHaveLength(50);
+  const target = cluster.clients[cluster.nodes.findIndex((node) => node.name === args.to)]!;
+  const reservedSql = 'select distinct key from pgquorum.patch_reservation where collection = $1';
+  expect((await target.query(reservedSql, [name])).rows).toEqual([{ key: 'k1' }]);
   for (const { rows } of places) expect(rows.toSorted()).toEqual([args.to, entry!.replicas[1]!].toSorted());
   const [{ replicas }] = (await cluster.map(name)) as [ShardEntry];
   for (const client of cluster.clients) {

@@ -1,6 +1,6 @@
 /**
  * The long form of the chaos run, on six nodes in three regions with Kafka: docs/internals/chaos.md. `npm run soak`
- * runs this file for an hour.
+ * runs this file for an hour, and then plays one drawn configuration for every three minutes of that time.
  *
  *   PGQUORUM_TEST_SECONDS=<n>        no new fault begins after this time
  *   PGQUORUM_TEST_SEED=<seed>        repeats the choices, but not the timing
@@ -24,6 +24,7 @@ import {
 import { growth } from '../harness/checkers/growth.ts';
 import { preferBroker, raisePriority } from '../harness/priority.ts';
 import { Run } from '../harness/run.ts';
+import { configurationTimeoutMs, playSeed, seedsOf } from '../harness/swarm.ts';
 
 const minutes = (askedSeconds ?? (isLong ? 3600 : 120)) / 60;
 const kafka = await kafkaAvailable();
@@ -85,4 +86,10 @@ test(
     await finish(run);
   },
   (minutes + 120) * 60_000,
+);
+
+test.each(seedsOf(Math.ceil(minutes / 3)))(
+  'the promises hold in the configuration of seed %i',
+  playSeed,
+  configurationTimeoutMs,
 );

@@ -107,6 +107,23 @@ test('writes, reads by id and transactions stand above the port, and load no fil
   expect(loadedBy('data/search/statement.ts').filter(talksToPostgres)).not.toEqual([]);
 });
 
+test('wall-clock.md lists the files that read a wall clock, and no others', () => {
+  const readsClock =
+    /ClockMs\(|wallClockText|(clock|statement|transaction)_timestamp\(|(now|transaction)_hlc\(|expiryNowSql\(/;
+  const readers = files
+    .filter(({ path }) =>
+      /^(libs\/core|apps\/(gateway|replicator)|migrations)\/.*(?<!\.test|\.testing)\.(ts|sql)$/.test(path),
+    )
+    .filter(({ text }) => readsClock.test(withoutComments(text)))
+    .map(({ path }) => path);
+  const uses = textOf('libs/core/src/platform/wall-clock.md').split('## Uses')[1]!;
+  const names = [...uses.matchAll(/`([^`]+)`/g)].map(
+    ([, name]) => `/${name}${name!.endsWith('/') ? '' : '.'}`,
+  );
+  expect(readers.filter((path) => !names.some((name) => path.includes(name)))).toEqual([]);
+  expect(names.filter((name) => !readers.some((path) => path.includes(name)))).toEqual([]);
+});
+
 describe('sizes', () => {
   test(`no function of the product or the benchmarks has more than ${functionLinesMax} lines`, () => {
     const long = files

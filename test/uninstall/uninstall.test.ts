@@ -142,7 +142,7 @@ test('a process that starts afterwards initializes no cluster, until the stateme
 
 test('the dry run names the collections that lose their vector index', async () => {
   await using other = await startCluster({ count: 1, started: 'nodes' });
-  await other.create('beside', { index: { type: 'async', m: 16, efConstruction: 64 } });
+  await other.create('beside', { index: { type: 'async' } });
   await other.create('on_table', { index: { type: 'hnsw', m: 16, efConstruction: 64 } });
   const nodes = other.numbered.map(({ address }) => address);
   const { losingIndex } = await uninstall({ nodes, cluster: other.name, dryRun: true });

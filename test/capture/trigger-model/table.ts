@@ -79,6 +79,8 @@ export class ModelledTable {
   readonly #dots = new Set<string>();
   /** The last counter that was used for another node. All other nodes share it, since counters only have to differ. */
   #counter = 0;
+  /** The time of the open transaction. Null until its first write. */
+  #transactionHlc: HlcValue | null = null;
 
   readonly #hasIncarnations: boolean;
 
@@ -103,6 +105,7 @@ export class ModelledTable {
 
   async #transaction({ statements, ends, request }: Step & { kind: 'transaction' }): Promise<void> {
     const before = this.#model;
+    this.#transactionHlc = null;
     await this.#client.query('begin');
     if (request !== null)
       await this.#client.query(`select set_config('pgquorum.request', $1, true)`, [request]);
@@ -121,19 +124,17 @@ export class ModelledTable {
       planned.text.replaceAll('docs', `public.${this.#name}`),
       planned.values as unknown[],
     );
-    const ended = await this.#nowHlc();
+    if (planned.touched.length > 0 || statement.kind === 'truncate')
+      this.#transactionHlc ??= await this.#timeOfFirstWrite(began);
     const found = await this.#versions();
     const states = new Map(this.#model.states);
     const requests = new Set(this.#model.requests);
     for (const key of planned.touched) {
       const stored = found.get(key);
       if (stored === undefined) throw new Error(`${JSON.stringify(key)} was written and has no version`);
-      const hlc = BigInt(stored.hlc) as HlcValue;
       const { state } = writeLocally<null>(states.get(key) ?? absentState, {
         node: me,
-        // The exact time at which the node read its clock is unknown. It must be between `began` and `ended`, otherwise
-        // the value does not come from the clock.
-        now: hlc >= began && hlc <= ended ? hlc : began,
+        now: this.#transactionHlc!,
         drawn: Number(stored.counter),
         deleted: !planned.rows.has(key),
         row: null,
@@ -149,6 +150,18 @@ export class ModelledTable {
     }
     this.#model = { rows: planned.rows, states, requests };
     await this.#compare();
+  }
+
+  /** Only the node knows when exactly it has read its clock, but that must have been during the statement. */
+  async #timeOfFirstWrite(began: HlcValue): Promise<HlcValue> {
+    const ended = await this.#nowHlc();
+    const { rows } = await this.#client.query<{ hlc: string }>(
+      `select current_setting('pgquorum.transaction_hlc') as hlc`,
+    );
+    const hlc = BigInt(rows[0]!.hlc) as HlcValue;
+    expect(hlc).toBeGreaterThanOrEqual(began);
+    expect(hlc).toBeLessThanOrEqual(ended);
+    return hlc;
   }
 
   async #arrival(step: Step & { kind: 'arrival' }): Promise<void> {

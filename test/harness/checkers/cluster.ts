@@ -5,9 +5,9 @@ import { edgeBetween } from '#core/cluster/topology/edges.ts';
 import { presentNodes, type Topology } from '#core/cluster/topology/topology.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { edgeSlot, logSlot } from '#core/model/names.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../cluster.ts';
-import type { Checker } from '../run.ts';
+import { surely, type Checker } from '../run.ts';
 
 /** Maps the name of each collection to its table. */
 export async function tablesOf(cluster: Cluster): Promise<Map<string, string>> {
@@ -29,7 +29,11 @@ const noRows = (cluster: Cluster, what: string, sql: string, before?: () => Prom
   );
 
 /** The cluster must become healthy by itself, without a manual repair. */
-export const healthHasNoProblem: Checker = ({ cluster }) => cluster.healthy({ everyMs: 1000 });
+export const healthHasNoProblem: Checker = async (run) => {
+  const { problems } = await surely('health answers', () => run.cluster.client().cluster.health());
+  if (problems.length > 0) run.say(`  health still reports ${problems.map(({ code }) => code).join(', ')}`);
+  await run.cluster.healthy({ everyMs: 1000 });
+};
 
 export const replicasAreEqual: Checker = async ({ cluster }) => {
   await cluster.caughtUp();
@@ -51,8 +55,8 @@ const leftSql = `select 'prepared ' || gid as what from pg_prepared_xacts where 
 export const nothingIsLeft: Checker = ({ cluster }) =>
   noRows(cluster, 'nothing is left', leftSql, async () => {
     // Finished decisions are kept for a minute. Backdate them, so that the test need not wait.
-    await cluster.everywhere(`update pgquorum.transaction_decision set finished_at = finished_at - interval '1 hour'
-      where id in (select id from pgquorum.transaction_decision where finished_at > now() - interval '1 hour'
+    await cluster.everywhere(`update pgquorum.transaction_decision set finished_index = 0
+      where id in (select id from pgquorum.transaction_decision where finished_index > 0
         for update skip locked)`);
     const messages = await cluster.everywhere(
       'update pgquorum.gateway_message set expires_at = now() returning id',
@@ -91,18 +95,26 @@ export const slotsHaveReaders: Checker = async ({ cluster }) => {
   });
 };
 
-/**
- * The programs must exit with code 0 and leave no connection open. No log may contain an error that indicates a bug in
- * pgquorum.
- */
-export const programsStopInOrder: Checker = async ({ cluster }) => {
+/** The programs must exit with code 0 and leave no connection open. Their last log lines are checked too. */
+export const programsStopInOrder: Checker = async (run) => {
+  const { cluster } = run;
+  const ownSessionsSql = `select application_name, wait_event, query_start, query from pg_stat_activity
+    where application_name ~ '^pgquorum'`;
+  // After a step of a clock, only a running replicator ends such sessions.
+  await eventually(
+    'no session sleeps',
+    async () =>
+      (await cluster.everywhere(`${ownSessionsSql} and wait_event = 'PgSleep'`)).flat().length === 0,
+    longWait,
+  );
   for (const programs of [cluster.gateways, cluster.replicators])
     await Promise.all(programs.map((program) => program.stop()));
-  await noRows(
-    cluster,
-    'no connection is left',
-    `select application_name from pg_stat_activity where application_name ~ '^pgquorum'`,
-  );
+  await noRows(cluster, 'no connection is left', ownSessionsSql);
+  await logsShowNoBug(run);
+};
+
+/** No log may contain an error that indicates a bug in pgquorum, and no server may have crashed. */
+const logsShowNoBug: Checker = ({ cluster }) => {
   const matching = (name: string, log: string, pattern: RegExp): string[] =>
     log
       .split('\n')

@@ -48,10 +48,10 @@ const tablesSql = `select relname::text as name, pg_total_relation_size(oid)::fl
   where relnamespace = to_regnamespace('pgquorum') and relkind = 'r'`;
 
 /**
- * These tables grow with their collections. An index gets new tables with each build, so only their number is checked.
+ * These tables grow with their collections. An index gets a new log with each edition, so only their number is checked.
  */
 const isVersions = (name: string): boolean => name.startsWith('version_');
-const isIndex = (name: string): boolean => /^index_(graph|tail)_\d+$/.test(name);
+const isIndex = (name: string): boolean => /^index_log_\d+$/.test(name);
 
 /**
  * A partition fills these tables at once, and the soak keeps their rows for ten minutes. So only rows that should have
@@ -59,8 +59,10 @@ const isIndex = (name: string): boolean => /^index_(graph|tail)_\d+$/.test(name)
  */
 const expiring = new Map([
   ['conflict', 'found_at'],
+  ['request_fence', 'at'],
   ['event', 'at'],
   ['lost_write', 'at'],
+  ['patch_reservation', 'at'],
 ]);
 
 function countSql(table: string): string {

@@ -59,8 +59,8 @@ export const readState = (server: TestNode, collection: string): Promise<ServerS
     records: await lines(
       client,
       `select (c.id, c.key, c.loser_hlc, c.loser_origin, c.loser_counter, c.loser_clock, c.loser_deleted,
-        c.loser_row)::text as line from pgquorum.conflict c where c.collection = '${collection}'
-        and c.state = 'open' order by c.id`,
+        c.loser_row, c.loser_crdt #> '{columns,lost}')::text as line from pgquorum.conflict c
+        where c.collection = '${collection}' and c.state = 'open' order by c.id`,
     ),
     parked: (await client.query<{ count: number }>('select count(*)::int as count from pgquorum.parked'))
       .rows[0]!.count,

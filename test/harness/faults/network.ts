@@ -59,6 +59,10 @@ export const regionCutOff: Fault = ({ run, cluster, place }) => {
   return () => [heals.map((heal) => heal()), run.avoided.delete(gateway!)];
 };
 
+/** Each region goes on alone. */
+export const allRegionsCutOff: Fault<'cluster'> = ({ cluster }) =>
+  partition(cluster.places.flatMap((place) => cluster.regions.linksOf(cluster.regionOf(place))));
+
 /**
  * An asymmetric partition. The programs of this region cannot reach two nodes in other regions, but the programs in
  * those regions still reach the nodes of this region.

@@ -1,6 +1,5 @@
 /** Faults that end or freeze a server, a program or a broker. */
 import { failpoints } from '#core/platform/faults/failpoint.ts';
-import { findFakeClock } from '#testing/fake-clock.ts';
 import { eventually } from '#testing/wait.ts';
 import { preferBroker } from '../priority.ts';
 import type { Fault, Heal } from '../run.ts';
@@ -61,26 +60,12 @@ export const brokerKilled: Fault<'cluster' | 'choice'> = async ({ cluster, choic
 export const brokerFrozen: Fault<'cluster' | 'choice'> = ({ cluster, choice }) =>
   freeze(choice.of(cluster.ownBrokers));
 
-/**
- * Returns the environment for a server, and a fault that restarts this server with a wrong clock. Null without
- * libfaketime. `FakeClock` needs no restart, but under load it crashes a server within minutes.
- */
-export function wrongClock(): {
-  environment: Record<string, string>;
-  fault: Fault<'server' | 'choice'>;
-} | null {
-  const found = findFakeClock();
-  if ('missing' in found) return null;
-  const environment = { LD_PRELOAD: found.library, FAKETIME: '+0', FAKETIME_DONT_FAKE_MONOTONIC: '1' };
-  return {
-    environment,
-    fault: async ({ server, choice }) => {
-      const restartWith = (offset: string): Promise<void> => {
-        environment.FAKETIME = offset;
-        return server.restart();
-      };
-      await restartWith(choice.of(['-45', '-20']));
-      return () => restartWith('+0');
-    },
+/** Steps the clock of the node by one of the offsets, and back at the end. */
+export const clockSteps =
+  (offsetsSeconds: readonly number[]): Fault =>
+  ({ run, cluster, place, choice }) => {
+    const offset = choice.fork('clock').of(offsetsSeconds);
+    run.say(`  the clock steps by ${offset} s`);
+    cluster.clocks[place]!.set(offset);
+    return () => cluster.clocks[place]!.set(0);
   };
-}

@@ -33,13 +33,18 @@ export async function startJob(run: Run, kind: string, start: (api: PgquorumClie
   };
 }
 
+/** Starts the replicator of a node that a job is adding. */
+async function serveNewNode({ cluster }: Run, place: number): Promise<void> {
+  const isRegistered = async () => (await cluster.query(place, 'select from pgquorum.node')).length > 0;
+  await eventually(`${cluster.nodes[place]!.name} is registered`, isRegistered);
+  cluster.places = [...cluster.places, place];
+  await (cluster.replicators[place] = cluster.program('replicator', { beside: place })).start();
+}
+
 export const nodeJoins: Fault = async ({ run, cluster, place }) => {
   const { name, url, zone } = cluster.address(place);
   const done = await startJob(run, 'add-replica', (api) => api.replication.addReplica({ name, url, zone }));
-  const isRegistered = async () => (await cluster.query(place, 'select from pgquorum.node')).length > 0;
-  await eventually(`${name} is registered`, isRegistered);
-  cluster.places = [...cluster.places, place];
-  await (cluster.replicators[place] = cluster.program('replicator', { beside: place })).start();
+  await serveNewNode(run, place);
   return done;
 };
 
@@ -55,15 +60,30 @@ export const nodeLeaves: Fault = async ({ run, cluster, place, server, replicato
   };
 };
 
+/** A resize adds the spare database and gives it shards. When the fault ends, that node is removed again. */
+export const clusterResized: Fault = async ({ run, cluster }) => {
+  const spare = run.initialNodes.length;
+  const grown = await startJob(run, 'resize', (api) =>
+    api.replication.resize({ add: [cluster.address(spare)] }),
+  );
+  await serveNewNode(run, spare);
+  return async () => {
+    await grown();
+    run.say('  the cluster has grown');
+    await run.under([nodeLeaves], spare);
+  };
+};
+
 /**
  * Restores the node from a base backup. The node is first shut down cleanly, so that it sends its last writes.
  * Otherwise writes that were acknowledged at ONE would be lost.
  */
 export const nodeRestored =
-  (backup: string): Fault<'server'> =>
+  (backup: string, whileDown?: () => Promise<unknown>): Fault<'server'> =>
   async ({ server }) => {
     const { spare } = await identityOf(server);
     await server.stop();
+    await whileDown?.();
     await copyFolder(backup, server.dataDir);
     await server.start();
     return () =>

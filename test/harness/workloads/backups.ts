@@ -11,12 +11,12 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { awaitAll } from '#core/postgres/await-all.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { difference } from '../checkers/states.ts';
 import { tablesOf } from '../checkers/cluster.ts';
-import { startCluster } from '../cluster.ts';
+import { startCluster, type Cluster } from '../cluster.ts';
 import { startJob } from '../faults/topology.ts';
-import { patient, surely, type Fault, type Workload } from '../run.ts';
+import { patient, surely, type Fault, type Run, type Workload } from '../run.ts';
 import { accountsOfBank, opening } from './bank.ts';
 import { upsert } from './keys.ts';
 
@@ -26,6 +26,31 @@ async function rowsOf(nodes: readonly TestNode[], table: string): Promise<string
   const found = await Promise.all(nodes.map((node) => query<{ line: string }>(node, sql)));
   return [...new Set(found.flat().map(({ line }) => line))];
 }
+
+/** Restores into a new cluster of one node. */
+export async function restored(run: Run, request: RestoreRequest) {
+  const { cluster } = run;
+  const fresh = cluster.use(await startCluster({ count: 1, started: 'nodes' }));
+  const result = await restore(request, {
+    target: await openTarget({ backupTarget: cluster.env()['PGQUORUM_BACKUP_TARGET']! }),
+    nodes: fresh.numbered,
+    logger: createLogger({ app: 'test', level: 'silent' }),
+    signal: AbortSignal.timeout(600_000),
+  });
+  run.say(`restored ${JSON.stringify({ backup: result.backup, to: request.to, warnings: result.warnings })}`);
+  return { ...result, node: fresh.nodes[0]! };
+}
+
+export const archiveHas = (cluster: Cluster, field: 'reachedAt' | 'completeAt', timeMs = Date.now()) =>
+  eventually(
+    `the archive has its ${field} after ${new Date(timeMs).toISOString()}`,
+    async () => {
+      const { archive, problems } = await cluster.client().cluster.health();
+      if (Date.parse(archive?.[field] ?? '') > timeMs) return archive;
+      throw new Error(JSON.stringify({ archive, problems }));
+    },
+    { ...longWait, everyMs: 500 },
+  );
 
 export const backups: Workload = async (run) => {
   const { cluster } = run;
@@ -42,31 +67,6 @@ export const backups: Workload = async (run) => {
   const hasSchedule = () =>
     (scheduled ??= surely('backups have a schedule', () => api.backups.setSchedule(schedule)));
 
-  async function restored(request: RestoreRequest) {
-    const fresh = cluster.use(await startCluster({ count: 1, started: 'nodes' }));
-    const result = await restore(request, {
-      target: await openTarget({ backupTarget: cluster.env()['PGQUORUM_BACKUP_TARGET']! }),
-      nodes: fresh.numbered,
-      logger: createLogger({ app: 'test', level: 'silent' }),
-      signal: AbortSignal.timeout(600_000),
-    });
-    run.say(
-      `restored ${JSON.stringify({ backup: result.backup, to: request.to, warnings: result.warnings })}`,
-    );
-    return { ...result, node: fresh.nodes[0]! };
-  }
-
-  const archiveHas = (field: 'reachedAt' | 'completeAt', timeMs = Date.now()) =>
-    eventually(
-      `the archive has its ${field} after ${new Date(timeMs).toISOString()}`,
-      async () => {
-        const { archive, problems } = await api.cluster.health();
-        if (Date.parse(archive?.[field] ?? '') > timeMs) return archive;
-        throw new Error(JSON.stringify({ archive, problems }));
-      },
-      { everyMs: 1000 },
-    );
-
   /**
    * The backup that was made while the write of a note was parked: the id of the note, and the restores to try. The
    * restores run at the end, when the machine is idle.
@@ -75,7 +75,7 @@ export const backups: Workload = async (run) => {
 
   const parkedDuringBackup: Fault = async ({ place }) => {
     await hasSchedule();
-    await archiveHas('reachedAt');
+    await archiveHas(cluster, 'reachedAt');
     const session = await cluster.session(place);
     await session.query(`begin; lock table ${notes} in share mode`);
     const id = `note ${run.seconds}`;
@@ -90,13 +90,13 @@ export const backups: Workload = async (run) => {
       const backup = (await done()).result!['id'] as string;
       await session.end();
       saved = { id, requests: [{ backup }, { to: moment.toISOString() }] };
-      await archiveHas('reachedAt', moment.getTime());
+      await archiveHas(cluster, 'reachedAt', moment.getTime());
     };
   };
 
   /** The restore must contain the note, or warn that it may be incomplete. It must contain no partial transfer. */
   async function checkSaved(request: RestoreRequest): Promise<void> {
-    const { node, complete, warnings } = await restored({ ...request, collections });
+    const { node, complete, warnings } = await restored(run, { ...request, collections });
     if (complete) expect(await query(node, `select id from ${notes}`)).toContainEqual({ id: saved!.id });
     else expect(warnings).not.toEqual([]);
     if (warnings.some((warning) => warning.includes('transactions'))) return;
@@ -109,8 +109,8 @@ export const backups: Workload = async (run) => {
 
   async function checkNewest(): Promise<void> {
     await hasSchedule();
-    const { backup } = await archiveHas('completeAt');
-    const { node, complete } = await restored({ backup });
+    const { backup } = await archiveHas(cluster, 'completeAt');
+    const { node, complete } = await restored(run, { backup });
     for (const table of (await tablesOf(cluster)).values()) {
       const lines = difference(await rowsOf(cluster.members, table), await rowsOf([node], table));
       expect([table, lines]).toEqual([table, []]);

@@ -1,33 +1,41 @@
 /**
- * A sharded collection that is large enough for the default index. Rewrites make the nodes build new graphs all the
- * time. A search must find each row as soon as it is visible, whoever has written it.
+ * A sharded collection that is large enough for the default index. Rewrites make the nodes sweep their logs, and the
+ * gateways read them again. A search must find each row as soon as it is visible, whoever has written it.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
-import { PgquorumError, type VectorItem } from '../../../libs/client/index.ts';
-import { linkedOn, notFoundSql } from '../../search/vector-index.ts';
+import { PgquorumClient, PgquorumError, type VectorItem } from '../../../libs/client/index.ts';
+import { indexedOn, notFoundSql } from '../../search/vector-index.ts';
 import { withUserSession } from '../checkers/states.ts';
 import type { Choice } from '../choice.ts';
-import { patient, surely, type Client, type Workload } from '../run.ts';
+import { patient, surely, type Client, type Heal, type Load, type Run } from '../run.ts';
 import { upsert } from './keys.ts';
 import { isAccepted } from '../../support/sharded-sql.ts';
 
-const dimension = 8;
+const dimension = 64;
 /** The number of rows. With three nodes, each holds two thirds of them. */
 const rows = 900;
 const rewritten = 40;
+const narrowFilter = { n: { $lt: 20 } };
+
+interface Written {
+  readonly id: string;
+  readonly embedding: number[];
+  readonly token: string;
+  readonly filter?: typeof narrowFilter;
+}
 
 const vectorOf = (choice: Choice): number[] =>
   Array.from({ length: dimension }, () => choice.below(1000) / 1000);
 
-export const searches: Workload = async (run) => {
+export async function searches(run: Run, { hasRestores = false } = {}): Promise<Load> {
   const { cluster, initialNodes } = run;
   const name = await run.collection('searched');
   const rewrite = async ({ api, choice }: Client, first: number, count: number): Promise<boolean> => {
     const items = Array.from({ length: count }, (_, at): VectorItem => ({
       id: `row ${(first + at) % rows}`,
       embedding: vectorOf(choice),
-      metadata: { at: Date.now() },
+      metadata: { at: Date.now(), n: (first + at) % rows },
     }));
     const { results } = await api.vectors.upsert(
       name,
@@ -41,17 +49,73 @@ export const searches: Workload = async (run) => {
   const newestNotFoundSql = notFoundSql(name, `select * from ${name} order by metadata -> 'at' desc limit 4`);
   let written = 0;
   let next = 0;
+  let last: Written | null = null;
 
+  async function expectFound(api: PgquorumClient, { id, ...search }: Written): Promise<void> {
+    // The restore of a node may lose a write at the level `one`. The update for a filter may lose a conflict with the
+    // insert, if another node took it. Then no search finds the row.
+    const isSure = !hasRestores && search.filter === undefined;
+    const exists = async (): Promise<boolean> =>
+      isSure || (await api.vectors.search(name, { ...search, exact: true })).matches[0]?.id === id;
+    const existed = await exists();
+    const { matches, explain } = await api.vectors.search(name, { ...search, explain: true });
+    if (matches[0]?.id !== id && existed && (await exists()))
+      throw new Error(`the search missed ${id}: ${JSON.stringify(explain)}`);
+  }
+
+  /** Also searches for the row before, whose code may be in the memory by now. */
   async function throughGateway({ api, choice }: Client): Promise<boolean> {
-    const item = { id: `new ${written++}`, embedding: vectorOf(choice), metadata: { at: Date.now() } };
-    const { token } = await upsert(api, name, item, { consistency: 'one' });
-    const { matches } = await api.vectors.search(name, { embedding: item.embedding, token: token! });
-    expect(matches.map(({ id }) => id)).toContain(item.id);
+    const item = { id: `new ${written++}`, embedding: vectorOf(choice) };
+    const { token } = await upsert(
+      api,
+      name,
+      { ...item, metadata: { at: Date.now() } },
+      { consistency: 'one' },
+    );
+    const before = last;
+    last = { ...item, token: token! };
+    await expectFound(api, last);
+    if (before !== null) await expectFound(api, before);
     return true;
   }
 
+  /** Repeats a filter, so that the gateway keeps its keys. Then an update lets a row pass, and keeps its vector. */
+  async function withKeptKeys({ api, choice }: Client): Promise<boolean> {
+    const id = `new ${written++}`;
+    const embedding = vectorOf(choice);
+    const write = (n: number) =>
+      upsert(api, name, { id, embedding, metadata: { at: Date.now(), n } }, { consistency: 'one' });
+    const search = { embedding, filter: narrowFilter, k: 1 };
+    await write(rows);
+    await api.vectors.searchAll(
+      name,
+      Array.from({ length: 8 }, () => search),
+    );
+    await expectFound(api, { ...search, id, token: (await write(0)).token! });
+    await write(rows);
+    return true;
+  }
+
+  /** Searches through a new gateway, now and when the fault ends. It has no zone, so it changes nodes. */
+  async function newGatewaySearches(): Promise<Heal> {
+    await using starting = new AsyncDisposableStack();
+    const gateway = starting.use(cluster.program('gateway', { isChild: false }));
+    await gateway.start();
+    const client = { ...run.client(), api: new PgquorumClient({ url: gateway.url }) };
+    const search = async (): Promise<void> => {
+      for (let times = 0; times < 6; times++)
+        await surely('the new gateway finds a row', () => throughGateway(client));
+    };
+    await search();
+    const running = starting.move();
+    return async () => {
+      await using _ = running;
+      await search();
+    };
+  }
+
   /**
-   * Inserts a row by SQL, and searches for it after the commit. The index may link other rows into its graph while the
+   * Inserts a row by SQL, and searches for it after the commit. Gateways may read later entries of the log while the
    * transaction is open. Also searches for the newest rows of the node, which include replicated rows.
    */
   const bySql = ({ choice }: Client): Promise<boolean> =>
@@ -76,18 +140,20 @@ export const searches: Workload = async (run) => {
     pauseMs: 1500,
     steps: {
       'searches for a row just written': throughGateway,
+      'searches with a repeated filter': withKeptKeys,
       'searches in SQL for the newest rows': bySql,
       'rewrites of searched rows': (client) => rewrite(client, (next += rewritten), rewritten),
     },
+    faults: { 'new gateway searches': newGatewaySearches },
     check: async () => {
       const counts = await cluster.everywhere<{ count: number }>(`select count(*)::int from ${name}`);
       const large = cluster.places.filter((_, at) => counts[at]![0]!.count >= 550);
       expect(large).not.toEqual([]);
       for (const place of large) {
-        const { edition } = await linkedOn(cluster, place, name);
+        const { edition } = await indexedOn(cluster, place, name);
         run.say(`${cluster.nodes[place]!.name} has the edition ${edition} of ${name}`);
         expect(await cluster.query(place, notFoundSql(name, `table ${name}`))).toEqual([]);
       }
     },
   };
-};
+}
