@@ -1,154 +1,85 @@
 /**
- * Measures the cluster of `npm start` and Weaviate in turns, as users run them: three nodes, three replicas, QUORUM,
- * JSON over HTTP, and real embeddings of 768 dimensions. Both graphs have the same options. Each turn starts a new
- * cluster and stops it, so the two never run at the same time.
+ * Measures the cluster of `npm start` beside Weaviate: three nodes, three replicas, QUORUM, gRPC, and real embeddings.
+ * Weaviate has ASYNC_INDEXING on. One cluster is idle while the other is measured. Each is loaded once, and all other
+ * figures are medians of short turns.
  *
- *     BENCH_WEAVIATE_BIN=<path of weaviate-server> npx node dist/bench/beside-weaviate.bench.js [async] [hnsw] [none]
+ *     BENCH_WEAVIATE_BIN=<path of weaviate-server> npx node dist/bench/beside-weaviate.bench.js
  *
- * The arguments name our index. Without one it is the default, `async`. With `none`, writes show the bound that no
- * index can beat. Sizes: BENCH_ROWS (15,000), and BENCH_SECONDS (10) for each rate.
+ * For a search at a recall, we get the least option `recall` that is measured to reach it. Weaviate then gets the least
+ * `ef` that finds as much as we do. With these filters it compares all rows that pass, and so finds everything. The
+ * filters come again and again, with 10 and with 100 values.
+ *
+ * Sizes: BENCH_ROWS (33,000, at most 40,000), and BENCH_SECONDS (2) of each turn.
  */
-import { setTimeout as delay } from 'node:timers/promises';
-import { until } from '#core/platform/loops.ts';
-import { showRecall, type Effort } from './setup/equal-recall.ts';
+import { availableParallelism } from 'node:os';
+import { batchRows } from './setup/corpus-collection.ts';
+import { Corpus } from './setup/corpus.ts';
+import { awaitIdle, processCpuMs } from './setup/cpu.ts';
 import {
-  chosen,
+  leastEffort,
+  measure,
+  recallText,
+  showRecall,
+  usualRecall,
+  type Measured,
+} from './setup/equal-recall.ts';
+import {
   finish,
   median,
+  phase,
   rate,
   rounds,
-  say,
   show,
   size,
   title,
   whole,
   type Limit,
 } from './setup/figures.ts';
-import { HttpSender } from './setup/http-sender.ts';
-import { awaitGraphs } from './setup/indexer.ts';
-import { StartedCluster } from './setup/npm-start.ts';
-import { PairedEmbeddings, pairedDimension } from './setup/paired-embeddings.ts';
-import { recallOf } from './setup/search-cases.ts';
-import { indexRequests } from './setup/servers.ts';
-import { startWeaviateCluster } from './setup/weaviate-cluster.ts';
+import { startOurs, startWeaviate, type System } from './setup/grpc-systems.ts';
 
-const kinds = process.argv.length > 2 ? chosen(['async', 'hnsw', 'none']) : (['async'] as const);
 const program = process.env['BENCH_WEAVIATE_BIN'];
 if (program === undefined)
   throw new Error(
     'the baseline is missing: set BENCH_WEAVIATE_BIN to the path of weaviate-server (bench/README.md)',
   );
-const rows = size('ROWS', 15_000);
-const phaseMs = 1000 * size('SECONDS', 10);
-const batch = 200;
-const questions = 100;
-const recallLeast = 0.98;
-const embeddings = await PairedEmbeddings.load();
+const rows = size('ROWS', 33_000);
+const turnMs = 1000 * size('SECONDS', 2);
+const warmUpTurns = 3;
 
-interface System extends AsyncDisposable {
-  /** The id of a row is the number of its vector. */
-  write(ids: readonly number[]): Promise<unknown>;
-  search(vector: string, effort: Effort): Promise<string[]>;
-  /** The first that reaches the recall is measured beside the default. */
-  readonly efforts: readonly Effort[];
-  awaitGraphs(): Promise<unknown>;
-  /** Of all its processes, including those that have ended. */
-  cpuMs(): number;
+interface SearchCase {
+  readonly name: string;
+  readonly oneOf: number;
+  /** Without it, both systems have their default settings. */
+  readonly recall?: number;
+  readonly limit?: Limit;
 }
 
-function clientOf(port: number, stack: AsyncDisposableStack) {
-  const sender = stack.adopt(new HttpSender(port), (opened) => opened.close());
-  return async (method: string, path: string, body: string): Promise<string> => {
-    const { status, text } = await sender.ask(method, `/v1/${path}`, body);
-    // Weaviate reports the errors of rows and queries with status 200.
-    if (status >= 300 || /"errors":\s*[[{]/.test(text))
-      throw new Error(`${path} was answered with ${status}: ${text.slice(0, 500)}`);
-    return text;
-  };
-}
+const searchCases: readonly SearchCase[] = [
+  { name: 'searches by default', oneOf: 1 },
+  { name: 'searches at 0.98', oneOf: 1, recall: 0.98, limit: { atLeast: 1 } },
+  { name: 'searches at 0.995', oneOf: 1, recall: 0.995, limit: { atLeast: 1.3 } },
+  { name: 'searches at 0.995, 10 % pass', oneOf: 10, recall: 0.995, limit: { atLeast: 1.5 } },
+  { name: 'searches at 0.995, 1 % pass', oneOf: 100, recall: 0.995, limit: { atLeast: 1.2 } },
+];
 
-async function startOurs(kind: (typeof kinds)[number]): Promise<System> {
-  await using stack = new AsyncDisposableStack();
-  const cluster = stack.use(await StartedCluster.start());
-  const ask = clientOf(Number(new URL(cluster.addresses.http).port), stack);
-  await ask(
-    'PUT',
-    'collections/docs',
-    JSON.stringify({ dimension: pairedDimension, ...indexRequests[kind] }),
-  );
-  const rowOf = (id: number): string =>
-    `{"id":"${id}","embedding":${embeddings.vector(id)},"metadata":{"n":${id}}}`;
-  const owned = stack.move();
-  return {
-    write: (ids) =>
-      ask(
-        'POST',
-        'collections/docs/vectors?consistency=quorum&timeoutMs=60000',
-        `{"vectors":[${ids.map(rowOf).join()}]}`,
-      ),
-    search: async (vector, effort) => {
-      const body = `{"embedding":${vector},${JSON.stringify({ k: 10, ...effort }).slice(1)}`;
-      const answer = await ask('POST', 'collections/docs/search', body);
-      return (JSON.parse(answer) as { matches: { id: string }[] }).matches.map(({ id }) => id);
-    },
-    efforts:
-      kind === 'none'
-        ? [{}]
-        : [80, 100, 130, 160, 200, 300, 500].map((count) => ({ efSearch: count, candidates: count })),
-    awaitGraphs: () => awaitGraphs(cluster.addresses.nodes, 'docs'),
-    cpuMs: () => cluster.processes().reduce((sum, { cpuMs }) => sum + cpuMs, 0),
-    [Symbol.asyncDispose]: () => owned.disposeAsync(),
-  };
-}
+const corpus = await Corpus.load('real');
+await using stack = new AsyncDisposableStack();
+const systems = { ours: await startOurs(corpus, stack), rival: await startWeaviate(program, corpus, stack) };
+const sides = ['ours', 'rival'] as const;
+type Side = (typeof sides)[number];
 
-async function startWeaviate(path: string): Promise<System> {
-  await using stack = new AsyncDisposableStack();
-  const cluster = stack.use(await startWeaviateCluster(path));
-  const ask = clientOf(cluster.port, stack);
-  const definition = {
-    class: 'Docs',
-    vectorizer: 'none',
-    vectorIndexType: 'hnsw',
-    vectorIndexConfig: { distance: 'cosine', maxConnections: 16, efConstruction: 64, ef: 128 },
-    replicationConfig: { factor: 3 },
-    properties: [{ name: 'n', dataType: ['int'] }],
-  };
-  await ask('POST', 'schema', JSON.stringify(definition));
-  const rowOf = (id: number): string =>
-    `{"class":"Docs","id":"00000000-0000-4000-8000-${String(id).padStart(12, '0')}",` +
-    `"vector":${embeddings.vector(id)},"properties":{"n":${id}}}`;
-  const owned = stack.move();
-  return {
-    // A batch is its only call that inserts or replaces.
-    write: (ids) =>
-      ask('POST', 'batch/objects?consistency_level=QUORUM', `{"objects":[${ids.map(rowOf).join()}]}`),
-    search: async (vector) => {
-      const query = `{ Get { Docs (limit: 10, nearVector: { vector: ${vector} }) { n } } }`;
-      const answer = await ask('POST', 'graphql', JSON.stringify({ query }));
-      const { data } = JSON.parse(answer) as { data: { Get: { Docs: { n: number }[] } } };
-      return data.Get.Docs.map(({ n }) => String(n));
-    },
-    efforts: [{}],
-    // Its writes insert into the graph.
-    awaitGraphs: () => Promise.resolve(),
-    cpuMs: () => cluster.cpuMs(),
-    [Symbol.asyncDispose]: () => owned.disposeAsync(),
-  };
-}
+const written = { ours: 0, rival: 0 };
+const write = (side: Side, count: number): Promise<void> =>
+  systems[side].write(Array.from({ length: count }, () => written[side]++));
 
 /** A write at QUORUM does not wait for the third replica. So this also waits until the servers are nearly idle. */
-async function awaitIdle(system: System): Promise<void> {
-  await system.awaitGraphs();
-  const isIdle = async (): Promise<boolean> => {
-    const before = system.cpuMs();
-    await delay(1000);
-    return system.cpuMs() - before < 300;
-  };
-  if (!(await until(isIdle, { everyMs: 0, withinMs: 60_000 }))) say('  THE SERVERS DO NOT BECOME IDLE');
+async function settle(system: System): Promise<void> {
+  await system.awaitIndexed();
+  await awaitIdle(system.cpuMs);
 }
 
 /** Each client repeats `step` until `isOver`. */
-async function run(clients: number, isOver: (ms: number) => boolean, step: () => Promise<unknown>) {
+async function run(clients: number, step: () => Promise<unknown>, isOver = (ms: number) => ms >= turnMs) {
   const began = performance.now();
   const took: number[] = [];
   const client = async (): Promise<void> => {
@@ -163,140 +94,128 @@ async function run(clients: number, isOver: (ms: number) => boolean, step: () =>
   return { ms, perSecond: rate(took.length, ms), p50: median(took) };
 }
 
-/** Returns how much longer it takes until searches find the last rows of both clients. */
-async function untilFoundMs(system: System): Promise<number> {
-  const began = performance.now();
-  const ids = [1, 2, batch + 1, batch + 2].map((back) => Math.max(0, rows - back));
-  let tries = 0;
-  const areFound = async (): Promise<boolean> => {
-    tries += 1;
-    const found = await Promise.all(ids.map((id) => system.search(embeddings.vector(id), {})));
-    return ids.every((id, at) => found[at]!.includes(String(id)));
-  };
-  const isFound = await until(areFound, { everyMs: 20, withinMs: 10_000 });
-  const ms = performance.now() - began;
-  // A graph may miss a row for good. That is a matter of recall, so the time does not count.
-  if (!isFound) say('  ONE OF THE LAST ROWS WAS NOT FOUND');
-  else say(`  the last rows were found ${tries === 1 ? 'at once' : `at try ${tries}`}, in ${whole(ms)} ms`);
-  return isFound ? ms : 0;
+async function inTurns(turn: (side: Side) => Promise<number>): Promise<Record<Side, number>> {
+  const values: Record<Side, number[]> = { ours: [], rival: [] };
+  for (let round = 0; round < rounds; round += 1)
+    for (const side of round % 2 === 0 ? sides : sides.toReversed()) values[side].push(await turn(side));
+  return { ours: median(values.ours), rival: median(values.rival) };
 }
 
-const loaded = Array.from({ length: rows }, (_, id) => id);
-const truth = Array.from({ length: questions }, (_, question) => embeddings.nearest(question, loaded));
+interface Comparison {
+  readonly name: string;
+  readonly unit: string;
+  readonly limit: Limit | undefined;
+  readonly tuned?: Record<Side, Measured>;
+}
 
-async function tune(
-  system: System,
-  efforts: readonly Effort[],
-): Promise<{ readonly effort: Effort; readonly recall: number }> {
-  let tried = { effort: {}, recall: 0 };
-  for (const effort of efforts) {
-    let found = 0;
-    for (const [question, nearest] of truth.entries())
-      found += recallOf(await system.search(embeddings.question(question), effort), nearest);
-    tried = { effort, recall: found / questions };
-    say(`  recall ${tried.recall.toFixed(3)} ${effort.efSearch ? JSON.stringify(effort) : 'by default'}`);
-    if (tried.recall >= recallLeast) break;
+function showBoth(values: Record<Side, number>, { name, unit, limit, tuned }: Comparison): void {
+  const valueOf = (side: Side): string =>
+    `${values[side] >= 100 ? whole(values[side]) : values[side].toFixed(2)} ${unit}` +
+    (tuned === undefined ? '' : `, ${recallText(tuned[side])}`);
+  show({ name, value: valueOf('ours'), ratio: values.ours / values.rival, against: 'Weaviate', limit });
+  show({ name: `${name}: Weaviate`, value: valueOf('rival') });
+}
+
+/** The processor time that a faster gateway or replicator could not save: that of Postgres and of the clients. */
+const fixedMs = (): number => systems.ours.postgresMs!() + processCpuMs(process.pid);
+
+/** Shows the rate at which Postgres and the clients alone would keep all cores busy. */
+function showBound(name: string, msOfEach: number, rival: number): void {
+  const bound = rate(availableParallelism(), msOfEach);
+  show({
+    name: `${name}: bound`,
+    value: `${whole(bound)} a second`,
+    ratio: bound / rival,
+    against: 'Weaviate',
+  });
+}
+
+async function compareLoads(): Promise<void> {
+  const rates = { ours: 0, rival: 0 };
+  const cpuMs = { ours: 0, rival: 0 };
+  let fixedMsOfRow = 0;
+  for (const side of sides) {
+    const system = systems[side];
+    await awaitIdle(system.cpuMs);
+    const before = system.cpuMs();
+    const fixedBefore = fixedMs();
+    const writeBatch = (): Promise<void> => write(side, Math.min(batchRows, rows - written[side]));
+    rates[side] = rate(rows, (await run(2, writeBatch, () => written[side] >= rows)).ms);
+    if (side === 'ours') fixedMsOfRow = (fixedMs() - fixedBefore) / rows;
+    await settle(system);
+    cpuMs[side] = (system.cpuMs() - before) / rows;
   }
-  return tried;
+  showBoth(rates, {
+    name: `loading in batches of ${batchRows}, 2 clients`,
+    unit: 'rows/s',
+    limit: { atLeast: 1.5 },
+  });
+  showBound('loading', fixedMsOfRow, rates.rival);
+  showBoth(cpuMs, { name: 'processor time until all is indexed', unit: 'ms a row', limit: { atMost: 0.7 } });
 }
 
-const figures = {
-  load: { name: `loading in batches of ${batch}, 2 clients`, unit: 'rows/s' },
-  cpu: { name: 'processor time until the graphs are complete', unit: 'ms a row' },
-  usual: { name: 'searches, 8 clients, by default', unit: 'a second' },
-  searches: { name: `the same at a recall of ${recallLeast}`, unit: 'a second' },
-  upserts: { name: 'single upserts, 16 clients', unit: 'a second' },
-  upsert: { name: 'one upsert, one client, median', unit: 'ms' },
-} as const;
-type Key = keyof typeof figures;
-type Result = Record<Key | 'recall', number>;
-
-/** For the default index. */
-const limits: Partial<Record<Key, Limit>> = {
-  load: { atLeast: 1.1 },
-  usual: { atLeast: 0.55 },
-  upserts: { atLeast: 1.3 },
-  upsert: { atMost: 1.6 },
-};
-
-const valueOf = (key: Key, value: number): string =>
-  `${value >= 100 ? whole(value) : value.toFixed(2)} ${figures[key].unit}`;
-
-async function measure(system: System): Promise<Result> {
-  const reported = (key: Key, value: number): number => {
-    say(`  ${figures[key].name}: ${valueOf(key, value)}`);
-    return value;
+async function tune(system: System, oneOf: number, recall: number | undefined): Promise<Measured> {
+  const index: Measured['index'] = {
+    name: system.name,
+    efforts: system.efforts,
+    truth: corpus.truth(rows, oneOf),
+    ask: (question, effort) => system.search(question, oneOf, effort),
   };
-  let next = 0;
-  const write = (count: number) => system.write(Array.from({ length: count }, () => next++));
-  const isTimeUp = (ms: number): boolean => ms >= phaseMs;
-  await awaitIdle(system);
-  const cpuBefore = system.cpuMs();
-  const { ms } = await run(
-    2,
-    () => next >= rows,
-    () => write(Math.min(batch, rows - next)),
-  );
-  const load = reported('load', rate(rows, ms + (await untilFoundMs(system))));
-  await awaitIdle(system);
-  const cpu = reported('cpu', (system.cpuMs() - cpuBefore) / rows);
-  // The searches come before the single upserts, so that both systems have the same rows.
+  return recall === undefined ? (await measure([{ index, effort: {} }]))[0]! : leastEffort(index, recall);
+}
+
+async function searchRate({ index, effort }: Measured): Promise<number> {
   let question = 0;
-  const rateOf = async ({ effort }: { readonly effort: Effort }): Promise<number> =>
-    (await run(8, isTimeUp, () => system.search(embeddings.question(question++), effort))).perSecond;
-  const usual = reported('usual', await rateOf(await tune(system, [{}])));
-  const tuned = await tune(system, system.efforts);
-  const searches = reported('searches', await rateOf(tuned));
-  const { recall } = tuned;
-  const upserts = reported('upserts', (await run(16, isTimeUp, () => write(1))).perSecond);
-  await awaitIdle(system);
-  const upsert = reported(
-    'upsert',
-    (
-      await run(
-        1,
-        (passed) => passed >= phaseMs / 2,
-        () => write(1),
-      )
-    ).p50,
-  );
-  return { load, cpu, usual, searches, recall, upserts, upsert };
+  await index.ask(question, effort);
+  return (await run(8, () => index.ask(question++, effort))).perSecond;
 }
 
-const sides = [
-  ...kinds.map((kind) => ({
-    name: `pgquorum, index ${kind}`,
-    hasLimits: kind === 'async',
-    start: () => startOurs(kind),
-  })),
-  { name: 'Weaviate', hasLimits: false, start: () => startWeaviate(program) },
-].map((side) => ({ ...side, results: [] as Result[] }));
-
-title(`${whole(rows)} rows of ${pairedDimension} dimensions on three nodes, at QUORUM`);
-for (let round = 1; round <= rounds; round += 1)
-  for (const { name, start, results } of round % 2 === 1 ? sides : sides.toReversed()) {
-    say(`round ${round}, ${name}:`);
-    await using system = await start();
-    results.push(await measure(system));
+async function compareSearchRates({ name, oneOf, recall, limit }: SearchCase): Promise<void> {
+  // This is a warm-up. The gateway loads the codes of all nodes, and lists the keys of the filters.
+  for (const system of Object.values(systems)) {
+    const byDefault = await tune(system, oneOf, undefined);
+    for (let turn = 0; turn < warmUpTurns; turn += 1) await searchRate(byDefault);
   }
-
-const medianOf = (results: readonly Result[], key: keyof Result): number =>
-  median(results.map((result) => result[key]));
-const rival = sides.find(({ name }) => name === 'Weaviate')!.results;
-for (const { name, hasLimits, results } of sides) {
-  const recall = medianOf(results, 'recall');
-  title(`${name}: recall ${recall.toFixed(3)}, medians of the rounds`);
-  for (const key of Object.keys(figures) as Key[]) {
-    const figure = figures[key];
-    const value = medianOf(results, key);
-    const shown = { name: figure.name, value: valueOf(key, value) };
-    if (rival === results) {
-      show(shown);
-      continue;
-    }
-    const ratio = value / medianOf(rival, key);
-    show({ ...shown, ratio, against: 'Weaviate', limit: hasLimits ? limits[key] : undefined });
-  }
-  if (hasLimits) showRecall('recall', recall, { atLeast: recallLeast });
+  const ours = await tune(systems.ours, oneOf, recall);
+  const tuned = {
+    ours,
+    rival: await tune(systems.rival, oneOf, recall === undefined ? undefined : ours.recall),
+  };
+  const fixedMsOfSearch: number[] = [];
+  const rates = await inTurns(async (side) => {
+    const before = fixedMs();
+    const perSecond = await searchRate(tuned[side]);
+    if (side === 'ours') fixedMsOfSearch.push((1000 * (fixedMs() - before)) / (perSecond * turnMs));
+    return perSecond;
+  });
+  showBoth(rates, { name, unit: 'a second', limit, tuned });
+  showBound(name, median(fixedMsOfSearch), rates.rival);
+  showRecall(`${name}: recall`, ours.recall, { atLeast: recall ?? usualRecall });
 }
+
+const upsertTurns = (clients: number, figure: 'perSecond' | 'p50'): Promise<Record<Side, number>> =>
+  inTurns(async (side) => {
+    const measured = await run(clients, () => write(side, 1));
+    await settle(systems[side]);
+    return measured[figure];
+  });
+
+title(`${whole(rows)} ${corpus.about} on three nodes, at QUORUM`);
+await compareLoads();
+// The searches come before the single upserts, so that both systems have the same rows.
+await phase('searches for 10 rows, 8 clients', async () => {
+  for (const searchCase of searchCases) await compareSearchRates(searchCase);
+});
+await phase('writes of single rows', async () => {
+  showBoth(await upsertTurns(16, 'perSecond'), {
+    name: 'single upserts, 16 clients',
+    unit: 'a second',
+    limit: { atLeast: 1.3 },
+  });
+  showBoth(await upsertTurns(1, 'p50'), {
+    name: 'one upsert, one client, median',
+    unit: 'ms',
+    limit: { atMost: 1.6 },
+  });
+});
 finish();

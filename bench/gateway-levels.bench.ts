@@ -45,7 +45,7 @@ import {
   type Limit,
 } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
-import { awaitGraphs } from './setup/indexer.ts';
+import { awaitIndexes } from './setup/indexer.ts';
 import { dimension, rowId, RowSource, upsertMany, upsertOne, vectorText } from './setup/rows.ts';
 import { addresses, clusterName, makePlainTable, settle, startBenchServers } from './setup/servers.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
@@ -170,7 +170,7 @@ for (const { url, name } of servers.nodes) {
   );
   await client.end();
 }
-await awaitGraphs(servers.nodes, 'docs');
+await awaitIndexes(servers.nodes, 'docs');
 await settle(servers.nodes);
 await using native = ways.includes('native') ? await startNative({ rows, clients: baseClients }) : null;
 await using weaviate = ways.includes('weaviate') ? await startWeaviate(weaviateUrls!) : null;
@@ -244,8 +244,8 @@ for (let round = 0; round <= rounds; round += 1)
     for (const way of ways) {
       if (!(clientsOf[way] ?? clientCounts).includes(clients)) continue;
       const measurement = await load(clients, (client, id) => write(way, client, id));
-      // These writes cause a new graph. Its build would take two thirds of the rate from whichever way comes next.
-      await awaitGraphs(servers.nodes, 'docs');
+      // These writes give the indexer work, which would slow down whichever way comes next.
+      await awaitIndexes(servers.nodes, 'docs');
       turn = makeVectors();
       // The first round is only a warm-up.
       if (round === 0) continue;

@@ -21,11 +21,12 @@ const settleSeconds = size('SETTLE_SECONDS', 35);
 const dimension = 768;
 const batchRows = 200;
 /** For each replica set. A faster machine can take more. */
-const perSecond = { upserts: size('UPSERTS', 10), batches: size('BATCH_ROWS', 80) / batchRows };
+const perSecond = { upserts: size('UPSERTS', 10), batches: size('BATCH_ROWS', 240) / batchRows };
 
 const labels = {
   upsertMs: 'processor for a single upsert, ms',
   rowMs: 'processor for a row in a batch, ms',
+  scaledRowMs: `the same with ${batchRows} rows for each set, ms`,
   links: 'bytes of all edges, in vectors of a row',
   asked: 'nodes that a search asks',
   idlePercent: 'idle node with replicator, % of a core',
@@ -136,9 +137,20 @@ async function measureIdle(cluster: StartedCluster) {
 async function measureWork(cluster: StartedCluster, { idleShare }: { readonly idleShare: number }) {
   const api = new PgquorumClient({ url: cluster.addresses.http });
   const single = await load(cluster, { rows: 1, rate: perSecond.upserts, idleShare });
-  const batched = await load(cluster, { rows: batchRows, rate: perSecond.batches, idleShare });
+  const batches = { rows: batchRows, rate: perSecond.batches, idleShare };
+  await load(cluster, batches); // warms the processes up, and lets each node begin its vector index
+  const batched = await load(cluster, batches);
+  // A batch is split among the sets, so more sets mean smaller transactions. This load keeps their size.
+  const sets = cluster.addresses.nodes.length / 3;
+  const scaled = await load(cluster, { ...batches, rows: sets * batchRows, rate: perSecond.batches / sets });
   const { explain } = await api.vectors.search('docs', { embedding: vectors[0]!, explain: true });
-  return { upsertMs: single.ms, rowMs: batched.ms, links: batched.links, asked: explain!.length };
+  return {
+    upsertMs: single.ms,
+    rowMs: batched.ms,
+    scaledRowMs: scaled.ms,
+    links: batched.links,
+    asked: explain!.length,
+  };
 }
 
 /** Each variant begins with an empty collection, because the vector index has work for a while after a load. */
@@ -164,6 +176,7 @@ async function measure(cluster: StartedCluster): Promise<[sharded: Figures, with
 const limits: Partial<Record<keyof Figures, Limit>> = {
   upsertMs: { atMost: 1.8 },
   rowMs: { atMost: 2.1 },
+  scaledRowMs: { atMost: 1.25 },
   links: { atMost: 1.1 },
   idleTransactions: { atMost: 1.4 },
 };

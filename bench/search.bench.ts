@@ -21,7 +21,8 @@ import { readCollection } from '#core/collections/catalog.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { BareServer } from './setup/bare-server.ts';
-import { compareSearches, type Effort, type Searched } from './setup/equal-recall.ts';
+import { awaitIdle, processCpuMs } from './setup/cpu.ts';
+import { compareSearches, efforts, type Effort, type Searched } from './setup/equal-recall.ts';
 import {
   chosen,
   finish,
@@ -37,7 +38,7 @@ import {
 } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { HttpSender } from './setup/http-sender.ts';
-import { buildGraphs, readIndexState } from './setup/indexer.ts';
+import { awaitCodes, awaitIndexes, startIndexers } from './setup/indexer.ts';
 import { addresses, clusterName, hnsw, settle, startBenchServers } from './setup/servers.ts';
 import {
   cases,
@@ -270,23 +271,24 @@ async function compareIndexes(): Promise<void> {
   const made = await gateway.send('PUT', `/v1/collections/${name}`, JSON.stringify({ dimension }));
   if (made !== 201) throw new Error(`the collection was not made: ${made}`);
   await database.query(`insert into public.${name} select id, embedding, metadata from public.docs`);
-  await buildGraphs(servers.nodes, name);
+  await using _indexers = startIndexers(servers.nodes);
+  await awaitIndexes(servers.nodes, name);
   await settle(servers.nodes);
-  const { quantization } = (await readIndexState(database, name))!;
-  say(`async has chosen the quantization ${quantization}`);
+  await awaitCodes(sender, name, questionOf(cases[0]!, rows).vector);
+  await awaitIdle(() => processCpuMs(gateway.pid));
   for (const searchCase of cases) {
     const questions = Array.from({ length: searches * rounds }, () => questionOf(searchCase, rows));
     const truth: string[][] = [];
     for (const question of questions) truth.push(await askBySql(exact, question, true));
     const indexOf = (kind: string, collection: string): Searched => ({
       name: kind,
-      isBinary: kind === 'async' && quantization === 'binary',
-      limit: kind === 'async' ? limits.async[searchCase.name] : undefined,
+      efforts: kind === 'async' ? efforts.codes : efforts.graph,
       truth,
       ask: (at, effort) => askGateway(questions[at]!, collection, effort),
     });
-    const isFiltered = questions[0]!.condition !== null;
-    await compareSearches(searchCase.name, [indexOf('hnsw', 'docs'), indexOf('async', name)], { isFiltered });
+    await compareSearches(searchCase.name, [indexOf('hnsw', 'docs'), indexOf('async', name)], {
+      byDefault: limits.async[searchCase.name],
+    });
   }
 }
 

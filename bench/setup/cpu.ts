@@ -1,8 +1,11 @@
 /** Reads processor times from /proc. Other load on the machine reduces rates, but hardly affects processor times. */
 import { readdirSync, readFileSync } from 'node:fs';
+import { setTimeout as delay } from 'node:timers/promises';
+import { until } from '#core/platform/loops.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { processesIn } from '#embedded/process.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
+import { say } from './figures.ts';
 
 const tickMs = 10; // USER_HZ is always 100 on Linux
 
@@ -36,6 +39,16 @@ export const threadsCpuMs = (pid: number): number =>
  */
 export const serverCpuMs = (server: TestServer): number =>
   processesIn(server.dataDir).reduce((sum, { pid }) => sum + processCpuMs(pid), 0);
+
+/** Waits for a second in which these processes take less than a quarter of a core. */
+export async function awaitIdle(cpuMs: () => number): Promise<void> {
+  const isIdle = async (): Promise<boolean> => {
+    const before = cpuMs();
+    await delay(1000);
+    return cpuMs() - before < 250;
+  };
+  if (!(await until(isIdle, { everyMs: 0, withinMs: 120_000 }))) say('  THE PROCESSES DO NOT BECOME IDLE');
+}
 
 /** Whether a server process writes for clients, applies changes of other nodes, or decodes the WAL for them. */
 export type ServerPart = 'writes' | 'applies' | 'decodes' | 'rest';

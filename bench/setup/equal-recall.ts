@@ -1,21 +1,25 @@
 /**
- * Compares the searches of several indexes: at default settings, and at the recall that the first has by default. An
- * index that finds more takes longer, so a limit of the time always comes with a limit of the recall.
+ * Compares searches at equal recall. An index that finds more takes longer, so a limit of the time always comes with a
+ * limit of the recall. Only the measured recall counts: a search often finds more than its option `recall` asks for.
  */
 import { median, show, type Limit } from './figures.ts';
 import { recallOf } from './search-cases.ts';
 
+/** Options of a search. Without any, it has the default settings. */
 export interface Effort {
   readonly efSearch?: number;
-  readonly candidates?: number;
+  readonly recall?: number;
 }
+
+/** Rising efforts: for a graph from 10 to 970, and for the default index from 0.5 to 0.9999. */
+export const efforts: Record<'graph' | 'codes', readonly Effort[]> = {
+  graph: Array.from({ length: 49 }, (_, step) => ({ efSearch: Math.round(10 * 1.1 ** step) })),
+  codes: Array.from({ length: 29 }, (_, step) => ({ recall: Number((1 - 0.5 * 0.74 ** step).toFixed(5)) })),
+};
 
 export interface Searched {
   readonly name: string;
-  /** The index holds binary codes, so its recall depends mostly on `candidates`. */
-  readonly isBinary: boolean;
-  /** For the time at default settings, as a ratio to that of the first index. */
-  readonly limit: Limit | undefined;
+  readonly efforts: readonly Effort[];
   /** The nearest rows of each question. */
   readonly truth: readonly (readonly string[])[];
   ask(question: number, effort: Effort): Promise<readonly string[]>;
@@ -26,17 +30,14 @@ interface Way {
   readonly effort: Effort;
 }
 
-interface Measured extends Way {
+export interface Measured extends Way {
   readonly recall: number;
+  /** The median. */
   readonly ms: number;
 }
 
-/** Two recalls count as equal if they differ by no more than this. */
-const recallMargin = 0.005;
-const steps = [12, 16, 22, 30, 40, 55, 75, 100, 130, 170, 220, 300, 400, 600, 1000];
-
 /** The ways take turns. Each is at another question, or it would find the pages that the one before has just read. */
-async function measure(ways: readonly Way[]): Promise<Measured[]> {
+export async function measure(ways: readonly Way[]): Promise<Measured[]> {
   const count = ways[0]!.index.truth.length;
   const runs = ways.map((way) => ({ ...way, found: 0, took: [] as number[] }));
   for (let turn = 0; turn < count; turn += 1)
@@ -50,75 +51,70 @@ async function measure(ways: readonly Way[]): Promise<Measured[]> {
   return runs.map(({ index, effort, found, took }) => ({
     index,
     effort,
-    recall: found / count,
+    recall: Number((found / count).toFixed(6)),
     ms: median(took),
   }));
 }
 
-/** Lists of rising efforts. With a filter, the graph must be read beyond the candidates. */
-const laddersOf = ({ isBinary }: Searched, isFiltered: boolean): Effort[][] =>
-  isBinary
-    ? (isFiltered ? [1, 4] : [1]).map((times) =>
-        steps.map((candidates) => ({ candidates, efSearch: Math.min(1000, times * candidates) })),
-      )
-    : [steps.map((efSearch) => ({ efSearch }))];
-
-/** The least effort that reaches the recall, or else the highest. */
-async function leastEffort(index: Searched, ladder: readonly Effort[], recall: number): Promise<Way> {
-  let low = 0;
-  let high = ladder.length - 1;
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    const [tried] = await measure([{ index, effort: ladder[middle]! }]);
-    if (tried!.recall >= recall) high = middle;
-    else low = middle + 1;
-  }
-  return { index, effort: ladder[low]! };
+/** The least effort that reaches the recall. If none does, the least that finds as much as the highest. */
+export async function leastEffort(index: Searched, recall: number): Promise<Measured> {
+  const tried: Measured[] = [];
+  const measureStep = async (step: number): Promise<Measured> =>
+    (tried[step] ??= (await measure([{ index, effort: index.efforts[step]! }]))[0]!);
+  const bisect = async (wanted: number): Promise<Measured> => {
+    let low = 0;
+    let high = index.efforts.length - 1;
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if ((await measureStep(middle)).recall >= wanted) high = middle;
+      else low = middle + 1;
+    }
+    return measureStep(low);
+  };
+  const found = await bisect(recall);
+  return found.recall >= recall ? found : bisect(found.recall);
 }
 
-const valueOf = ({ ms, recall }: Measured): string => `${ms.toFixed(2)} ms, recall ${recall.toFixed(3)}`;
+export const recallText = ({ recall, effort }: Measured): string =>
+  `found ${recall.toFixed(4)} (${Object.entries(effort).flat().join(' ') || 'default'})`;
+
+export const timeText = (measured: Measured): string =>
+  `${measured.ms.toFixed(2)} ms, ${recallText(measured)}`;
 
 export function showRecall(name: string, recall: number, limit: Limit | undefined): void {
   show({ name, value: recall.toFixed(3), ratio: recall, against: 'the exact answer', limit });
 }
 
-/** Without `tunes`, or with only one index, it shows only the default settings. */
+/** The recall at which times are compared. Its limit leaves room for answers that change after the tuning. */
+export const usualRecall = 0.98;
+export const recallLimit = { atLeast: 0.97 };
+
+/** Shows both indexes at default settings, and then at `usualRecall`. The limits are for the ratio of their times. */
 export async function compareSearches(
   name: string,
-  indexes: readonly Searched[],
-  { isFiltered, tunes = true }: { readonly isFiltered: boolean; readonly tunes?: boolean },
+  indexes: readonly [baseline: Searched, ours: Searched],
+  limits: { readonly byDefault?: Limit | undefined; readonly tuned?: Limit },
 ): Promise<void> {
-  const defaults = indexes.map((index): Way => ({ index, effort: {} }));
-  const [first, ...others] = await measure(defaults);
-  const enough = first!.recall - recallMargin;
+  const compare = async (about: string, ways: readonly Way[], limit: Limit | undefined): Promise<void> => {
+    const [baseline, ours] = (await measure(ways)) as [Measured, Measured];
+    const against = baseline.index.name;
+    show({ name: `${about}: ${against}`, value: timeText(baseline) });
+    show({
+      name: `${about}: ${ours.index.name}`,
+      value: timeText(ours),
+      ratio: ours.ms / baseline.ms,
+      against,
+      limit,
+    });
+    if (limit !== undefined) showRecall(`${about}: ${ours.index.name}, recall`, ours.recall, recallLimit);
+  };
+  // The tuning comes first, because it also warms the caches.
   const tuned: Way[] = [];
-  // If both find everything, they have compared all rows that pass, and there is nothing to tune.
-  for (const { index, recall } of tunes ? others : [])
-    if (Math.min(recall, first!.recall) < 0.9999)
-      for (const ladder of laddersOf(index, isFiltered)) tuned.push(await leastEffort(index, ladder, enough));
-  const measured = await measure([...defaults, ...tuned]);
-  const base = measured[0]!;
-  const compared = ({ ms }: Measured) => ({ ratio: ms / base.ms, against: base.index.name });
-  for (const measurement of measured.slice(0, indexes.length)) {
-    const { name: kind, limit } = measurement.index;
-    show({
-      name: `${name}: ${kind}`,
-      value: valueOf(measurement),
-      ...(measurement === base ? {} : { ...compared(measurement), limit }),
-    });
-    if (limit !== undefined) showRecall(`${name}: ${kind}, recall`, measurement.recall, { atLeast: 0.97 });
-  }
-  for (const index of tunes ? indexes.slice(1) : []) {
-    const own = measured.filter((measurement) => measurement.index === index);
-    const [fastest] = own.filter(({ recall }) => recall >= enough).toSorted((a, b) => a.ms - b.ms);
-    const best = fastest ?? own.toSorted((a, b) => b.recall - a.recall)[0]!;
-    const { efSearch, candidates } = best.effort;
-    const effort =
-      efSearch === undefined ? 'default' : `ef ${efSearch}${candidates ? `, ${candidates} cand.` : ''}`;
-    show({
-      name: `${name}: ${index.name}, tuned`,
-      value: `${valueOf(best)} (${fastest === undefined ? 'LOWER' : 'equal'}; ${effort})`,
-      ...compared(best),
-    });
-  }
+  for (const index of indexes) tuned.push(await leastEffort(index, usualRecall));
+  await compare(
+    name,
+    indexes.map((index) => ({ index, effort: {} })),
+    limits.byDefault,
+  );
+  await compare(`${name}, at ${usualRecall}`, tuned, limits.tuned);
 }

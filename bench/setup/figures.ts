@@ -3,6 +3,7 @@ import { execFileSync } from 'node:child_process';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
 import { basename, join } from 'node:path';
+import { inspect } from 'node:util';
 import { packageVersion, projectRoot } from '#core/platform/config/project-root.ts';
 
 export function quantile(values: readonly number[], part: number): number {
@@ -73,6 +74,26 @@ export function say(text: string): void {
 export function show(figure: Figure): void {
   shown.push({ title: lastTitle, ...figure });
   say(lineOf(figure));
+  // A run that fails later, or is interrupted, keeps its earlier figures.
+  if (process.env['BENCH_RECORD'] === '1') record();
+}
+
+/** Returns the ms that the work takes. */
+export async function timed(work: () => Promise<unknown>): Promise<number> {
+  const began = performance.now();
+  await work();
+  return performance.now() - began;
+}
+
+/** Runs a part of a long benchmark under its title. If it fails, the benchmark fails, but its later parts still run. */
+export async function phase(about: string, work: () => Promise<void>): Promise<void> {
+  title(about);
+  try {
+    say(`  this took ${whole((await timed(work)) / 1000)} s`);
+  } catch (cause) {
+    process.exitCode = 1;
+    say(`failed: ${about}: ${inspect(cause)}`);
+  }
 }
 
 /** Sets the exit code if a limit is missed, or if no figure has one. Returns the reasons. */
@@ -88,7 +109,6 @@ export function judge(figures: readonly Figure[]): string[] {
 
 export function finish(): void {
   for (const reason of judge(shown)) say(`failed: ${reason}`);
-  if (process.env['BENCH_RECORD'] === '1') record();
 }
 
 /** These variables name programs or choose the output. All others that begin with BENCH_ change the measurement. */
@@ -137,22 +157,9 @@ export function chosen<T extends string>(
   all: readonly T[],
   onlyFull: readonly NoInfer<T>[] = [],
 ): readonly T[] {
-  return chosenOf(all, [], onlyFull)[0];
-}
-
-/** Like `chosen`, for two lists from which the command line chooses independently. */
-export function chosenOf<A extends string, B extends string>(
-  first: readonly A[],
-  second: readonly B[],
-  onlyFull: readonly string[],
-): [readonly A[], readonly B[]] {
   const named = process.argv.slice(2);
-  const known: readonly string[] = [...first, ...second];
+  const known: readonly string[] = all;
   const unknown = named.filter((name) => !known.includes(name));
   if (unknown.length > 0) throw new Error(`there is no ${unknown.join(', ')}; there are ${known.join(', ')}`);
-  const among = <T extends string>(all: readonly T[]): readonly T[] =>
-    all.some((name) => named.includes(name))
-      ? all.filter((name) => named.includes(name))
-      : all.filter((name) => full || !onlyFull.includes(name));
-  return [among(first), among(second)];
+  return all.filter((name) => (named.length > 0 ? named.includes(name) : full || !onlyFull.includes(name)));
 }

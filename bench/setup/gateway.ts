@@ -15,12 +15,12 @@ export class GatewayProcess implements AsyncDisposable {
   readonly #server: GuardedServer;
   readonly port: number;
   readonly grpcPort: number;
-  readonly #sender: HttpSender;
+  readonly sender: HttpSender;
 
   private constructor(server: GuardedServer, port: number, grpcPort: number) {
     this.#server = server;
     this.port = port;
-    this.#sender = new HttpSender(port);
+    this.sender = new HttpSender(port);
     this.grpcPort = grpcPort;
   }
 
@@ -69,11 +69,11 @@ export class GatewayProcess implements AsyncDisposable {
   }
 
   send(...request: Parameters<HttpSender['send']>): Promise<number> {
-    return this.#sender.send(...request);
+    return this.sender.send(...request);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#sender.close();
+    this.sender.close();
     if (!(await this.#server.end('SIGTERM', 15_000))) await this.#server.end('SIGKILL', 5000);
     const complaints = this.#server.log().trim();
     if (complaints !== '') process.stderr.write(`${complaints}\n`);

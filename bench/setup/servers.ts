@@ -90,13 +90,12 @@ export const definition = (
 export const noIndex: CollectionDefinition['index'] = { type: 'none' };
 export const hnsw: CollectionDefinition['index'] = { type: 'hnsw', m: 16, efConstruction: 64 };
 /** The default. Only a replicator builds it, or else indexer.ts. */
-export const asyncIndex: CollectionDefinition['index'] = { type: 'async', m: 16, efConstruction: 64 };
+export const asyncIndex: CollectionDefinition['index'] = { type: 'async' };
 
 /** For benchmarks that compare vector indexes: what a request for a collection says. All have the metadata index. */
 export const indexRequests = {
   async: {},
   hnsw: { index: hnsw },
-  binary: { index: hnsw, quantization: 'binary' },
   none: { index: noIndex, metadataIndex: true },
 } as const;
 
@@ -130,13 +129,16 @@ export async function makePlainTable(
     await client.query(statement);
 }
 
-/** Finishes background work of earlier steps, so that it does not affect the next measurement. */
-export async function settle(nodes: readonly TestServer[]): Promise<void> {
+/**
+ * Finishes background work of earlier steps, so that it does not affect the next measurement. After a large load,
+ * `skipsToast` saves writing all vectors again.
+ */
+export async function settle(nodes: readonly TestServer[], { skipsToast = false } = {}): Promise<void> {
   for (const node of nodes) {
     const client = new pg.Client({ connectionString: node.superUrl });
     await client.connect();
     try {
-      await client.query('vacuum analyze');
+      await client.query(`vacuum (analyze, process_toast ${!skipsToast})`);
       await client.query('checkpoint');
     } finally {
       await client.end();

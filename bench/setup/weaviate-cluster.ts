@@ -24,6 +24,7 @@ function settingsOf(place: number, folder: string): Record<string, string> {
     PATH: process.env['PATH'] ?? '',
     HOME: folder,
     PERSISTENCE_DATA_PATH: join(folder, 'data'),
+    ASYNC_INDEXING: 'true',
     DISABLE_TELEMETRY: 'true',
     AUTHENTICATION_ANONYMOUS_ACCESS_ENABLED: 'true',
     DEFAULT_VECTORIZER_MODULE: 'none',
@@ -65,6 +66,7 @@ async function awaitServer(server: GuardedServer, check: () => Promise<boolean>)
 export interface WeaviateCluster extends AsyncDisposable {
   /** The HTTP port of the first server. */
   readonly port: number;
+  readonly grpcPort: number;
   cpuMs(): number;
 }
 
@@ -75,7 +77,7 @@ export async function startWeaviateCluster(program: string): Promise<WeaviateClu
   const servers: GuardedServer[] = [];
   for (const place of places) {
     const { gossip, http } = portsOf(place);
-    // A server of the last round keeps its ports for a moment after it was killed.
+    // A server of the last run keeps its ports for a moment after it was killed.
     const isFree = async (): Promise<boolean> => !(await listens(gossip));
     if (!(await until(isFree, { everyMs: 100, withinMs: 10_000 })))
       throw new Error(`port ${gossip} is in use: stop the other Weaviate`);
@@ -92,6 +94,7 @@ export async function startWeaviateCluster(program: string): Promise<WeaviateClu
   const owned = stack.move();
   return {
     port: portsOf(0).http,
+    grpcPort: portsOf(0).grpc,
     cpuMs: () => servers.reduce((sum, { identity }) => sum + processCpuMs(identity.pid), 0),
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
   };
