@@ -69,8 +69,8 @@ begin
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
-  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
-  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- All rows of a transaction get the time of its first write, so that they win or lose together.
+  __floor := pgquorum.transaction_hlc();
   -- A write must be later than all purged tombstones, even if the clock of the server is behind.
   if __floor <= pg_sequence_last_value('pgquorum.floor') then
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
@@ -80,12 +80,20 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    __request_setting := case pg_trigger_depth() when 1 then nullif(current_setting('pgquorum.request', true), '') end;
     if __request_setting like '{%' then
       __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
       __request := __request_setting;
+    end if;
+    -- A gateway's transaction asks for the keys that users' triggers write. One line per statement.
+    if pg_trigger_depth() > 1 and current_setting('pgquorum.triggered', true) <> '' then
+      perform set_config('pgquorum.triggered', current_setting('pgquorum.triggered') || chr(10) || (
+        select jsonb_build_array('posts',
+          coalesce(jsonb_agg((k."id"::text collate "C")), '[]'))
+        from (select "id" from new_rows) k
+      ), true);
     end if;
   end if;
 
@@ -214,7 +222,7 @@ declare
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
   __epochs jsonb; -- in a leased collection, the epoch of each written shard
-  __unconfirmed bigint; -- if __me is unconfirmed: the last confirmed counter
+  __unconfirmed bigint; -- if __me is unconfirmed: the start of the server
 begin
   -- Replication writes the versions of its rows itself.
   if current_setting('pgquorum.apply', true) = 'on' and session_user = 'pgquorum' then
@@ -256,11 +264,11 @@ begin
     __me := __number_cache & 65535;
   else
     select n.number into strict __me from pgquorum.identity n;
-    __unconfirmed := coalesce(pg_sequence_last_value('pgquorum.unconfirmed_dot'), 0);
+    __unconfirmed := pgquorum.server_start_us();
   end if;
 
-  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
-  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- All rows of a transaction get the time of its first write, so that they win or lose together.
+  __floor := pgquorum.transaction_hlc();
   -- A write must be later than all purged tombstones, even if the clock of the server is behind.
   if __floor <= pg_sequence_last_value('pgquorum.floor') then
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
@@ -270,12 +278,20 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    __request_setting := case pg_trigger_depth() when 1 then nullif(current_setting('pgquorum.request', true), '') end;
     if __request_setting like '{%' then
       __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
       __request := __request_setting;
+    end if;
+    -- A gateway's transaction asks for the keys that users' triggers write. One line per statement.
+    if pg_trigger_depth() > 1 and current_setting('pgquorum.triggered', true) <> '' then
+      perform set_config('pgquorum.triggered', current_setting('pgquorum.triggered') || chr(10) || (
+        select jsonb_build_array('posts',
+          coalesce(jsonb_agg((k."id"::text collate "C")), '[]'))
+        from (select "id" from new_rows union select "id" from old_rows) k
+      ), true);
     end if;
   end if;
 
@@ -302,7 +318,7 @@ begin
           jsonb_build_object(E'likes', n."likes"::numeric - o."likes")))
           from old_rows o, new_rows n),
         __me, __new_counter, greatest(__floor, v.hlc + 16),
-        __request is not null, -- a gateway's request sets a counter, and SQL adds to it
+        __request is not null and current_setting('pgquorum.revive', true) = 'on', -- a restore sets counters
         __unconfirmed)
     where v."id" = __key_0
       and v.seen is null -- the clock covers all that this node knows of the key
@@ -377,7 +393,7 @@ begin
           v.crdt, v.origin, v.counter, v.hlc,
           case when not v.deleted then excluded.crdt -> 'columns' end,
           __me, excluded.counter, greatest(excluded.hlc, v.hlc + 16),
-          excluded.request is not null, -- a gateway's request sets a counter, and SQL adds to it
+          __request is not null and current_setting('pgquorum.revive', true) = 'on', -- a restore sets counters
           __unconfirmed);
 
       -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
@@ -464,7 +480,7 @@ begin
         v.crdt, v.origin, v.counter, v.hlc,
         case when not v.deleted then excluded.crdt -> 'columns' end,
         __me, excluded.counter, greatest(excluded.hlc, v.hlc + 16),
-        excluded.request is not null, -- a gateway's request sets a counter, and SQL adds to it
+        __request is not null and current_setting('pgquorum.revive', true) = 'on', -- a restore sets counters
         __unconfirmed);
 
     -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
@@ -570,8 +586,8 @@ begin
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
-  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
-  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- All rows of a transaction get the time of its first write, so that they win or lose together.
+  __floor := pgquorum.transaction_hlc();
   -- A write must be later than all purged tombstones, even if the clock of the server is behind.
   if __floor <= pg_sequence_last_value('pgquorum.floor') then
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
@@ -581,12 +597,20 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    __request_setting := case pg_trigger_depth() when 1 then nullif(current_setting('pgquorum.request', true), '') end;
     if __request_setting like '{%' then
       __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
       __request := __request_setting;
+    end if;
+    -- A gateway's transaction asks for the keys that users' triggers write. One line per statement.
+    if pg_trigger_depth() > 1 and current_setting('pgquorum.triggered', true) <> '' then
+      perform set_config('pgquorum.triggered', current_setting('pgquorum.triggered') || chr(10) || (
+        select jsonb_build_array('posts',
+          coalesce(jsonb_agg((k."id"::text collate "C")), '[]'))
+        from (select "id" from old_rows) k
+      ), true);
     end if;
   end if;
 
@@ -766,8 +790,8 @@ begin
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
-  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
-  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- All rows of a transaction get the time of its first write, so that they win or lose together.
+  __floor := pgquorum.transaction_hlc();
   -- A write must be later than all purged tombstones, even if the clock of the server is behind.
   if __floor <= pg_sequence_last_value('pgquorum.floor') then
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
@@ -777,12 +801,21 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    __request_setting := case pg_trigger_depth() when 1 then nullif(current_setting('pgquorum.request', true), '') end;
     if __request_setting like '{%' then
       __requests := __request_setting;
       __request := null;
     else
       __request := __request_setting;
+    end if;
+    -- A gateway's transaction asks for the keys that users' triggers write. One line per statement.
+    if pg_trigger_depth() > 1 and current_setting('pgquorum.triggered', true) <> '' then
+      perform set_config('pgquorum.triggered', current_setting('pgquorum.triggered') || chr(10) || (
+        select jsonb_build_array('posts',
+          coalesce(jsonb_agg((k."id"::text collate "C")), '[]'))
+        from (select "id"
+          from pgquorum.truncated_rows(tg_relid, E'"id"::text') truncated ("id" text)) k
+      ), true);
     end if;
   end if;
 

@@ -69,8 +69,8 @@ begin
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
-  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
-  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- All rows of a transaction get the time of its first write, so that they win or lose together.
+  __floor := pgquorum.transaction_hlc();
   -- A write must be later than all purged tombstones, even if the clock of the server is behind.
   if __floor <= pg_sequence_last_value('pgquorum.floor') then
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
@@ -80,12 +80,20 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    __request_setting := case pg_trigger_depth() when 1 then nullif(current_setting('pgquorum.request', true), '') end;
     if __request_setting like '{%' then
       __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
       __request := __request_setting;
+    end if;
+    -- A gateway's transaction asks for the keys that users' triggers write. One line per statement.
+    if pg_trigger_depth() > 1 and current_setting('pgquorum.triggered', true) <> '' then
+      perform set_config('pgquorum.triggered', current_setting('pgquorum.triggered') || chr(10) || (
+        select jsonb_build_array('posts',
+          coalesce(jsonb_agg((k."id"::text collate "C")), '[]'))
+        from (select "id" from new_rows) k
+      ), true);
     end if;
   end if;
 
@@ -256,8 +264,8 @@ begin
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
-  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
-  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- All rows of a transaction get the time of its first write, so that they win or lose together.
+  __floor := pgquorum.transaction_hlc();
   -- A write must be later than all purged tombstones, even if the clock of the server is behind.
   if __floor <= pg_sequence_last_value('pgquorum.floor') then
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
@@ -267,12 +275,20 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    __request_setting := case pg_trigger_depth() when 1 then nullif(current_setting('pgquorum.request', true), '') end;
     if __request_setting like '{%' then
       __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
       __request := __request_setting;
+    end if;
+    -- A gateway's transaction asks for the keys that users' triggers write. One line per statement.
+    if pg_trigger_depth() > 1 and current_setting('pgquorum.triggered', true) <> '' then
+      perform set_config('pgquorum.triggered', current_setting('pgquorum.triggered') || chr(10) || (
+        select jsonb_build_array('posts',
+          coalesce(jsonb_agg((k."id"::text collate "C")), '[]'))
+        from (select "id" from new_rows union select "id" from old_rows) k
+      ), true);
     end if;
   end if;
 
@@ -438,8 +454,8 @@ begin
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
-  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
-  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- All rows of a transaction get the time of its first write, so that they win or lose together.
+  __floor := pgquorum.transaction_hlc();
   -- A write must be later than all purged tombstones, even if the clock of the server is behind.
   if __floor <= pg_sequence_last_value('pgquorum.floor') then
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
@@ -449,12 +465,20 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    __request_setting := case pg_trigger_depth() when 1 then nullif(current_setting('pgquorum.request', true), '') end;
     if __request_setting like '{%' then
       __requests := __request_setting;
       __request := __requests ->> ("__key_0"::text collate "C");
     else
       __request := __request_setting;
+    end if;
+    -- A gateway's transaction asks for the keys that users' triggers write. One line per statement.
+    if pg_trigger_depth() > 1 and current_setting('pgquorum.triggered', true) <> '' then
+      perform set_config('pgquorum.triggered', current_setting('pgquorum.triggered') || chr(10) || (
+        select jsonb_build_array('posts',
+          coalesce(jsonb_agg((k."id"::text collate "C")), '[]'))
+        from (select "id" from old_rows) k
+      ), true);
     end if;
   end if;
 
@@ -632,8 +656,8 @@ begin
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
-  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
-  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- All rows of a transaction get the time of its first write, so that they win or lose together.
+  __floor := pgquorum.transaction_hlc();
   -- A write must be later than all purged tombstones, even if the clock of the server is behind.
   if __floor <= pg_sequence_last_value('pgquorum.floor') then
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
@@ -643,12 +667,21 @@ begin
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
-    __request_setting := nullif(current_setting('pgquorum.request', true), '');
+    __request_setting := case pg_trigger_depth() when 1 then nullif(current_setting('pgquorum.request', true), '') end;
     if __request_setting like '{%' then
       __requests := __request_setting;
       __request := null;
     else
       __request := __request_setting;
+    end if;
+    -- A gateway's transaction asks for the keys that users' triggers write. One line per statement.
+    if pg_trigger_depth() > 1 and current_setting('pgquorum.triggered', true) <> '' then
+      perform set_config('pgquorum.triggered', current_setting('pgquorum.triggered') || chr(10) || (
+        select jsonb_build_array('posts',
+          coalesce(jsonb_agg((k."id"::text collate "C")), '[]'))
+        from (select "id"
+          from pgquorum.truncated_rows(tg_relid, E'"id"::text') truncated ("id" text)) k
+      ), true);
     end if;
   end if;
 
