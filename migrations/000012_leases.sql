@@ -270,3 +270,47 @@ end
 $$;
 comment on function pgquorum.check_writer(text, integer[], bigint[]) is
   'For the gateway, before it reads or writes a row of a leased collection.';
+
+-- The writer, and the sessions of the SQL port
+-- ---------------------------------------------------------------------------------------------------------------------
+
+create unlogged sequence pgquorum.writer_open minvalue 0;
+comment on sequence pgquorum.writer_open is
+  'The epoch of the writer lease under which this node takes sessions of the SQL port, or 0. It is a sequence because'
+  ' transactions with an old snapshot must see its newest value.';
+
+create function pgquorum.port_lock_key() returns bigint
+  language sql immutable parallel safe
+  return hashtextextended('pgquorum sql port', 0);
+comment on function pgquorum.port_lock_key() is
+  'The key of the advisory lock that the writing transactions of the SQL port share. A hand-over sets'
+  ' pgquorum.writer_open to 0, and then takes this lock exclusively. After that, none of these transactions is left.';
+
+-- The port sets pgquorum.port in its sessions: to the epoch of the writer lease, or to 0 on the nearest node.
+create function pgquorum.report_write() returns void
+  language plpgsql as $$
+declare
+  epoch bigint := current_setting('pgquorum.port');
+  level text := coalesce(lower(nullif(current_setting('pgquorum.consistency', true), '')), 'quorum');
+begin
+  if level not in ('one', 'quorum', 'all') then
+    raise exception 'pgquorum.consistency must be one, quorum or all' using errcode = 'invalid_parameter_value';
+  end if;
+  if epoch <> 0 then
+    if not pg_try_advisory_xact_lock_shared(pgquorum.port_lock_key()) then
+      perform pgquorum.share_lock(pgquorum.port_lock_key());
+    end if;
+    if pg_sequence_last_value('pgquorum.writer_open') is distinct from epoch then
+      raise exception 'this node is no longer the writer' using errcode = 'admin_shutdown',
+        hint = 'Connect again, and repeat the transaction.';
+    end if;
+  end if;
+  raise info '%', level using errcode = 'PQ080';
+  -- Once is enough for a transaction.
+  perform set_config('pgquorum.port', '', true);
+end
+$$;
+comment on function pgquorum.report_write() is
+  'Tells the SQL port that this transaction writes, and at which level. The port removes the message, and holds back'
+  ' the answer to the commit. Call it with a safe search_path, and only if pgquorum.port is not empty.';
+revoke execute on function pgquorum.report_write() from public;

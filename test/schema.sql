@@ -4018,6 +4018,20 @@ $$;
 COMMENT ON FUNCTION pgquorum.planned_ties(of_table regclass) IS 'The columns that must change as one. Free once a statement is planned, like planned_columns_fingerprint.';
 
 --
+-- Name: port_lock_key(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.port_lock_key() RETURNS bigint
+    LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN hashtextextended('pgquorum sql port'::text, (0)::bigint);
+
+--
+-- Name: FUNCTION port_lock_key(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.port_lock_key() IS 'The key of the advisory lock that the writing transactions of the SQL port share. A hand-over sets pgquorum.writer_open to 0, and then takes this lock exclusively. After that, none of these transactions is left.';
+
+--
 -- Name: possible_counters(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4908,6 +4922,41 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.replicas_have(of_ticket bigint, level text, due timestamp with time zone) IS 'A part of pgquorum.await_replicas: waits for the answer. False if the caller should ask again.';
+
+--
+-- Name: report_write(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.report_write() RETURNS void
+    LANGUAGE plpgsql
+    AS $$
+declare
+  epoch bigint := current_setting('pgquorum.port');
+  level text := coalesce(lower(nullif(current_setting('pgquorum.consistency', true), '')), 'quorum');
+begin
+  if level not in ('one', 'quorum', 'all') then
+    raise exception 'pgquorum.consistency must be one, quorum or all' using errcode = 'invalid_parameter_value';
+  end if;
+  if epoch <> 0 then
+    if not pg_try_advisory_xact_lock_shared(pgquorum.port_lock_key()) then
+      perform pgquorum.share_lock(pgquorum.port_lock_key());
+    end if;
+    if pg_sequence_last_value('pgquorum.writer_open') is distinct from epoch then
+      raise exception 'this node is no longer the writer' using errcode = 'admin_shutdown',
+        hint = 'Connect again, and repeat the transaction.';
+    end if;
+  end if;
+  raise info '%', level using errcode = 'PQ080';
+  -- Once is enough for a transaction.
+  perform set_config('pgquorum.port', '', true);
+end
+$$;
+
+--
+-- Name: FUNCTION report_write(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.report_write() IS 'Tells the SQL port that this transaction writes, and at which level. The port removes the message, and holds back the answer to the commit. Call it with a safe search_path, and only if pgquorum.port is not empty.';
 
 --
 -- Name: require_all_nodes(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -10053,6 +10102,23 @@ CREATE TABLE pgquorum.watched (
 --
 
 COMMENT ON TABLE pgquorum.watched IS 'The state of each node (origin = target) and edge in the last event about it. So each change of state makes one event, whichever process notices it.';
+
+--
+-- Name: writer_open; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.writer_open
+    START WITH 0
+    INCREMENT BY 1
+    MINVALUE 0
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE writer_open; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.writer_open IS 'The epoch of the writer lease under which this node takes sessions of the SQL port, or 0. It is a sequence because transactions with an old snapshot must see its newest value.';
 
 --
 -- Name: archive archive_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

@@ -135,6 +135,9 @@ function triggerFunction(trigger: Trigger): string {
     begin
       ${returnIfReplicating(trigger)}
 
+      -- The SQL port waits for a majority, also after a statement without rows: it may have built on a pending commit.
+      if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
+
       -- This function names the table and its key, so both must be unchanged.
       ${refuseRenamed(table)}
       ${refuseChangedKey(table)}

@@ -24,6 +24,8 @@ export const shardLease = (collection: Named, shard: number): string =>
  * spans several of them.
  */
 export const sharedTransactions: Named = { name: 'transactions.shared', epoch: 0 };
+/** The node that holds this lease is the writer. */
+export const writerLease = shardLease(sharedTransactions, 0);
 export const transactionsPrefix = 'transactions/';
 
 type Placed = Named & { readonly definition: { readonly replicationFactor?: number } };

@@ -14,5 +14,11 @@ export { runShardUpkeep } from './moves/upkeep.pg.ts';
 export { runAutomaticRebalance } from './rebalance/automatic.pg.ts';
 export { RebalanceSurvey } from './rebalance/survey.pg.ts';
 
-export { readWriters, transferWriter, type WriterView } from './writers/requests.pg.ts';
+export {
+  readWriters,
+  requestLeases,
+  requestWriter,
+  transferWriter,
+  type WriterView,
+} from './writers/requests.pg.ts';
 export { runWriter } from './writers/writer.pg.ts';

@@ -1,9 +1,9 @@
 /** The Postgres implementation of the port for transactions (port.ts). */
 import type pg from 'pg';
 import { confirmedSql, insertRecords } from '../../changelog/index.pg.ts';
-import { leaseJsonSql, TopologyStore } from '../../cluster/control/index.pg.ts';
+import { leaseJsonSql } from '../../cluster/control/index.pg.ts';
 import type { Node } from '../../cluster/nodes/index.pg.ts';
-import { settingSql, type Topology } from '../../cluster/topology/index.ts';
+import { settingSql } from '../../cluster/topology/index.ts';
 import { markersKeptMs } from '../../cluster/transactions/index.ts';
 import { postgresDecisions, preparedSql } from '../../cluster/transactions/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -20,7 +20,7 @@ import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
 import { recordsOn } from '../../replica/postgres/requests.pg.ts';
 import { run } from '../../replica/postgres/write-rows.pg.ts';
-import { leaseGroups } from '../../shards/index.ts';
+import { requestLeases } from '../../shards/index.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { RowScanner } from '../rows/scanner.pg.ts';
 import { findIds, PostgresTransaction } from './node-transaction.pg.ts';
@@ -73,19 +73,6 @@ async function readLeases(client: pg.PoolClient, collection: CollectionRow): Pro
     group.name,
   ]);
   return rows[0]!;
-}
-
-/**
- * Adds a lease group (`transactionGroup`) to the cluster setting that lists which groups need leases. Also removes the
- * groups of dropped collections from that setting.
- */
-async function requestLeases(nodes: readonly Node[], group: string): Promise<void> {
-  await using store = new TopologyStore(nodes);
-  const valueFor = (before: Topology): string[] => {
-    const needed = leaseGroups(before).filter(({ kind }) => kind === 'transactions');
-    return [...new Set([...needed.map(groupText), group])];
-  };
-  await store.set(neededGroupsSetting, valueFor, 'pgquorum');
 }
 
 const markersStatement = statement(

@@ -151,6 +151,7 @@ async function putOpen(
        generation = excluded.generation, version_epoch = excluded.version_epoch, started = excluded.started`,
     [name, JSON.stringify(rows)],
   );
+  if (collection === null) await client.query(`select setval('pgquorum.writer_open', $1)`, [rows[0]!.epoch]);
 }
 
 /**

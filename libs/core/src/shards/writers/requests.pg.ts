@@ -1,6 +1,12 @@
 /** The requests with which operators list the writers of a leased collection, and give shards another writer. */
 import { peerConnection } from '../../collections/shard-map.pg.ts';
-import { shardLease, shardLeasesOf } from '../../collections/writers.ts';
+import {
+  groupText,
+  neededGroupsSetting,
+  shardLease,
+  shardLeasesOf,
+  sharedTransactions,
+} from '../../collections/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { until } from '../../platform/loops.ts';
@@ -12,6 +18,7 @@ import { collectionNamed, nodeNamed, type Topology } from '../../cluster/topolog
 import type { LeaseReader } from '../../cluster/leases/index.ts';
 import {
   isLeased,
+  leaseGroups,
   replicasOf,
   desiredWritersName,
   desiredWritersOf,
@@ -47,6 +54,23 @@ export interface WritersView {
   /** False if `waitMs` was over before the shards were open on the right nodes. */
   readonly isReached: boolean;
 }
+
+/**
+ * Adds a lease group (`transactionGroup`) to the cluster setting that lists which groups need leases. Also removes the
+ * groups of dropped collections from that setting.
+ */
+export async function requestLeases(nodes: readonly Place[], group: string): Promise<void> {
+  await using store = new TopologyStore(nodes);
+  const valueFor = (before: Topology): string[] => {
+    const needed = leaseGroups(before).filter(({ kind }) => kind === 'transactions');
+    return [...new Set([...needed.map(groupText), group])];
+  };
+  await store.set(neededGroupsSetting, valueFor, 'pgquorum');
+}
+
+/** A cluster has a writer from the first time that somebody needs one. This does not wait until it has. */
+export const requestWriter = (nodes: readonly Place[]): Promise<void> =>
+  requestLeases(nodes, groupText(sharedTransactions));
 
 const pollEveryMs = 30;
 
