@@ -446,6 +446,7 @@ declare
   floor bigint;
   one regclass;
 begin
+  if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
   if here.definition ? 'readOnly' then perform pgquorum.refuse_read_only(here.name); end if;
   if current_setting('transaction_isolation') <> 'read committed' then
     raise exception 'a change of the partitions of a replicated table needs the isolation level READ COMMITTED'

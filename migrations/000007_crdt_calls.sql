@@ -85,6 +85,7 @@ declare
   changed jsonb;
 begin
   target := pgquorum.crdt_target(crdt_execute.collection, crdt_execute.key, true);
+  if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
   -- First the row, then its version: users' statements and replicators lock them in the same order.
   execute format('select %s from %s k where %s for no key update', target.key_sql, target.rows, target.matches)
     into canonical using target.texts;

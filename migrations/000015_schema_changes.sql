@@ -1190,6 +1190,7 @@ comment on function pgquorum.next_schema_change(text) is 'An empty schema change
 create function pgquorum.send_schema_change(change pgquorum.schema_change) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
+  if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
   insert into pgquorum.signing_key select where not exists (select from pgquorum.signing_key);
   change.signature := pgquorum.signature_of(change, (select k.key from pgquorum.signing_key k order by 1 limit 1));
   perform pgquorum.finish_schema_change(change, true);

@@ -57,6 +57,7 @@ const env = {
   PGQUORUM_DATA_DIR: folder,
   PGQUORUM_HTTP_PORT: '0',
   PGQUORUM_GRPC_PORT: '0',
+  PGQUORUM_SQL_PORT: '0',
   PGQUORUM_ROUND_TRIP_MS: 'n1-n2=70,n2-n3=90,n1-n3=150',
 };
 const cluster = spawn(process.execPath, ['scripts/start.mjs'], {

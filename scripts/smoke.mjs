@@ -68,6 +68,7 @@ function npmStart() {
     ...process.env,
     PGQUORUM_HTTP_PORT: '0',
     PGQUORUM_GRPC_PORT: '0',
+    PGQUORUM_SQL_PORT: '0',
     ...(account && { HOME: work, npm_config_cache: join(work, '.npm'), USER: user }),
   };
   const startedAt = performance.now();

@@ -47,6 +47,7 @@ export class StartedCluster implements AsyncDisposable {
         PGQUORUM_PG_SOURCE: 'wheel',
         PGQUORUM_HTTP_PORT: '0',
         PGQUORUM_GRPC_PORT: '0',
+        PGQUORUM_SQL_PORT: '0',
         ...(profile === undefined ? {} : { NODE_OPTIONS: `--cpu-prof --cpu-prof-dir=${profile}` }),
       },
     });

@@ -49,6 +49,9 @@ import { loadMigrations, migrate } from '#core/postgres/migrate.pg.ts';
  */
 export const templateSettings = { ...testServerSettings, scram_iterations: '1' };
 
+/** Servers ask this role for SCRAM. test/harness/sql-port.ts creates it. */
+export const portRole = 'port_user';
+
 export type TestMajor = 16 | 18;
 
 export interface Template {
@@ -60,7 +63,7 @@ export interface Template {
 }
 
 /** Increase this number when the content of templates changes. Old templates are then ignored. */
-const templateFormat = 5;
+const templateFormat = 6;
 /** Unused templates are removed after this time. Each set of migrations has its own templates, so they accumulate. */
 const unusedMsMax = 3 * 24 * 3_600_000;
 
@@ -170,9 +173,10 @@ async function build(
     });
     await server.init(secrets.superPassword);
     // The SCRAM exchange takes a third of the time of a connection, and tests open many. So tests send the password in
-    // plain text.
+    // plain text, except for the role that uses the SQL port.
     const access = join(work, 'data', 'pg_hba.conf');
-    writeFileSync(access, readFileSync(access, 'utf8').replaceAll('scram-sha-256', 'password'));
+    const plain = readFileSync(access, 'utf8').replaceAll('scram-sha-256', 'password');
+    writeFileSync(access, `host all ${portRole} 127.0.0.1/32 scram-sha-256\n${plain}`);
     const [port] = await freePorts(1);
     await server.start(port!);
     try {

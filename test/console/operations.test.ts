@@ -42,6 +42,7 @@ async function startUp(run: string): Promise<void> {
       PGQUORUM_DATA_DIR: join(folder, 'data'),
       PGQUORUM_HTTP_PORT: '0',
       PGQUORUM_GRPC_PORT: '0',
+      PGQUORUM_SQL_PORT: '0',
       PGQUORUM_ARCHIVE_INTERVAL_MS: '500',
       // Turns off anti-entropy, which would repair the differences that the tests repair by hand.
       PGQUORUM_VERIFY_ROWS_PER_S: '0',

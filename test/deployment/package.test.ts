@@ -34,7 +34,9 @@ const data = join(app, '.pgquorum');
 /** The environment without what npm adds for the scripts of this project, such as the project's own Node. */
 const env: NodeJS.ProcessEnv = {
   ...Object.fromEntries(
-    Object.entries(cleanEnvironment({ PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0' })).filter(
+    Object.entries(
+      cleanEnvironment({ PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0', PGQUORUM_SQL_PORT: '0' }),
+    ).filter(
       ([name]) => name !== 'PGQUORUM_PG_SOURCE' && !/^npm_(?!config_(registry|cache|userconfig)$)/.test(name),
     ),
   ),

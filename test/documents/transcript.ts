@@ -93,7 +93,13 @@ class Shell {
     writeFileSync(join(this.folder, 'pgquorum'), program, { mode: 0o755 });
     writeFileSync(join(this.folder, '.shell'), '');
     const PATH = `${this.folder}:${process.env['PATH']}:${postgresPrograms}`;
-    this.#env = cleanEnvironment({ PATH, PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0', ...settings });
+    this.#env = cleanEnvironment({
+      PATH,
+      PGQUORUM_HTTP_PORT: '0',
+      PGQUORUM_GRPC_PORT: '0',
+      PGQUORUM_SQL_PORT: '0',
+      ...settings,
+    });
   }
 
   async check({ command, expected }: Step): Promise<string> {

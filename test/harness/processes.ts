@@ -18,6 +18,7 @@ interface Message {
   readonly kind: string;
   readonly http?: number;
   readonly grpc?: number;
+  readonly sql?: number;
 }
 
 /**

@@ -45,6 +45,8 @@ export class Program {
   readonly reached = new Set<Failpoint>();
   /** The current or last URL of a gateway. */
   url = '';
+  /** The current or last SQL port of a gateway. */
+  sqlPort: number | undefined;
   /** False while the program is frozen or not running. */
   isAwake = false;
   readonly #options: ProgramOptions;
@@ -158,6 +160,7 @@ export class Program {
     if (this.#options.app === 'gateway') {
       this.#gateway = await startGateway({ nodes: settings.nodes!, cluster: settings.cluster, env, tuning });
       this.url = `http://127.0.0.1:${this.#gateway.gateway.httpPort}`;
+      this.sqlPort = this.#gateway.gateway.sqlPort;
       return this.#gateway;
     }
     const write = (line: string): void => appendFileSync(this.#options.logFile, line);
@@ -175,6 +178,7 @@ export class Program {
       const started = await child.started();
       if (started !== null) {
         if (app === 'gateway') this.url = `http://127.0.0.1:${started.http}`;
+        this.sqlPort = started.sql;
         void this.#watch(child, run);
         return;
       }

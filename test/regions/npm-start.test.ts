@@ -36,6 +36,7 @@ test('each replicator is beside its node, the gateway is beside the first, and t
       PGQUORUM_DATA_DIR: join(folder, 'data'),
       PGQUORUM_HTTP_PORT: '0',
       PGQUORUM_GRPC_PORT: '0',
+      PGQUORUM_SQL_PORT: '0',
       PGQUORUM_ROUND_TRIP_MS: 'n1-n2=20,n2-n3=40,n1-n3=160',
     },
   });

@@ -25,7 +25,13 @@ const dataDir = join(folder.path, 'data');
 function startUp(more: Env = {}) {
   const logFile = `${dataDir}.log`;
   writeFileSync(logFile, '');
-  const env = { PGQUORUM_DATA_DIR: dataDir, PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0', ...more };
+  const env = {
+    PGQUORUM_DATA_DIR: dataDir,
+    PGQUORUM_HTTP_PORT: '0',
+    PGQUORUM_GRPC_PORT: '0',
+    PGQUORUM_SQL_PORT: '0',
+    ...more,
+  };
   const process = new AppProcess('cli', env, logFile);
   const guard = new Guard();
   process.start();

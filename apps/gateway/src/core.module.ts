@@ -24,6 +24,7 @@ import {
   ReplicaRouter,
   resolverCheck,
   SearchMemory,
+  SqlPort,
 } from '#core/data/index.pg.ts';
 import {
   Coordinator,
@@ -128,6 +129,12 @@ const shared = [
     metrics.watchSearchMemory(memory);
     return Object.assign(memory, { onApplicationShutdown: () => memory[Symbol.dispose]() });
   }),
+  provide(
+    SqlPort,
+    [Nodes, RenewedLeases, SETTINGS, GatewayMetrics, LOGGER],
+    (nodes, { reader: leases }, settings, { registry }, logger) =>
+      new SqlPort({ nodes, leases, settings, registry, logger }),
+  ),
   provide(ReadRates, [], () => new ReadRates()),
 ];
 

@@ -1,6 +1,6 @@
 /**
- * Opens the cluster, starts the HTTP and gRPC servers, and stops everything in order. Called by the process's entry and
- * by tests.
+ * Opens the cluster, starts the servers for HTTP, gRPC and SQL, and stops everything in order. Called by the process's
+ * entry and by tests.
  */
 import 'reflect-metadata';
 import type { AddressInfo } from 'node:net';
@@ -8,7 +8,7 @@ import { NestFactory } from '@nestjs/core';
 import type { NestFastifyApplication } from '@nestjs/platform-fastify';
 import { RenewedLeases } from '#core/cluster/leases/index.ts';
 import { StatusBoard } from '#core/health/index.pg.ts';
-import { Aliases, Relay } from '#core/data/index.pg.ts';
+import { Aliases, Relay, SqlPort } from '#core/data/index.pg.ts';
 import { Coordinator } from '#core/data/index.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -19,7 +19,7 @@ import { AuditLog } from './access/audit.ts';
 import { checkBinding, Guard } from './access/guard.ts';
 import { Limits } from './access/limits.ts';
 import { TopologyGate } from './access/topology-gate.ts';
-import { readCertificates, type Certificates } from './access/transport.ts';
+import { readCertificates, tlsOptions, type Certificates } from './access/transport.ts';
 import { AppModule } from './app.module.ts';
 import { TransactionsController } from './features/transactions.ts';
 import { ConflictsController } from './features/conflicts.ts';
@@ -34,6 +34,8 @@ export interface Gateway extends Pick<OpenNodes, 'tooOld'> {
   readonly host: string;
   readonly httpPort: number;
   readonly grpcPort: number;
+  /** Undefined if the SQL port is closed. */
+  readonly sqlPort: number | undefined;
   readonly routes: readonly ServedRoute[];
   /**
    * Goes on serving while transactions are open, for at most `graceMs`, and rolls back those that are still open. Then
@@ -116,6 +118,7 @@ async function listen({
       host: settings.host,
       httpPort,
       grpcPort: grpc.port,
+      sqlPort: await app.get(SqlPort).listen(certificates && tlsOptions(certificates)),
       routes,
       tooOld: opened.tooOld,
       close: (options) => closeAll(app, opened, options?.graceMs ?? 0),
@@ -127,7 +130,7 @@ async function listen({
 }
 
 async function closeAll(app: NestFastifyApplication, opened: OpenNodes, graceMs: number): Promise<void> {
-  await app.get(Coordinator).drain(graceMs);
+  await Promise.all([app.get(Coordinator).drain(graceMs), app.get(SqlPort).close()]);
   await app.close();
   await app.get(Relay).close();
   await Promise.all([app.get(ReplicaStates).close(), app.get(RenewedLeases).close()]);

@@ -26,7 +26,7 @@ async function run(tuning: Partial<Tuning>): Promise<void> {
   const faults = armFaults(process.env);
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');
   const gateway = await createGateway(settings, logger, supervisorOf(process));
-  const ports = { http: gateway.httpPort, grpc: gateway.grpcPort };
+  const ports = { http: gateway.httpPort, grpc: gateway.grpcPort, sql: gateway.sqlPort };
   logger.info({ host: gateway.host, ...ports }, 'listening');
   process.send?.({ kind: 'listening', ...ports });
   let closing = false;

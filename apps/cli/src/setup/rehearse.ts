@@ -166,6 +166,7 @@ async function startPrograms({
     PGQUORUM_NODES: JSON.stringify(nodes),
     PGQUORUM_HTTP_PORT: '0',
     PGQUORUM_GRPC_PORT: '0',
+    PGQUORUM_SQL_PORT: '0',
   };
   const env = { ...inherited(), ...settings, PGQUORUM_PG_BIN: pgBin };
   const up = [process.execPath, join(projectRoot, 'dist/apps/cli/src/main.js'), 'up', '--json'];

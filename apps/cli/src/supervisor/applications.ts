@@ -17,6 +17,7 @@ import { until } from '#core/platform/loops.ts';
 import { monotonicMs, timeoutSignal } from '#core/platform/runtime.ts';
 import { settingsAsEnvironment } from '../settings.ts';
 import { SupervisedChild, type ChildOptions } from './child.ts';
+import { loginOf } from '#core/postgres/connect.pg.ts';
 import type { LocalModel } from '#embedded/local-model.ts';
 
 const drainMs = 15_000;
@@ -54,7 +55,7 @@ export class Applications {
   readonly #replicators = new Map<string, SupervisedChild>();
   readonly #models: SupervisedChild[];
   #stopping = false;
-  #ports = { http: 0, grpc: 0 };
+  #ports = { http: 0, grpc: 0, sql: 0 };
   #wasReady = false;
 
   constructor(options: ApplicationsOptions) {
@@ -96,6 +97,20 @@ export class Applications {
     const host = reachable(settings.host);
     const scheme = settings.tlsCertFile === undefined ? 'http' : 'https';
     return { http: `${scheme}://${host}:${this.#ports.http}`, grpc: `${host}:${this.#ports.grpc}` };
+  }
+
+  /** The URL of the SQL port, if that is open. It has a password only for the role of embedded nodes. */
+  get sqlUrl(): string | undefined {
+    const { settings, listed, onRequest } = this.#options;
+    const role = settings.sqlRoles?.[0];
+    if (role === undefined) return undefined;
+    const own = loginOf(listed[0]!);
+    const url = new URL(
+      `postgres://${reachable(settings.host)}:${this.#ports.sql}/${encodeURIComponent(own.database)}`,
+    );
+    url.username = encodeURIComponent(role);
+    if (onRequest !== undefined && role === own.role) url.password = new URL(listed[0]!.url).password;
+    return url.href;
   }
 
   async start(): Promise<void> {
@@ -173,21 +188,26 @@ export class Applications {
    */
   async #gatewayEnvironment(): Promise<NodeJS.ProcessEnv> {
     const { settings, listed, regions, print } = this.#options;
-    if (!this.#wasReady) {
-      const http = await portOr(settings.httpPort, settings.host);
-      let grpc = await portOr(settings.grpcPort, settings.host);
-      while (grpc === http) grpc = await portOr(0, settings.host);
-      if (settings.httpPort !== 0 && http !== settings.httpPort)
-        print(`port ${settings.httpPort} is in use: HTTP listens on port ${http}`);
-      if (settings.grpcPort !== 0 && grpc !== settings.grpcPort)
-        print(`port ${settings.grpcPort} is in use: gRPC listens on port ${grpc}`);
-      this.#ports = { http, grpc };
-    }
+    const taken = new Set<number>();
+    const choose = async (what: string, wanted: number): Promise<number> => {
+      let port = await portOr(wanted, settings.host);
+      while (taken.has(port)) port = await portOr(0, settings.host);
+      if (wanted !== 0 && port !== wanted) print(`port ${wanted} is in use: ${what} listens on port ${port}`);
+      taken.add(port);
+      return port;
+    };
+    if (!this.#wasReady)
+      this.#ports = {
+        http: await choose('HTTP', settings.httpPort),
+        grpc: await choose('gRPC', settings.grpcPort),
+        sql: settings.sqlRoles === undefined ? 0 : await choose('SQL', settings.sqlPort),
+      };
     const first = listed[0]!;
     return this.#environment(first.name, {
       ...(regions === undefined ? {} : { PGQUORUM_ZONE: settings.zone ?? first.zone }),
       PGQUORUM_HTTP_PORT: String(this.#ports.http),
       PGQUORUM_GRPC_PORT: String(this.#ports.grpc),
+      PGQUORUM_SQL_PORT: String(this.#ports.sql),
     });
   }
 

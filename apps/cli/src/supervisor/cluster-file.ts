@@ -7,6 +7,7 @@ import { readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 export interface ClusterFile {
   readonly http: string;
   readonly grpc: string;
+  readonly sql?: string | undefined;
   readonly nodes: readonly { readonly name: string; readonly zone: string; readonly url: string }[];
 }
 

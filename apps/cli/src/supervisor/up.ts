@@ -8,6 +8,7 @@ import { settingsTable, type NodeAddress, type Settings } from '#core/platform/c
 import { serverAccount } from '#embedded/account.ts';
 import { EmbeddedCluster } from '#embedded/cluster.pg.ts';
 import { openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
+import { runtimeRole } from '#embedded/database.pg.ts';
 import { isHeld, tryLock } from '#embedded/lock.ts';
 import { Regions } from '#embedded/regions.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
@@ -75,7 +76,7 @@ function withFarElections(settings: Settings): Settings {
 
 /**
  * Fills in the settings that `up` provides. By default, backups go to the data folder, and use the Postgres programs of
- * the embedded nodes.
+ * the embedded nodes. Their role may use the SQL port, unless the user has chosen an address to listen on.
  */
 const completed = (
   settings: Settings,
@@ -86,6 +87,8 @@ const completed = (
   ...settings,
   backupTarget: settings.backupTarget ?? folder.backups,
   ...servers?.programs,
+  ...(servers &&
+    settings.host === settingsTable.host.fallback && { sqlRoles: settings.sqlRoles ?? [runtimeRole] }),
   ...(model && { embedders: [...(settings.embedders ?? []), model.endpoint] }),
 });
 
@@ -187,6 +190,7 @@ async function serve(
   const writeAddresses = (all: readonly { readonly address: NodeAddress }[]): void =>
     writeClusterFile(folder.clusterFile, {
       ...applications.addresses,
+      sql: applications.sqlUrl,
       nodes: all.map(({ address: { name, zone, url } }) => ({ name, zone, url })),
     });
   await applications.start();
@@ -214,8 +218,10 @@ async function serve(
   });
   try {
     writeAddresses(watched.all);
-    const ready = `pgquorum ready: console ${http}/ HTTP ${http} gRPC ${grpc}`;
-    process.stdout.write(`${isJson ? JSON.stringify({ ready: true, http, grpc }) : ready}\n`);
+    // Only a terminal gets the password, because other output may go to a log.
+    const sql = process.stdout.isTTY ? applications.sqlUrl : applications.sqlUrl?.replace(/:[^:/]+@/, '@');
+    const ready = `pgquorum ready: console ${http}/ HTTP ${http} gRPC ${grpc}${sql ? ` SQL ${sql}` : ''}`;
+    process.stdout.write(`${isJson ? JSON.stringify({ ready: true, http, grpc, sql }) : ready}\n`);
     await stop.requested;
   } finally {
     await watched.close();

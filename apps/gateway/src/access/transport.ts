@@ -1,4 +1,4 @@
-/** The gateway's certificates, for HTTP and gRPC. They are read once, at the start. */
+/** The gateway's certificates, for HTTP, gRPC and SQL. They are read once, at the start. */
 import { X509Certificate } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import type { Socket } from 'node:net';
@@ -65,10 +65,10 @@ const invalid = (detail: string, cause?: unknown): PgquorumError =>
   new PgquorumError('settings_invalid', detail, { cause });
 
 /**
- * Options of Fastify's TLS server. A client may connect without a certificate. It can then ask for health; for any
+ * The options of a TLS server. A client may connect without a certificate. It can then ask for health; for any
  * other request, the error says that a certificate is needed.
  */
-export const httpsOptions = ({ cert, key, clientCa }: Certificates): object => ({
+export const tlsOptions = ({ cert, key, clientCa }: Certificates): object => ({
   cert,
   key,
   minVersion: 'TLSv1.2',

@@ -5,7 +5,7 @@ import { api, type Input, type Result } from '#api/catalog.ts';
 import { openApiDocument } from '#api/generate/openapi.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/index.ts';
-import { CollectionDirectory, SearchMemory } from '#core/data/index.pg.ts';
+import { CollectionDirectory, SearchMemory, SqlPort } from '#core/data/index.pg.ts';
 import { defaultTimeoutMs } from '#core/data/index.ts';
 import { replicaStatuses, type Health, type ReplicaView } from '#core/health/index.ts';
 import { StatusBoard, type NodeView } from '#core/health/index.pg.ts';
@@ -133,8 +133,8 @@ class StatusController {
     StatusViews,
     provide(
       StatusBoard,
-      [Nodes, SETTINGS, SearchMemory],
-      (nodes, settings, searchMemory) => new StatusBoard(nodes, settings, { searchMemory }),
+      [Nodes, SETTINGS, SearchMemory, SqlPort],
+      (nodes, settings, searchMemory, sqlPort) => new StatusBoard(nodes, settings, { searchMemory, sqlPort }),
     ),
   ],
   exports: [StatusViews, StatusBoard],

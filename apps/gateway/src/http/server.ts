@@ -16,7 +16,7 @@ import { jsonParts } from '#core/platform/requests/json-text.ts';
 import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
 import { clearTimer, randomId, setRepeatingTimer } from '#core/platform/runtime.ts';
 import type { Access } from '../access/access.ts';
-import { httpsOptions } from '../access/transport.ts';
+import { tlsOptions } from '../access/transport.ts';
 import type { GatewayMetrics } from '../metrics.ts';
 import type { RightsGuard } from '../serving/rights.guard.ts';
 import { installAccess } from './access-hooks.ts';
@@ -96,7 +96,7 @@ export function createHttpAdapter(options: HttpServerOptions): {
     requestTimeout: 120_000,
     connectionTimeout: 0,
     return503OnClosing: false,
-    ...(access.certificates === null ? {} : { https: httpsOptions(access.certificates) }),
+    ...(access.certificates === null ? {} : { https: tlsOptions(access.certificates) }),
     routerOptions: { maxParamLength: paramLengthMax, caseSensitive: true },
     frameworkErrors: (error: unknown, request: FastifyRequest, reply: FastifyReply) => {
       reply.header('x-request-id', request.id);

@@ -54,6 +54,8 @@ export {
 export { SearchMemory } from './search/codes/memory.pg.ts';
 export { Searcher } from './search/searcher.pg.ts';
 
+export { SqlPort } from './sql/port.pg.ts';
+
 export { Relay } from './transactions/relay.ts';
 export { postgresTransactions } from './transactions/replica.pg.ts';
 

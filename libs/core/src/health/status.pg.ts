@@ -4,6 +4,7 @@
  */
 import type { BreakerState } from '../cluster/nodes/index.ts';
 import type { SearchMemoryState } from '../collections/index-state.ts';
+import type { SqlPortState } from './problems/evidence.ts';
 import { monotonicMs, setTimer, wallClockMs } from '../platform/runtime.ts';
 import { connectionProblem } from '../postgres/connect.pg.ts';
 import type { HealthLimits } from './problems/evidence.ts';
@@ -59,13 +60,14 @@ export interface ClusterStatus {
 interface BoardOptions {
   readonly keptMs?: number;
   readonly searchMemory?: { readonly state: SearchMemoryState };
+  readonly sqlPort?: { readonly state: SqlPortState };
 }
 
 export class StatusBoard {
   readonly #nodes: Nodes;
   readonly #limits: HealthLimits;
   readonly #keptMs: number;
-  readonly #searchMemory: BoardOptions['searchMemory'];
+  readonly #ofGateway: Omit<BoardOptions, 'keptMs'>;
   #kept: { readonly status: ClusterStatus; readonly untilMs: number } | null = null;
   #reading: Promise<ClusterStatus> | null = null;
   /** The nodes that have answered in the newest reading. */
@@ -80,9 +82,9 @@ export class StatusBoard {
   constructor(
     nodes: Nodes,
     limits: HealthLimits,
-    { keptMs = keptDefaultMs, searchMemory }: BoardOptions = {},
+    { keptMs = keptDefaultMs, ...ofGateway }: BoardOptions = {},
   ) {
-    this.#searchMemory = searchMemory;
+    this.#ofGateway = ofGateway;
     this.#nodes = nodes;
     this.#keptMs = keptMs;
     this.#limits = limits;
@@ -142,7 +144,11 @@ export class StatusBoard {
     const answer = this.read()
       .then(({ reports, edges }) => {
         untilMs = this.#kept!.untilMs;
-        return this.#examiner.examine(reports, edges, this.#searchMemory?.state);
+        const { searchMemory, sqlPort } = this.#ofGateway;
+        return this.#examiner.examine(reports, edges, {
+          searchMemory: searchMemory?.state,
+          sqlPort: sqlPort?.state,
+        });
       })
       .finally(() => (this.#health!.untilMs = untilMs));
     this.#health = { answer, untilMs: Infinity };

@@ -175,6 +175,23 @@ export function loginOf({ url }: Server): { readonly role: string; readonly data
   return { role, database };
 }
 
+export interface Endpoint {
+  /** A name, an IP address, or the folder of a Unix socket. */
+  readonly host: string;
+  readonly port: number;
+  readonly tls: ConnectionOptions | null;
+  readonly isTlsDirect: boolean;
+}
+
+/** Says where the driver would connect, and how it would verify the server. Opens no connection. */
+export function endpointOf({ url }: Server): Endpoint {
+  const { host, port, ssl } = new pg.Client(url);
+  const options = ssl as boolean | ConnectionOptions;
+  // The driver makes `key` a property that is not copied, so that it does not appear in logs.
+  const tls = typeof options === 'object' ? { ...options, key: options.key } : {};
+  return { host, port, tls: options ? tls : null, isTlsDirect: /[?&]sslnegotiation=direct\b/.test(url) };
+}
+
 /**
  * The environment variables that make a libpq program connect as the driver does, and verify the server as strictly.
  */

@@ -16,6 +16,7 @@ export type ErrorClass = 'retry' | 'wait-for-other' | 'operator' | 'poison';
 
 const conditions = {
   any_connection_exception: ['08', 'retry'],
+  transaction_resolution_unknown: ['08007', 'retry'],
   protocol_violation: ['08P01', 'retry'],
   any_feature_not_supported: ['0A', 'operator'],
   feature_not_supported: ['0A000', 'operator'],
@@ -25,6 +26,7 @@ const conditions = {
   numeric_value_out_of_range: ['22003', 'poison'],
   division_by_zero: ['22012', 'poison'],
   character_not_in_repertoire: ['22021', 'poison'],
+  invalid_parameter_value: ['22023', 'poison'],
   string_data_length_mismatch: ['22026', 'poison'],
   invalid_text_representation: ['22P02', 'poison'],
   untranslatable_character: ['22P05', 'poison'],
@@ -108,6 +110,7 @@ const conditions = {
   not_on_replicas: ['PQ070', 'operator'],
   token_not_reached: ['PQ071', 'operator'],
   number_retired: ['PQ072', 'operator'],
+  write_reported: ['PQ080', 'operator'],
 } as const satisfies Record<string, readonly [sqlstate: string, ErrorClass]>;
 
 export type Condition = keyof typeof conditions;

@@ -45,8 +45,16 @@ export interface Evidence {
   readonly schemas?: readonly NamedSchema[];
   /** Only a gateway has this, and only its own. */
   readonly searchMemory?: SearchMemoryState | undefined;
+  readonly sqlPort?: SqlPortState | undefined;
 }
 
 /** The Raft member that has the newest topology. */
 export const newestMember = (nodes: readonly ExaminedNode[]): MemberStatus | undefined =>
   nodes.flatMap(({ member }) => member ?? []).toSorted((a, b) => b.index - a.index)[0];
+
+export interface SqlPortState {
+  readonly isFull: boolean;
+  /** The number of sessions whose commit has waited for long, and the reasons. */
+  readonly lateCommits: number;
+  readonly problems: readonly string[];
+}

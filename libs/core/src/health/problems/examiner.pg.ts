@@ -16,12 +16,11 @@ import { sqlStateInText } from '../../postgres/sqlstate.ts';
 import { ControlConnections } from '../../cluster/control/index.pg.ts';
 import type { Nodes } from '../../cluster/nodes/index.pg.ts';
 import { witnessesOf, type MemberStatus } from '../../cluster/topology/index.ts';
-import type { SearchMemoryState } from '../../collections/index-state.ts';
 import { readServer } from '../../membership/index.pg.ts';
 import { readReport } from '../status/report.pg.ts';
 import { reportedTopology, type Edge, type NodeReport } from '../status/status.ts';
 import { needsWitnesses } from './control-problems.ts';
-import { newestMember, type ExaminedNode, type HealthLimits } from './evidence.ts';
+import { newestMember, type Evidence, type ExaminedNode, type HealthLimits } from './evidence.ts';
 import { findProblems, healthOf, oncePerCause } from './findings.ts';
 import { readLockHolders } from './lock-holders.pg.ts';
 import { explainLock } from './lock-holders.ts';
@@ -63,11 +62,11 @@ export class Examiner {
   async examine(
     reports: readonly NodeReport[],
     edges: readonly Edge[],
-    searchMemory?: SearchMemoryState,
+    ofGateway: Pick<Evidence, 'searchMemory' | 'sqlPort'>,
   ): Promise<Health> {
     const nodes = await this.#withUndone(await Promise.all(reports.map((report) => this.#examined(report))));
     const schemas = await this.#recentSchemas(nodes);
-    const known = { nodes, edges, schemas, searchMemory, limits: this.#limits, waiting: this.#nodes.waiting };
+    const known = { nodes, edges, schemas, ...ofGateway, limits: this.#limits, waiting: this.#nodes.waiting };
     const evidence = { ...known, witnesses: needsWitnesses(known) ? await this.#askWitnesses(nodes) : [] };
     const findings = oncePerCause(await this.#withLocks(findProblems(evidence)));
     const placed =

@@ -45,6 +45,8 @@ export const problemCodes = [
   'collection_behind',
   'shards_without_writer',
   'transaction_in_doubt',
+  'sql_commits_wait',
+  'sql_port_full',
   'no_schema_node',
   'node_closed',
   'table_changed',

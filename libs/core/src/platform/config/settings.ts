@@ -568,6 +568,25 @@ export const settingsTable = {
     50051,
     'gRPC port of the gateway; 0 = any free port.',
   ),
+  sqlRoles: setting(
+    'PGQUORUM_SQL_ROLES',
+    commaList,
+    undefined,
+    'Comma-separated roles that may log in through the SQL port (docs/guides/sql-port.md). If unset, ' +
+      'that port is closed.',
+  ),
+  sqlPort: setting(
+    'PGQUORUM_SQL_PORT',
+    integer(0, 65535),
+    6432,
+    'SQL port of the gateway; 0 = any free port.',
+  ),
+  sqlSessionsMax: setting(
+    'PGQUORUM_SQL_SESSIONS_MAX',
+    integer(1, 100_000),
+    500,
+    'Most sessions on the SQL port of one gateway.',
+  ),
   metricsPort: setting(
     'PGQUORUM_METRICS_PORT',
     integer(0, 65535),
@@ -771,6 +790,7 @@ type UnsetKey =
   | 'discoveryInitialNodes'
   | 'zone'
   | 'metricsPort'
+  | 'sqlRoles'
   | 'url'
   | 'apiKey'
   | 'pgSource'

@@ -3,10 +3,17 @@
  * program with other values instead of waiting an hour or writing a million rows.
  */
 
-export const tuningFor = (settings: { readonly wholeTransactionBytesMax: number }) => ({
+export const tuningFor = (settings: {
+  readonly wholeTransactionBytesMax: number;
+  readonly failureTimeoutMs: number;
+}) => ({
   /** How many requests may wait in a queue of a gateway, and for how long. Then they fail with `overloaded`. */
   requestsWaitingMax: 1024,
   requestsWaitMs: 5000,
+  /** How long a new session of the SQL port waits for a node. */
+  sqlLoginWaitMs: 25_000 + settings.failureTimeoutMs,
+  /** If the SQL port holds a commit for longer, it warns the client, and health reports it. */
+  sqlCommitLateMs: 5000,
   /** Health reports a transaction that is in doubt for longer. */
   transactionInDoubtMaxMs: 30_000,
   /** How many closed conflict records a node keeps. */

@@ -1,0 +1,316 @@
+/**
+ * Chooses the node for a session, and ends the sessions of a node that must no longer have any.
+ *
+ * Invariant: a route to the writer lasts only while a majority confirms its lease, and the node says that it is open
+ * under this lease. Both must have been heard within the failure timeout. Durability does not depend on this: the
+ * triggers and the waits check the writer themselves. But a deposed writer must not go on serving reads and locks.
+ *
+ * Nothing is polled while the port has no sessions.
+ */
+import { addAbortListener } from 'node:events';
+import { ControlConnections } from '../../cluster/control/index.pg.ts';
+import { ReplicaWaits } from '../../cluster/edges/replica-waits.pg.ts';
+import type { LeaseReader } from '../../cluster/leases/index.ts';
+import type { Nodes } from '../../cluster/nodes/index.pg.ts';
+import type { Lease } from '../../cluster/topology/index.ts';
+import { writerLease } from '../../collections/writers.ts';
+import type { Settings } from '../../platform/config/settings.ts';
+import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { connectionProblem } from '../../postgres/connect.pg.ts';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
+import { requestWriter } from '../../shards/index.pg.ts';
+import type { RouteKind } from './greeting.ts';
+
+/** Why the sessions of a route end. After an orderly end, transactions get a moment to finish. */
+export interface RouteEnd {
+  readonly why: string;
+  readonly isOrderly: boolean;
+}
+
+export interface Route {
+  readonly kind: RouteKind;
+  readonly node: ClusterNode;
+  /** The epoch of the writer lease, or 0 on the nearest node. */
+  readonly epoch: number;
+  readonly waits: ReplicaWaits;
+}
+
+export interface RouteUser {
+  readonly kind: RouteKind;
+  readonly onEnd: (end: RouteEnd) => void;
+}
+
+interface OpenRoute extends Route {
+  readonly generation: number | undefined;
+  readonly started: string;
+  readonly users: Set<RouteUser>;
+  usedAtMs: number;
+  end?: RouteEnd;
+}
+
+export interface RoutesOptions {
+  readonly nodes: Nodes;
+  readonly leases: LeaseReader;
+  readonly settings: Pick<Settings, 'cluster' | 'failureTimeoutMs'>;
+}
+
+interface NodeState {
+  readonly open: number | null;
+  readonly started: string;
+}
+
+const stateSql = `select pg_sequence_last_value('pgquorum.writer_open')::float8 as open,
+    extract(epoch from pg_postmaster_start_time())::text as started
+  from pgquorum.node n where n.cluster = $1 and n.name = $2`;
+
+const application = 'pgquorum sql port';
+/** `waiting`: while sessions wait for a node. Polls of a far node then overlap. */
+const pollMs = { usual: 250, waiting: 40, lease: 500 };
+/** A route without sessions is kept for this time, for applications that connect for each request. */
+const unusedMs = 30_000;
+
+export class Routes implements AsyncDisposable {
+  readonly #options: RoutesOptions;
+  readonly #connections = new ControlConnections([], { application });
+  readonly #routes = new Set<OpenRoute>();
+  readonly #waiting = new Map<RouteUser, (route: OpenRoute) => void>();
+  readonly #states = new Map<string, Polled<NodeState>>();
+  readonly #lease: Polled<Lease | null>;
+  readonly #request: Polled<void>;
+  readonly #closing = new Set<Promise<void>>();
+  #timer: Timer | undefined;
+  #polledAtMs = -Infinity;
+
+  constructor(options: RoutesOptions) {
+    this.#options = options;
+    this.#lease = this.#polled(() => options.leases.get(writerLease));
+    this.#request = this.#polled(() => requestWriter(options.nodes.all));
+  }
+
+  get waiting(): number {
+    return this.#waiting.size;
+  }
+
+  /** The sentences that say why commits wait. */
+  get problems(): string[] {
+    return [...new Set([...this.#routes].flatMap(({ waits }) => waits.problems))];
+  }
+
+  /** Waits for a route. The user must dispose of the result when its session has ended. */
+  async take(user: RouteUser, signal: AbortSignal): Promise<Route & Disposable> {
+    signal.throwIfAborted();
+    const { promise, resolve, reject } = Promise.withResolvers<OpenRoute>();
+    using _listener = addAbortListener(
+      signal,
+      () => void (this.#waiting.delete(user) && reject(signal.reason)),
+    );
+    this.#waiting.set(user, resolve);
+    this.#review();
+    if (this.#waiting.has(user) || this.#timer === undefined) this.pollSoon();
+    const route = await promise;
+    const leave = (): void => {
+      route.users.delete(user);
+      route.usedAtMs = monotonicMs();
+    };
+    return { ...route, [Symbol.dispose]: leave };
+  }
+
+  /** Says why a session has not got a route. */
+  whyNone(kind: RouteKind): string {
+    if (kind === 'nearest') return 'No node answers.';
+    const lease = this.#lease.value;
+    if (lease === undefined) return `The writer is unknown: ${this.#lease.problem}.`;
+    if (lease === null)
+      return 'No node is the writer. That needs a majority of the nodes, with their replicators.';
+    const state = this.#stateOf(lease.holder);
+    return state.value === undefined
+      ? `The writer ${lease.holder} cannot be reached: ${state.problem}.`
+      : `The writer ${lease.holder} is not open yet.`;
+  }
+
+  pollSoon(): void {
+    this.#pollIn(Math.max(0, this.#polledAtMs + pollMs.waiting - monotonicMs()));
+  }
+
+  /** All users must have left. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    clearTimer(this.#timer);
+    for (const route of this.#routes) this.#close(route);
+    await Promise.all([...this.#closing, this.#connections[Symbol.asyncDispose]()]);
+  }
+
+  #pollIn(ms: number): void {
+    clearTimer(this.#timer);
+    this.#timer = setTimer(() => this.#poll(), ms);
+  }
+
+  #poll(): void {
+    this.#polledAtMs = monotonicMs();
+    this.#timer = undefined;
+    this.#review();
+    const routes = [...this.#routes];
+    const wanted = new Set(this.#waiting.keys().map(({ kind }) => kind));
+    if (routes.length === 0 && wanted.size === 0)
+      return this.#track(this.#connections[Symbol.asyncDispose]());
+    const hasWriter = routes.some(({ kind }) => kind === 'writer');
+    if (hasWriter || wanted.has('writer'))
+      this.#lease.poll({ everyMs: wanted.has('writer') ? 0 : pollMs.lease });
+    if (wanted.has('writer') && this.#lease.value === null) this.#request.poll({ everyMs: 5000 });
+    for (const { name, isUp } of this.#options.nodes.all) {
+      const isNeeded = (wanted.size > 0 && isUp) || routes.some(({ node }) => node.name === name);
+      // A rare poll keeps a connection ready for the next writer.
+      if (isNeeded || (hasWriter && isUp))
+        this.#stateOf(name).poll({ everyMs: isNeeded ? 0 : unusedMs, atOnce: 8 });
+    }
+    this.#pollIn(wanted.size > 0 ? pollMs.waiting : pollMs.usual);
+  }
+
+  /** Like the leases of replicators, an answer lasts at least three seconds, because machines can be busy. */
+  #polled<T>(read: () => Promise<T>): Polled<T> {
+    const validMs = Math.max(3000, this.#options.settings.failureTimeoutMs);
+    return new Polled({ read, validMs, onValue: () => this.#review() });
+  }
+
+  #stateOf(name: string): Polled<NodeState> {
+    const { nodes, settings } = this.#options;
+    const read = async (): Promise<NodeState> => {
+      const client = await this.#connections.on(nodes.byName(name)!.address);
+      const statement = { name: 'port', text: stateSql, values: [settings.cluster, name] };
+      const [state] = (await runPrepared<NodeState>(client, statement)).rows;
+      if (state !== undefined) return state;
+      await this.#connections.close(name);
+      throw new Error('another database is at its address');
+    };
+    if (!this.#states.has(name)) this.#states.set(name, this.#polled(read));
+    return this.#states.get(name)!;
+  }
+
+  #review(): void {
+    for (const route of this.#routes) {
+      const end = this.#endOf(route);
+      if (end !== undefined && (route.end === undefined || (route.end.isOrderly && !end.isOrderly))) {
+        route.end = end;
+        for (const user of route.users) user.onEnd(end);
+      }
+      if (route.users.size === 0 && (route.end !== undefined || monotonicMs() > route.usedAtMs + unusedMs))
+        this.#close(route);
+    }
+    for (const [user, admit] of this.#waiting) {
+      const route = this.#find(user.kind);
+      if (route === undefined) continue;
+      route.users.add(user);
+      this.#waiting.delete(user);
+      admit(route);
+    }
+  }
+
+  #endOf({ kind, node: { name }, epoch, generation, started }: OpenRoute): RouteEnd | undefined {
+    const abrupt = (why: string): RouteEnd => ({ why, isOrderly: false });
+    const node = this.#options.nodes.byName(name);
+    const state = this.#stateOf(name).value;
+    if (node === undefined) return abrupt(`node ${name} was removed`);
+    if (state === undefined) return abrupt(`node ${name} does not answer`);
+    if (state.started !== started) return abrupt(`node ${name} has restarted`);
+    if (kind === 'nearest')
+      return node.isAside ? { why: `node ${name} is being removed`, isOrderly: true } : undefined;
+    const lease = this.#lease.value;
+    if (lease === undefined) return abrupt(`no majority confirms that node ${name} is the writer`);
+    if (lease === null || lease.generation?.epoch !== generation)
+      return abrupt(`node ${name} is no longer the writer`);
+    if (lease.epoch === epoch && state.open === epoch) return undefined;
+    return { why: `the writer moves away from node ${name}`, isOrderly: true };
+  }
+
+  #find(kind: RouteKind): OpenRoute | undefined {
+    const { nodes } = this.#options;
+    const lease = kind === 'writer' ? this.#lease.value : null;
+    const node =
+      kind === 'writer'
+        ? nodes.byName(lease?.holder ?? '')
+        : nodes.anyOrder().find(({ isUp, isAside }) => isUp && !isAside);
+    if (node === undefined) return undefined;
+    const open = this.#routes
+      .values()
+      .find((route) => route.kind === kind && route.node === node && !route.end);
+    if (open !== undefined) return open;
+    const state = this.#stateOf(node.name);
+    if (!state.isFresh || (lease && !(this.#lease.isFresh && state.value!.open === lease.epoch)))
+      return undefined;
+    const server = { node, started: state.value!.started, generation: lease?.generation?.epoch };
+    const waits = new ReplicaWaits({ ...server, nodes: () => nodes.all, application });
+    if (kind === 'writer') waits.prepare();
+    const route: OpenRoute = {
+      ...server,
+      kind,
+      epoch: lease?.epoch ?? 0,
+      waits,
+      users: new Set(),
+      usedAtMs: monotonicMs(),
+    };
+    this.#routes.add(route);
+    return route;
+  }
+
+  #close(route: OpenRoute): void {
+    this.#routes.delete(route);
+    this.#track(route.waits[Symbol.asyncDispose]());
+  }
+
+  #track(work: Promise<void>): void {
+    const closing: Promise<void> = work.finally(() => this.#closing.delete(closing));
+    this.#closing.add(closing);
+  }
+}
+
+interface PolledOptions<T> {
+  readonly read: () => Promise<T>;
+  readonly validMs: number;
+  readonly onValue: () => void;
+}
+
+/** The last answer to a question that is asked again and again. Its age counts from the time of the question. */
+class Polled<T> {
+  /** Why there is no value. */
+  problem = 'no answer has come';
+  readonly #options: PolledOptions<T>;
+  #last: { readonly value: T; readonly askedAtMs: number } | undefined;
+  #askedAtMs = -Infinity;
+  #unanswered = 0;
+
+  constructor(options: PolledOptions<T>) {
+    this.#options = options;
+  }
+
+  /** Undefined if the last answer is too old. */
+  get value(): T | undefined {
+    return this.#ageMs < this.#options.validMs ? this.#last?.value : undefined;
+  }
+
+  /** Whether the value will last until further polls have renewed it. */
+  get isFresh(): boolean {
+    return this.#ageMs < this.#options.validMs / 2;
+  }
+
+  get #ageMs(): number {
+    return monotonicMs() - (this.#last?.askedAtMs ?? -Infinity);
+  }
+
+  poll({ everyMs, atOnce = 1 }: { readonly everyMs: number; readonly atOnce?: number }): void {
+    const askedAtMs = monotonicMs();
+    if (this.#unanswered >= atOnce || askedAtMs < this.#askedAtMs + everyMs) return;
+    this.#askedAtMs = askedAtMs;
+    this.#unanswered += 1;
+    void this.#options
+      .read()
+      .then(
+        (value) => {
+          this.#last = { value, askedAtMs };
+          this.problem = 'no answer has come';
+          this.#options.onValue();
+        },
+        (cause: unknown) => void (this.problem = connectionProblem(cause)),
+      )
+      .finally(() => (this.#unanswered -= 1));
+  }
+}

@@ -1,0 +1,28 @@
+/** Finds the problems of the SQL port. Each gateway knows only those of its own port. Pure. */
+import { otherwise } from './causes.ts';
+import type { Evidence } from './evidence.ts';
+import type { Finding } from './problem.ts';
+
+export function sqlPortFindings({ sqlPort }: Evidence): Finding[] {
+  if (sqlPort === undefined) return [];
+  const findings: Finding[] = [];
+  if (sqlPort.lateCommits > 0)
+    findings.push({
+      code: 'sql_commits_wait',
+      what: `commits wait for other nodes in ${sqlPort.lateCommits} of the sessions of this gateway's SQL port`,
+      ...otherwise(
+        sqlPort.problems.join(' ').replace(/\.$/, '') || 'the other nodes have not answered',
+        'bring back these nodes with their replicators; if they apply a large transaction or a slow schema change, wait',
+      ),
+    });
+  if (sqlPort.isFull)
+    findings.push({
+      code: 'sql_port_full',
+      what: 'the SQL port of this gateway refuses new sessions',
+      ...otherwise(
+        'it has as many sessions as PGQUORUM_SQL_SESSIONS_MAX allows',
+        'use smaller pools, or raise that setting',
+      ),
+    });
+  return findings;
+}

@@ -1,0 +1,34 @@
+/** A certificate authority for tests. Its files, and the certificates that it issues, are in one folder. */
+import { execFileSync } from 'node:child_process';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+
+const newKey = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256', '-nodes', '-days', '2'];
+
+export class Authority {
+  readonly cert: string;
+  readonly #key: string;
+  readonly #folder: string;
+
+  constructor(folder: string, name: string) {
+    this.#folder = folder;
+    this.cert = join(folder, `${name}.crt`);
+    this.#key = join(folder, `${name}.key`);
+    this.#openssl('req', '-x509', ...newKey, '-keyout', this.#key, '-out', this.cert, '-subj', `/CN=${name}`);
+  }
+
+  /** Returns the paths of a certificate for the loopback address, and of its key. */
+  issue(name: string): { readonly cert: string; readonly key: string } {
+    const cert = join(this.#folder, `${name}.crt`);
+    const key = join(this.#folder, `${name}.key`);
+    writeFileSync(join(this.#folder, 'san'), 'subjectAltName=DNS:localhost,IP:127.0.0.1\n');
+    this.#openssl('req', ...newKey, '-keyout', key, '-out', 'request', '-subj', `/CN=${name}`);
+    const signer = ['-CA', this.cert, '-CAkey', this.#key, '-CAcreateserial'];
+    this.#openssl('x509', '-req', '-in', 'request', ...signer, '-days', '2', '-extfile', 'san', '-out', cert);
+    return { cert, key };
+  }
+
+  #openssl(...args: string[]): void {
+    execFileSync('openssl', args, { cwd: this.#folder, stdio: 'pipe' });
+  }
+}
