@@ -6,6 +6,8 @@
 
 create unlogged sequence pgquorum.wait_ticket;
 comment on sequence pgquorum.wait_ticket is 'The last ticket that a call of pgquorum.await_replicas has drawn.';
+create unlogged sequence pgquorum.wait_calls_for_all;
+comment on sequence pgquorum.wait_calls_for_all is 'Counts the tickets that need all replicas.';
 create unlogged sequence pgquorum.wait_taken;
 comment on sequence pgquorum.wait_taken is 'The last ticket that the replicator has seen.';
 create unlogged sequence pgquorum.wait_quorum;
@@ -13,12 +15,7 @@ comment on sequence pgquorum.wait_quorum is 'A majority of the replicas has all 
 create unlogged sequence pgquorum.wait_all;
 comment on sequence pgquorum.wait_all is 'All replicas have all that was committed before this ticket.';
 
-create unlogged table pgquorum.wait_problem (
-  node text collate "C" not null,
-  ticket bigint not null,
-  problem text collate "C" not null,
-  constraint wait_problem_pkey primary key (node)
-);
+create unlogged table pgquorum.wait_problem (ticket bigint not null, problem text collate "C" not null);
 comment on table pgquorum.wait_problem is 'Why a node did not count for this ticket. A call that fails reports it.';
 
 -- What a node has of an origin
@@ -130,13 +127,14 @@ comment on function pgquorum.await_stored(bigint, bigint, bigint, bigint, intege
 -- Waiting for replicas
 -- -----------------------------------------------------------------------------
 
-create function pgquorum.ask_replicas(is_repeat boolean, out ticket bigint, out number integer)
+create function pgquorum.ask_replicas(level text, is_repeat boolean, out ticket bigint, out number integer)
   language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 declare
   answered bigint := greatest(
     pg_sequence_last_value('pgquorum.wait_quorum'), pg_sequence_last_value('pgquorum.wait_all'), 0
   );
 begin
+  if level = 'all' then perform nextval('pgquorum.wait_calls_for_all'); end if;
   -- A dump reads the sequences one after the other. So after its restore, an answer may be ahead of the tickets.
   loop
     ticket := nextval('pgquorum.wait_ticket');
@@ -149,7 +147,7 @@ begin
   select i.number into strict number from pgquorum.identity i;
 end
 $$;
-comment on function pgquorum.ask_replicas(boolean) is 'A part of pgquorum.await_replicas: draws a ticket.';
+comment on function pgquorum.ask_replicas(text, boolean) is 'A part of pgquorum.await_replicas: draws a ticket.';
 
 create function pgquorum.replicas_have(of_ticket bigint, level text, due timestamptz) returns boolean
   language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
@@ -164,7 +162,7 @@ begin
       raise exception 'the commits of this session have not reached % in time',
         case level when 'all' then 'all replicas' else 'a majority of the replicas' end
         using errcode = 'PQ070', detail = coalesce(
-          (select string_agg(format('Node %s %s.', p.node, p.problem), ' ' order by p.node)
+          (select string_agg(p.problem, ' ' order by p.problem)
             from pgquorum.wait_problem p where p.ticket >= of_ticket),
           case when pg_sequence_last_value('pgquorum.wait_taken') >= of_ticket then 'The replicas have not answered.'
             else 'The replicator of this node does not answer.' end
@@ -193,13 +191,13 @@ begin
   -- In a transaction block this fails. The call would not cover the writes of that transaction.
   commit;
   set transaction isolation level read committed;
-  asked := pgquorum.ask_replicas(false);
+  asked := pgquorum.ask_replicas(lower(level), false);
   loop
     -- This sends the notification.
     commit;
     set transaction isolation level read committed;
     exit when pgquorum.replicas_have(asked.ticket, lower(level), due);
-    again := pgquorum.ask_replicas(true);
+    again := pgquorum.ask_replicas(lower(level), true);
     if again.number <> asked.number then
       raise exception 'this node has taken a new number, because its database was restored or replaced'
         using errcode = 'PQ072', hint = 'Check that the writes of this session still stand, and repeat the call.';
@@ -228,7 +226,7 @@ begin
         join pgquorum.topology_part e on e.kind = 'edges' and e.name = t.name), '0')
     ))) into strict token from pgquorum.identity i;
   -- Otherwise the other nodes would pass the position only with the next heartbeat.
-  if not current_setting('transaction_read_only')::boolean then perform pgquorum.ask_replicas(false); end if;
+  if not current_setting('transaction_read_only')::boolean then perform pgquorum.ask_replicas('all', false); end if;
   return translate(encode(convert_to(replace(token, ' ', ''), 'UTF8'), 'base64'), E'+/=\n', '-_');
 end
 $$;

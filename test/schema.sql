@@ -99,10 +99,10 @@ $$;
 COMMENT ON FUNCTION pgquorum.applied_position(of_origin bigint, edges_index bigint) IS 'This node has read all relevant changes that the origin committed before this position. Null during a resync. edges_index is the last decision about the edges of the origin.';
 
 --
--- Name: ask_replicas(boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: ask_replicas(text, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.ask_replicas(is_repeat boolean, OUT ticket bigint, OUT number integer) RETURNS record
+CREATE FUNCTION pgquorum.ask_replicas(level text, is_repeat boolean, OUT ticket bigint, OUT number integer) RETURNS record
     LANGUAGE plpgsql SECURITY DEFINER
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
@@ -111,6 +111,7 @@ declare
     pg_sequence_last_value('pgquorum.wait_quorum'), pg_sequence_last_value('pgquorum.wait_all'), 0
   );
 begin
+  if level = 'all' then perform nextval('pgquorum.wait_calls_for_all'); end if;
   -- A dump reads the sequences one after the other. So after its restore, an answer may be ahead of the tickets.
   loop
     ticket := nextval('pgquorum.wait_ticket');
@@ -125,10 +126,10 @@ end
 $$;
 
 --
--- Name: FUNCTION ask_replicas(is_repeat boolean, OUT ticket bigint, OUT number integer); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION ask_replicas(level text, is_repeat boolean, OUT ticket bigint, OUT number integer); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.ask_replicas(is_repeat boolean, OUT ticket bigint, OUT number integer) IS 'A part of pgquorum.await_replicas: draws a ticket.';
+COMMENT ON FUNCTION pgquorum.ask_replicas(level text, is_repeat boolean, OUT ticket bigint, OUT number integer) IS 'A part of pgquorum.await_replicas: draws a ticket.';
 
 SET default_tablespace = '';
 
@@ -261,13 +262,13 @@ begin
   -- In a transaction block this fails. The call would not cover the writes of that transaction.
   commit;
   set transaction isolation level read committed;
-  asked := pgquorum.ask_replicas(false);
+  asked := pgquorum.ask_replicas(lower(level), false);
   loop
     -- This sends the notification.
     commit;
     set transaction isolation level read committed;
     exit when pgquorum.replicas_have(asked.ticket, lower(level), due);
-    again := pgquorum.ask_replicas(true);
+    again := pgquorum.ask_replicas(lower(level), true);
     if again.number <> asked.number then
       raise exception 'this node has taken a new number, because its database was restored or replaced'
         using errcode = 'PQ072', hint = 'Check that the writes of this session still stand, and repeat the call.';
@@ -4905,7 +4906,7 @@ begin
       raise exception 'the commits of this session have not reached % in time',
         case level when 'all' then 'all replicas' else 'a majority of the replicas' end
         using errcode = 'PQ070', detail = coalesce(
-          (select string_agg(format('Node %s %s.', p.node, p.problem), ' ' order by p.node)
+          (select string_agg(p.problem, ' ' order by p.problem)
             from pgquorum.wait_problem p where p.ticket >= of_ticket),
           case when pg_sequence_last_value('pgquorum.wait_taken') >= of_ticket then 'The replicas have not answered.'
             else 'The replicator of this node does not answer.' end
@@ -6924,7 +6925,7 @@ begin
         join pgquorum.topology_part e on e.kind = 'edges' and e.name = t.name), '0')
     ))) into strict token from pgquorum.identity i;
   -- Otherwise the other nodes would pass the position only with the next heartbeat.
-  if not current_setting('transaction_read_only')::boolean then perform pgquorum.ask_replicas(false); end if;
+  if not current_setting('transaction_read_only')::boolean then perform pgquorum.ask_replicas('all', false); end if;
   return translate(encode(convert_to(replace(token, ' ', ''), 'UTF8'), 'base64'), E'+/=\n', '-_');
 end
 $$;
@@ -10019,11 +10020,27 @@ CREATE UNLOGGED SEQUENCE pgquorum.wait_all
 COMMENT ON SEQUENCE pgquorum.wait_all IS 'All replicas have all that was committed before this ticket.';
 
 --
+-- Name: wait_calls_for_all; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.wait_calls_for_all
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE wait_calls_for_all; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.wait_calls_for_all IS 'Counts the tickets that need all replicas.';
+
+--
 -- Name: wait_problem; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
 CREATE UNLOGGED TABLE pgquorum.wait_problem (
-    node text NOT NULL COLLATE pg_catalog."C",
     ticket bigint NOT NULL,
     problem text NOT NULL COLLATE pg_catalog."C"
 );
@@ -10658,13 +10675,6 @@ ALTER TABLE ONLY pgquorum.unfolded
 
 ALTER TABLE ONLY pgquorum.verified
     ADD CONSTRAINT verified_pkey PRIMARY KEY (collection, shard);
-
---
--- Name: wait_problem wait_problem_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.wait_problem
-    ADD CONSTRAINT wait_problem_pkey PRIMARY KEY (node);
 
 --
 -- Name: watched watched_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

@@ -1,5 +1,5 @@
 /**
- * Decides which tickets of SQL sessions are answered (sql-waits.pg.ts). A round assigns one WAL position to all tickets
+ * Decides which tickets of callers are answered (replica-waits.pg.ts). A round assigns one WAL position to all tickets
  * up to `Round.ticket`. The round reaches a consistency level when enough replicas have that position on disk. Pure.
  */
 import { everyReplica, isMet, type ReplicaLists } from '../../model/consistency.ts';
@@ -10,7 +10,6 @@ export type WaitLevel = (typeof waitLevels)[number];
 export interface Round {
   readonly ticket: number;
   readonly position: bigint;
-  readonly beganMs: number;
 }
 
 /**
@@ -60,7 +59,7 @@ export class Tickets {
     if (index <= this.index) this.#positions.set(peer, position);
   }
 
-  isAnswered(level: WaitLevel, { ticket }: Round): boolean {
+  isAnswered(level: WaitLevel, { ticket }: Pick<Round, 'ticket'>): boolean {
     return this.#answered[level] >= ticket;
   }
 

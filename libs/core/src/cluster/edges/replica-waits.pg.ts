@@ -1,0 +1,357 @@
+/**
+ * Waits until other nodes have the commits of a node on disk. The SQL port and pgquorum.await_replicas
+ * (sql-waits.pg.ts) use it.
+ *
+ * Callers share rounds. A round reads the WAL position of the node. Invariant: a caller is answered only by a round
+ * that began after its call. A peer counts towards the consistency level if it has read the log up to that position,
+ * has all values of these changes, and has flushed its WAL afterwards. The changes may be parked or dead letters: the
+ * peer passes them on if the node is lost (replication/copy/set-aside.pg.ts).
+ *
+ * The query to a peer travels at the same time as the replicated commit, and waits on the peer until that commit is
+ * applied. So a wait takes one round trip. No query is repeated: while somebody waits, further rounds begin.
+ */
+import type pg from 'pg';
+import { confirmedSql, mayHaveSkippedSql, publicationsIdSql } from '../../changelog/index.pg.ts';
+import { writerLease } from '../../collections/writers.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
+import { isDatabaseError } from '../../postgres/classify.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { connectionProblem } from '../../postgres/connect.pg.ts';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
+import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
+import { edgesIndexSql } from '../../replication/apply/reached.ts';
+import { beatSql, expediteSql } from '../../replication/index.pg.ts';
+import { ControlConnections } from '../control/connections.pg.ts';
+import { readTopology } from '../control/tables.pg.ts';
+import { replicaSetsOf } from '../topology/edges.ts';
+import { Tickets, waitLevels, type Round, type WaitLevel } from './tickets.ts';
+
+export interface ReplicaWaitsOptions {
+  readonly node: ClusterNode;
+  readonly nodes: () => readonly ClusterNode[];
+  readonly application: string;
+  /** A node counts only while it knows no other writer generation than this one. */
+  readonly generation?: number;
+  /**
+   * The start of the node's server, as `extract(epoch from pg_postmaster_start_time())::text`. By default, the start
+   * that the first round finds. Waits reject after another start, because a crash may have lost their commits.
+   */
+  readonly started?: string;
+}
+
+/** The next round begins when a majority has answered, or after this time. So rounds overlap if the peers are far. */
+const overlapMs = 20;
+/**
+ * A peer runs its queries in order, and each waits up to `waitMs`. At most `max` queries are open for each peer, so
+ * that their waits together stay below the timeout of the connection.
+ */
+const queries = { max: 16, waitMs: 200 };
+/** After a peer has reported a problem, it gets no queries for this time. */
+const retryPauseMs = 200;
+/**
+ * How often a peer is asked to expedite its edge from this node, so that the edge advances its position without delay.
+ * The effect of one request lasts a second.
+ */
+const expediteEveryMs = 400;
+/** While somebody waits, a round begins at least this often. */
+const repeatMs = 250;
+/** After this time without a call, the connections are closed. */
+const idleMs = 300_000;
+
+/**
+ * SQL: the reason why this node cannot confirm a wait now, or null.
+ * - After a restore, the positions that the peers have for this node's number belong to other commits.
+ * - A new collection exists on the node a moment before the node has the topology that names its replicas.
+ */
+const ownProblemSql = `case
+  when not ${confirmedSql} or n.former is not null
+    then 'has not been confirmed since its server started'
+  when ${mayHaveSkippedSql} then 'has tables that are not fully published'
+  when exists (select from pgquorum.reconciled r left join pgquorum.topology_collection c on c.name = r.collection
+    where r.revision > coalesce(c.revision, 0)) then 'does not know the replicas of a new collection yet' end`;
+
+/**
+ * SQL, with `t` as the row of pgquorum.topology: how the leases of the node relate to a writer generation. A node that
+ * has not yet applied the command that began the generation knows no later one either.
+ */
+const leasesSql = (generation: string): string => `case when ${generation}::bigint is null then 'agree'
+  when t.current_since is distinct from pg_postmaster_start_time() then 'stale'
+  when t.lease_index < ${generation} or exists (select from pgquorum.lease l where l.resource = '${writerLease}'
+    and (l.details -> 'generation' ->> 'epoch')::bigint = ${generation}) then 'agree'
+  else 'differ' end`;
+type Leases = 'agree' | 'stale' | 'differ';
+
+/**
+ * Begins a round: reads the WAL position. It also writes a heartbeat, so that the peers get a commit after that
+ * position. That commit flushes the WAL of this node.
+ */
+const roundSql = `with beat as (${beatSql})
+  select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::text as position, n.number,
+    extract(epoch from pg_postmaster_start_time())::text as started, ${edgesIndexSql} as "edgesIndex", t.index::float8,
+    ${publicationsIdSql} as publication, ${ownProblemSql} as problem, ${leasesSql('$1')} as leases
+  from pgquorum.node n, pgquorum.topology t`;
+
+/**
+ * Waits on a peer for a position. It also compares the publications, because an edge takes some seconds to notice that
+ * the publications of its origin were created again.
+ */
+const repeatedQuerySql = `select a.stored, a.problem, exists (select from pgquorum.source s
+    where s.origin = $1 and s.log = 'wal' and s.publication <> $4) as "hasMissed"
+  from pgquorum.await_stored($1::bigint, $2, $3, $5, ${queries.waitMs}) a`;
+/** Runs on the peer after the wait: flushes its WAL, and reads its topology and its leases. */
+const flushedSql = `select t.index::float8, ${leasesSql('$1')} as leases,
+  (select count(*) from (${flushIfBehindSql}) f) from pgquorum.topology t`;
+
+interface Begun {
+  readonly position: string;
+  readonly number: number;
+  readonly started: string;
+  readonly edgesIndex: number;
+  readonly index: number;
+  readonly publication: number | null;
+  readonly problem: string | null;
+  readonly leases: Leases;
+}
+
+interface Peer {
+  queries: number;
+  pausedUntilMs: number;
+  expeditedAtMs: number;
+}
+
+interface Waiter {
+  /** The first round that may answer. */
+  readonly ticket: number;
+  readonly end: (error?: Error) => void;
+}
+
+/** Sends nothing while nobody waits, and holds one connection to each node. */
+export class ReplicaWaits implements AsyncDisposable {
+  readonly #options: ReplicaWaitsOptions;
+  readonly #connections: ControlConnections;
+  readonly #tickets: Tickets;
+  readonly #peers = new Map<string, Peer>();
+  readonly #problems = new Map<string, string>();
+  /** Oldest first. */
+  readonly #waiters = { quorum: new Set<Waiter>(), all: new Set<Waiter>() };
+  /** These promises never reject. */
+  readonly #running = new Set<Promise<void>>();
+  #started: string | undefined;
+  readonly #lastRound = { ticket: 0, beganMs: -Infinity };
+  #wantedTicket = 0;
+  #isBeginning = false;
+  #timer: Timer | undefined;
+  #failure: Error | undefined;
+
+  constructor(options: ReplicaWaitsOptions) {
+    this.#options = options;
+    this.#connections = new ControlConnections([], { application: options.application });
+    this.#tickets = new Tickets(options.node.name);
+    this.#started = options.started;
+  }
+
+  /**
+   * Resolves when enough replicas have on disk all that the node had committed before the call. There is no time limit.
+   * Rejects when the signal aborts, at disposal, or when no wait of this object can succeed any more.
+   */
+  wait(level: WaitLevel, signal: AbortSignal): Promise<void> {
+    return new Promise((resolve, reject) => {
+      signal.throwIfAborted();
+      if (this.#failure !== undefined) throw this.#failure;
+      const onAbort = (): void => waiter.end(signal.reason as Error);
+      const waiter: Waiter = {
+        ticket: this.#lastRound.ticket + 1,
+        end: (error) => {
+          signal.removeEventListener('abort', onAbort);
+          this.#waiters[level].delete(waiter);
+          if (error === undefined) resolve();
+          else reject(error);
+        },
+      };
+      signal.addEventListener('abort', onAbort);
+      this.#waiters[level].add(waiter);
+      this.#wantedTicket = waiter.ticket;
+      this.#schedule();
+    });
+  }
+
+  /** Opens the connections ahead of the first wait. Never throws. */
+  prepare(): void {
+    for (const node of this.#options.nodes()) this.#attempt(node.name, () => this.#on(node).then(() => null));
+    this.#schedule();
+  }
+
+  /** Why waits do not end now, as sentences. */
+  get problems(): string[] {
+    const counting = [this.#options.node.name, ...this.#tickets.peers];
+    return [...this.#problems]
+      .flatMap(([name, problem]) => (counting.includes(name) ? `Node ${name} ${problem}.` : []))
+      .sort();
+  }
+
+  /** Begins a round if one is due, or sets the timer. */
+  #schedule(): void {
+    if (this.#isBeginning || this.#failure !== undefined) return;
+    clearTimer(this.#timer);
+    if (this.#waiters.quorum.size + this.#waiters.all.size === 0) {
+      this.#timer = setTimer(() => this.#track(this.#connections[Symbol.asyncDispose]()), idleMs);
+      return;
+    }
+    const last = this.#lastRound;
+    const isWanted = this.#wantedTicket > last.ticket && !this.#problems.has(this.#options.node.name);
+    const wantedMs = this.#tickets.isAnswered('quorum', last) ? 0 : overlapMs;
+    const dueInMs = last.beganMs + (isWanted ? wantedMs : repeatMs) - monotonicMs();
+    if (dueInMs > 0) {
+      this.#timer = setTimer(() => this.#schedule(), dueInMs);
+      return;
+    }
+    this.#isBeginning = true;
+    last.beganMs = monotonicMs();
+    this.#attempt(this.#options.node.name, () => this.#begin().finally(() => (this.#isBeginning = false)));
+  }
+
+  /** Runs work that returns the problem of a node, or null. Then answers the callers that it has satisfied. */
+  #attempt(name: string, work: () => Promise<string | null>): void {
+    const explain = (cause: unknown): string => {
+      if (!isDatabaseError(cause)) throw cause;
+      return `does not answer (${connectionProblem(cause)})`;
+    };
+    const finish = (problem: string | null): void => {
+      if (problem === null) this.#problems.delete(name);
+      else this.#problems.set(name, problem);
+      if (problem !== null && problem !== 'is behind')
+        this.#peer(name).pausedUntilMs = monotonicMs() + retryPauseMs;
+      this.#answer();
+      this.#schedule();
+    };
+    this.#track(work().catch(explain).then(finish));
+  }
+
+  #track(work: Promise<void>): void {
+    const tracked: Promise<void> = work
+      .catch((cause: unknown) => this.#fail(cause as Error))
+      .finally(() => this.#running.delete(tracked));
+    this.#running.add(tracked);
+  }
+
+  async #begin(): Promise<string | null> {
+    const { node, nodes, generation = null } = this.#options;
+    const client = await this.#on(node);
+    // Callers that have come in the meantime share this round.
+    const ticket = (this.#lastRound.ticket += 1);
+    const [begun] = await rowsOf<Begun>(client, 'round', roundSql, [generation]);
+    if (begun === undefined) return 'has no topology yet';
+    this.#started ??= begun.started;
+    if (begun.started !== this.#started) return this.#giveUp(node, 'has restarted');
+    if (begun.number !== node.number) return this.#giveUp(node, 'has taken a new number');
+    const problem = this.#checkLeases(node, begun.leases) ?? begun.problem;
+    if (problem !== null) return problem;
+    const round = { ticket, position: BigInt(begun.position) };
+    await this.#learnTopology(begun.index);
+    this.#tickets.begin(round);
+    for (const name of this.#tickets.peers) {
+      const peer = this.#peer(name);
+      const peerNode = nodes().find((candidate) => candidate.name === name);
+      if (peerNode === undefined) this.#problems.set(name, 'has not been reached yet');
+      else if (peer.queries < queries.max && monotonicMs() >= peer.pausedUntilMs) {
+        peer.queries += 1;
+        this.#attempt(name, () => this.#ask(peerNode, round, begun).finally(() => (peer.queries -= 1)));
+      }
+    }
+    return null;
+  }
+
+  async #ask(peerNode: ClusterNode, { position }: Round, begun: Begun): Promise<string | null> {
+    const { node, generation = null } = this.#options;
+    const peer = this.#peer(peerNode.name);
+    const client = await this.#on(peerNode);
+    const expedites = monotonicMs() > peer.expeditedAtMs + expediteEveryMs;
+    if (expedites) peer.expeditedAtMs = monotonicMs();
+    // Three transactions, but one round trip.
+    const [, [found], [flushed]] = await awaitAll([
+      expedites ? rowsOf(client, 'expedite', expediteSql, [[node.name]]) : undefined,
+      rowsOf<{ stored: string | null; problem: string | null; hasMissed: boolean }>(
+        client,
+        'query',
+        repeatedQuerySql,
+        [node.number, String(position), begun.edgesIndex, begun.publication, begun.index],
+      ),
+      rowsOf<{ index: number; leases: Leases }>(client, 'flushed', flushedSql, [generation]),
+    ]);
+    const { stored, problem, hasMissed } = found!;
+    if (flushed === undefined) return 'has no topology yet';
+    if (flushed.leases !== 'agree') return this.#checkLeases(peerNode, flushed.leases);
+    if (stored === null) return problem;
+    if (hasMissed) return 'has missed changes';
+    // A peer that knows of no edge from this node answers with the greatest possible position. So limit the answer to
+    // the position of this round. A lower position may still be enough for earlier rounds.
+    const reached = BigInt(stored) < position ? BigInt(stored) : position;
+    await this.#learnTopology(flushed.index);
+    this.#tickets.heard(peerNode.name, { position: reached, index: flushed.index });
+    return problem ?? (reached === position ? null : 'is behind');
+  }
+
+  #checkLeases(node: ClusterNode, leases: Leases): string | null {
+    if (leases === 'differ') return this.#giveUp(node, 'knows that the writer has been replaced');
+    return leases === 'stale' ? 'has not caught up with the leases since its server started' : null;
+  }
+
+  #peer(name: string): Peer {
+    let peer = this.#peers.get(name);
+    if (peer === undefined)
+      this.#peers.set(name, (peer = { queries: 0, pausedUntilMs: 0, expeditedAtMs: -Infinity }));
+    return peer;
+  }
+
+  async #on({ address }: ClusterNode): Promise<pg.Client> {
+    if (this.#failure !== undefined) throw this.#failure;
+    return this.#connections.on(address);
+  }
+
+  async #learnTopology(index: number): Promise<void> {
+    if (index <= this.#tickets.index) return;
+    const { node } = this.#options;
+    const topology = await readTopology(await this.#on(node));
+    this.#tickets.useSets(topology.index, replicaSetsOf(topology, node.name));
+  }
+
+  #answer(): void {
+    for (const level of waitLevels) {
+      const answered = this.#tickets.advance(level)?.ticket ?? 0;
+      for (const waiter of this.#waiters[level]) {
+        if (waiter.ticket > answered) break;
+        waiter.end();
+      }
+    }
+  }
+
+  #giveUp({ name }: ClusterNode, problem: string): string {
+    this.#fail(
+      new PgquorumError('write_outcome_unknown', `the commits cannot be confirmed: node ${name} ${problem}`),
+    );
+    return problem;
+  }
+
+  #fail(error: Error): void {
+    this.#failure ??= error;
+    clearTimer(this.#timer);
+    for (const level of waitLevels) for (const waiter of this.#waiters[level]) waiter.end(this.#failure);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#giveUp(this.#options.node, 'is no longer watched by this process');
+    await this.#connections[Symbol.asyncDispose]();
+    await Promise.all(this.#running);
+  }
+}
+
+async function rowsOf<R extends object>(
+  client: pg.Client,
+  name: string,
+  text: string,
+  values: unknown[],
+): Promise<R[]> {
+  return (await runPrepared<R>(client, { name, text, values })).rows;
+}
