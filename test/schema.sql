@@ -1565,6 +1565,7 @@ declare
   changed jsonb;
 begin
   target := pgquorum.crdt_target(crdt_execute.collection, crdt_execute.key, true);
+  if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
   -- First the row, then its version: users' statements and replicators lock them in the same order.
   execute format('select %s from %s k where %s for no key update', target.key_sql, target.rows, target.matches)
     into canonical using target.texts;
@@ -2056,6 +2057,7 @@ declare
   floor bigint;
   one regclass;
 begin
+  if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
   if here.definition ? 'readOnly' then perform pgquorum.refuse_read_only(here.name); end if;
   if current_setting('transaction_isolation') <> 'read committed' then
     raise exception 'a change of the partitions of a replicated table needs the isolation level READ COMMITTED'
@@ -5437,6 +5439,7 @@ CREATE FUNCTION pgquorum.send_schema_change(change pgquorum.schema_change) RETUR
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
+  if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
   insert into pgquorum.signing_key select where not exists (select from pgquorum.signing_key);
   change.signature := pgquorum.signature_of(change, (select k.key from pgquorum.signing_key k order by 1 limit 1));
   perform pgquorum.finish_schema_change(change, true);

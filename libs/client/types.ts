@@ -2018,6 +2018,8 @@ export interface HealthProblem {
     | 'collection_behind'
     | 'shards_without_writer'
     | 'transaction_in_doubt'
+    | 'sql_commits_wait'
+    | 'sql_port_full'
     | 'no_schema_node'
     | 'node_closed'
     | 'table_changed'

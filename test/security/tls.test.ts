@@ -1,5 +1,4 @@
 /** TLS and client certificates, for HTTP and gRPC. */
-import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { request } from 'node:https';
 import { tmpdir } from 'node:os';
@@ -13,36 +12,11 @@ import { createGateway } from '../../apps/gateway/src/gateway.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
+import { Authority } from './authority.ts';
 
 const folder = mkdtempSync(join(tmpdir(), 'pgquorum-tls-'));
 const file = (name: string): string => join(folder, name);
 const pem = (name: string): Buffer => readFileSync(file(name));
-const openssl = (...args: string[]): void =>
-  void execFileSync('openssl', args, { cwd: folder, stdio: 'pipe' });
-const newKey = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256', '-nodes', '-days', '2'];
-
-function makeAuthority(name: string): void {
-  openssl('req', '-x509', ...newKey, '-keyout', `${name}.key`, '-out', `${name}.crt`, '-subj', `/CN=${name}`);
-}
-
-function makeCertificate(name: string, authority: string): void {
-  writeFileSync(file('san'), 'subjectAltName=DNS:localhost,IP:127.0.0.1\n');
-  openssl('req', ...newKey, '-keyout', `${name}.key`, '-out', `${name}.csr`, '-subj', `/CN=${name}`);
-  const signer = ['-CA', `${authority}.crt`, '-CAkey', `${authority}.key`, '-CAcreateserial'];
-  openssl(
-    'x509',
-    '-req',
-    '-in',
-    `${name}.csr`,
-    ...signer,
-    '-days',
-    '2',
-    '-extfile',
-    'san',
-    '-out',
-    `${name}.crt`,
-  );
-}
 
 interface Shown {
   readonly cert?: string;
@@ -109,10 +83,9 @@ const tls = (): Record<string, string> => ({
 });
 
 beforeAll(async () => {
-  for (const name of ['ca', 'clients', 'foreign']) makeAuthority(name);
-  makeCertificate('server', 'ca');
-  makeCertificate('client', 'clients');
-  makeCertificate('stranger', 'foreign');
+  new Authority(folder, 'ca').issue('server');
+  new Authority(folder, 'clients').issue('client');
+  new Authority(folder, 'foreign').issue('stranger');
   cluster = await startCluster({ count: 1, started: 'nodes' });
 });
 afterAll(async () => {

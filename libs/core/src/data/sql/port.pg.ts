@@ -109,7 +109,10 @@ export class SqlPort {
       throw new PgquorumError('settings_invalid', detail, { cause });
     });
     this.#server.on('error', (err) => logger.error({ err }, 'the SQL port could not accept a connection'));
-    this.#warnings = setRepeatingTimer(() => this.#lateSessions().forEach((session) => session.warn()), 1000);
+    this.#warnings = setRepeatingTimer(
+      () => this.#lateSessions().forEach((session) => session.warn()),
+      settings.sqlCommitLateMs / 5,
+    );
     return (this.#server.address() as AddressInfo).port;
   }
 

@@ -34,6 +34,8 @@ export interface Route {
   /** The epoch of the writer lease, or 0 on the nearest node. */
   readonly epoch: number;
   readonly waits: ReplicaWaits;
+  /** Ends all sessions of the route, because its waits have failed for good. */
+  readonly fail: (why: string) => void;
 }
 
 export interface RouteUser {
@@ -56,11 +58,12 @@ export interface RoutesOptions {
 }
 
 interface NodeState {
+  readonly number: ClusterNode['number'];
   readonly open: number | null;
   readonly started: string;
 }
 
-const stateSql = `select pg_sequence_last_value('pgquorum.writer_open')::float8 as open,
+const stateSql = `select n.number, pg_sequence_last_value('pgquorum.writer_open')::float8 as open,
     extract(epoch from pg_postmaster_start_time())::text as started
   from pgquorum.node n where n.cluster = $1 and n.name = $2`;
 
@@ -189,10 +192,7 @@ export class Routes implements AsyncDisposable {
   #review(): void {
     for (const route of this.#routes) {
       const end = this.#endOf(route);
-      if (end !== undefined && (route.end === undefined || (route.end.isOrderly && !end.isOrderly))) {
-        route.end = end;
-        for (const user of route.users) user.onEnd(end);
-      }
+      if (end !== undefined) endRoute(route, end);
       if (route.users.size === 0 && (route.end !== undefined || monotonicMs() > route.usedAtMs + unusedMs))
         this.#close(route);
     }
@@ -232,22 +232,25 @@ export class Routes implements AsyncDisposable {
     if (node === undefined) return undefined;
     const open = this.#routes
       .values()
-      .find((route) => route.kind === kind && route.node === node && !route.end);
+      .find((route) => route.kind === kind && route.node.name === node.name && !route.end);
     if (open !== undefined) return open;
     const state = this.#stateOf(node.name);
     if (!state.isFresh || (lease && !(this.#lease.isFresh && state.value!.open === lease.epoch)))
       return undefined;
-    const server = { node, started: state.value!.started, generation: lease?.generation?.epoch };
-    const waits = new ReplicaWaits({ ...server, nodes: () => nodes.all, application });
-    if (kind === 'writer') waits.prepare();
+    // A restored node has a new number.
+    const { number, started } = state.value!;
+    const numbered = { name: node.name, address: node.address, number, spare: null };
+    const server = { node: numbered, started, generation: lease?.generation?.epoch };
     const route: OpenRoute = {
       ...server,
       kind,
       epoch: lease?.epoch ?? 0,
-      waits,
+      waits: new ReplicaWaits({ ...server, nodes: () => nodes.all, application }),
+      fail: (why) => endRoute(route, { why, isOrderly: false }),
       users: new Set(),
       usedAtMs: monotonicMs(),
     };
+    if (kind === 'writer') route.waits.prepare();
     this.#routes.add(route);
     return route;
   }
@@ -261,6 +264,13 @@ export class Routes implements AsyncDisposable {
     const closing: Promise<void> = work.finally(() => this.#closing.delete(closing));
     this.#closing.add(closing);
   }
+}
+
+/** An abrupt end may follow an orderly one. */
+function endRoute(route: OpenRoute, end: RouteEnd): void {
+  if (route.end !== undefined && (end.isOrderly || !route.end.isOrderly)) return;
+  route.end = end;
+  for (const user of route.users) user.onEnd(end);
 }
 
 interface PolledOptions<T> {

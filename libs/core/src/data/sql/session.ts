@@ -125,7 +125,8 @@ export class Session {
     try {
       await this.route.waits.wait(hold.level, this.#over.signal);
     } catch (cause) {
-      return this.#terminate(connectionProblem(cause));
+      if (!this.#over.signal.aborted) this.route.fail(connectionProblem(cause));
+      return;
     } finally {
       this.#waits.delete(hold);
     }
