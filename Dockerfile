@@ -40,7 +40,7 @@ COPY --from=build /app/dist dist
 # Commands read and write pgquorum.yaml in this folder.
 WORKDIR /var/lib/pgquorum
 USER node
-EXPOSE 8080 50051
+EXPOSE 8080 50051 6432
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["pgquorum"]
 CMD ["gateway"]

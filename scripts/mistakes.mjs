@@ -171,6 +171,15 @@ export const mistakes = [
   },
   {
     guarantee: 'Durable',
+    name: 'port-shows-rows-before-the-wait',
+    file: `${core}/data/sql/answers.ts`,
+    text: 'this.#due > 0 ? tailBytesMax : 0',
+    replacement: 'this.#due > 1 ? tailBytesMax : 0',
+    testFile: `${core}/data/sql/answers.test.ts`,
+    test: 'in packets of any size, the client gets exactly the answers before the first unconfirmed write',
+  },
+  {
+    guarantee: 'Durable',
     name: 'parked-change-stays-behind',
     file: `${core}/shards/moves/shards.pg.ts`,
     text: 'except: reached.map(',

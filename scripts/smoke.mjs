@@ -193,18 +193,23 @@ async function call(method, path, body) {
   return { status: answer.status, text: await answer.text() };
 }
 
+async function connected(connectionString) {
+  const pg = createRequire(join(tree, 'package.json'))('pg');
+  const client = new pg.Client({ connectionString });
+  await client.connect();
+  return client;
+}
+
 /**
  * Waits until each node has the row with this id. Returns the names of the nodes that still lack it after the time
  * limit.
  */
 async function seenBySql(id) {
-  const pg = createRequire(join(tree, 'package.json'))('pg');
   const deadline = Date.now() + 10_000;
   const missing = new Set(cluster().nodes.map((node) => node.name));
   while (missing.size > 0 && Date.now() < deadline) {
     for (const node of cluster().nodes.filter((candidate) => missing.has(candidate.name))) {
-      const client = new pg.Client({ connectionString: node.url });
-      await client.connect();
+      const client = await connected(node.url);
       const { rows } = await client.query(
         `select metadata->>'from' as source,
           (select rolsuper from pg_roles where rolname = current_user) as super
@@ -233,6 +238,10 @@ async function checkWrites() {
     'SQL sees it on every node, as a role that is no superuser',
     (await seenBySql('first')).length === 0,
   );
+  const client = await connected(cluster().sql);
+  await client.query(`insert into smoke (id) values ('through the port')`);
+  await client.end();
+  expect('a row is written through the SQL port', (await seenBySql('through the port')).length === 0);
 }
 
 async function main() {
@@ -248,6 +257,11 @@ async function main() {
   const first = await started('the first start');
   expectWithin('the first start', firstStartMs.max, [first.readyMs]);
   expect('it says which Postgres it took', /^Postgres [\d.]+ from /m.test(first.output), first.output);
+  expect(
+    'it prints the URL of the SQL port',
+    / SQL postgres:\/\/pgquorum@127/.test(first.output),
+    first.output,
+  );
   expect('nothing is warned of', !/warning/i.test(first.output), first.output.slice(-2000));
   if (account === undefined && first.readyMs >= firstStartMs.goal)
     reportSlow('the first start', firstStartMs.goal);

@@ -46,6 +46,14 @@ gateway:
   service:
     type: ClusterIP
     annotations: {}
+  # The SQL port, with a Service of its own. See docs/guides/sql-port.md.
+  sql:
+    # The roles that may log in. Without any, the port is closed. It needs tlsSecret.
+    roles: []
+    port: 6432
+    service:
+      type: ClusterIP
+      annotations: {}
   # How long a gateway that is told to end goes on serving, so that Services and load balancers can take it out.
   drainSeconds: 5
   settings: {}

@@ -37,6 +37,7 @@ const everything = {
   volumeMounts: [{ name: 'backups', mountPath: '/var/backups/pgquorum' }],
   gateway: {
     tlsSecret: 'tls',
+    sql: { roles: ['app', 'jobs'], service: { annotations: { a: 'b' } } },
     zone: 'eu',
     settings: { PGQUORUM_LOG_LEVEL: 'debug' },
     service: { type: 'LoadBalancer', annotations: { a: 'b' } },
@@ -99,6 +100,18 @@ test('the chart has the version of the package', () => {
   const podOf = (name: string) =>
     ofKind(full, 'Deployment').find(({ metadata }) => metadata.name === `x-pgquorum-${name}`)!.spec.template
       .spec;
+
+  test('has a Service for the SQL port if roles may use it', () => {
+    expect(namesOf(ofKind(example, 'Service'))).not.toContain('sql');
+    expect(ofKind(full, 'Service').at(-1)).toMatchObject({
+      metadata: { name: 'x-pgquorum-sql' },
+      spec: { ports: [{ port: 6432, targetPort: 'sql' }] },
+    });
+    expect(podOf('gateway').containers[0]).toMatchObject({
+      env: expect.arrayContaining([{ name: 'PGQUORUM_SQL_ROLES', value: 'app,jobs' }]),
+      ports: expect.arrayContaining([{ name: 'sql', containerPort: 6432 }]),
+    });
+  });
 
   test('passes helm lint', async () => {
     const input = JSON.stringify(everything);
@@ -218,6 +231,7 @@ test('the chart has the version of the package', () => {
     ['no image', { image: { repository: '' } }, 'repository'],
     ['a tag in the repository', { image: { repository: 'registry:5000/pgquorum:0.1.0' } }, 'image.tag'],
     ['one port for HTTP and gRPC', { gateway: { httpPort: 8080, grpcPort: 8080 } }, 'must differ'],
+    ['the SQL port without TLS', { gateway: { sql: { roles: ['app'] } } }, 'needs gateway.tlsSecret'],
     ['no keys', { gateway: { accessSecret: '' } }, 'accessSecret'],
     ['a node without a URL', { nodes: [{ name: 'a' }] }, 'urlSecret'],
     ['a node twice', { nodes: [1, 2].map(() => ({ name: 'a', urlSecret })) }, 'a is listed twice'],

@@ -7,6 +7,7 @@ import { tailBytesMax } from '#core/data/sql/answers.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { createPortRole, patientEnv, portUrl, writerPlace } from '../harness/sql-port.ts';
+import { followAdvice, untilProblem } from '../health/health-fixture.ts';
 import { execute, serialize, Wire } from './wire.ts';
 
 const warning = 'PQ070';
@@ -39,13 +40,16 @@ afterAll(() => cluster?.[Symbol.asyncDispose]());
 const insert = 'insert into docs (id) values (gen_random_uuid())';
 
 /** Runs `work` while these nodes cannot advance their positions. */
-async function whileStalled(places: readonly number[], work: () => Promise<unknown>): Promise<void> {
+async function whileStalled(
+  places: readonly number[],
+  work: (resume: () => Promise<void>) => Promise<unknown>,
+): Promise<void> {
   await using sessions = new AsyncDisposableStack();
   for (const place of places)
     await sessions.use(await cluster.session(place)).query('begin; lock pgquorum.progress in exclusive mode');
   // A wait may end at once if the other nodes have all that there is.
   await cluster.query(writer, insert);
-  await work();
+  await work(() => sessions.disposeAsync());
 }
 
 const withoutWarnings = (words: readonly string[]): string[] => words.filter((word) => word !== warning);
@@ -143,18 +147,23 @@ test('the commit of a transaction that another session has prepared is held', as
   expect(await wire.upTo('ready I')).toEqual(['COMMIT PREPARED', 'ready I']);
 });
 
-const problemCodes = async (): Promise<string[]> =>
-  (await cluster.client().cluster.health()).problems.map(({ code }) => code);
+test('health names the nodes for which a commit waits', async () => {
+  using wire = await Wire.open(portUrl(cluster));
+  await whileStalled(others, async (resume) => {
+    wire.query(insert);
+    const why = expect.stringContaining(`Node ${cluster.nodes[others[0]!]!.name} `);
+    await followAdvice(cluster.gateway, { code: 'sql_commits_wait', why }, resume);
+  });
+});
 
-test('of a long answer only the end is held, and health says that a commit waits', async () => {
-  await eventually('no commit waits', async () => !(await problemCodes()).includes('sql_commits_wait'));
+test('of a long answer only the end is held', async () => {
   using wire = await Wire.open(portUrl(cluster));
   const rowBytes = tailBytesMax / 8;
   await whileStalled(others, async () => {
     wire.query(
       `insert into docs (id) select 'long' || g from generate_series(1, 100) g returning repeat('x', ${rowBytes})`,
     );
-    await eventually('health reports it', async () => (await problemCodes()).includes('sql_commits_wait'));
+    await untilProblem(cluster.gateway, { code: 'sql_commits_wait' });
     await eventually('most rows have passed', () => wire.seen.length > 80);
     expect(withoutWarnings(wire.seen).length).toBeLessThanOrEqual(93);
   });

@@ -12,6 +12,7 @@ import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { Env } from '../harness/program.ts';
 import { createPortRole, patientEnv, portPassword, portUrl } from '../harness/sql-port.ts';
+import { followAdvice } from '../health/health-fixture.ts';
 import { Authority } from '../security/authority.ts';
 import { tlsBefore } from '../security/tls-front.ts';
 import { execute, serialize, Wire } from './wire.ts';
@@ -174,12 +175,11 @@ test('sessions are limited, and neither silent connections nor cancel requests c
   using _silent = new Wire(limited);
   using only = await Wire.open(limited);
   await expect(cluster.session(limited)).rejects.toMatchObject({ code: '53300' });
-  expect(JSON.stringify((await other.send('GET', '/v1/cluster/health')).body)).toContain('sql_port_full');
   await only.query(`do $$ begin raise notice 'begun'; perform pg_sleep(600); end $$`).upTo('00000');
   await only.cancelAt(limited);
   await only.upTo('57014');
-  only.socket.end();
-  await eventually('its place is free', () => cluster.session(limited));
+  await followAdvice(other, { code: 'sql_port_full' }, () => only.socket.end());
+  await cluster.session(limited);
   await other[Symbol.asyncDispose]();
 });
 

@@ -2,6 +2,12 @@
 {{- if eq (int $own.httpPort) (int $own.grpcPort) }}
 {{- fail "gateway.httpPort and gateway.grpcPort must differ" }}
 {{- end }}
+{{- if and $own.sql.roles (not $own.tlsSecret) }}
+{{- fail "gateway.sql.roles needs gateway.tlsSecret, because the SQL port takes passwords only under TLS" }}
+{{- end }}
+{{- if and $own.sql.roles (has (int $own.sql.port) (list (int $own.httpPort) (int $own.grpcPort))) }}
+{{- fail "gateway.sql.port must differ from gateway.httpPort and gateway.grpcPort" }}
+{{- end }}
 {{- $name := print (include "pgquorum.name" .) "-gateway" }}
 {{- $part := dict "root" . "component" "gateway" "own" $own "name" $name -}}
 apiVersion: apps/v1
@@ -31,6 +37,10 @@ spec:
             - { name: PGQUORUM_HOST, value: 0.0.0.0 }
             - { name: PGQUORUM_HTTP_PORT, value: {{ quote $own.httpPort }} }
             - { name: PGQUORUM_GRPC_PORT, value: {{ quote $own.grpcPort }} }
+            {{- with $own.sql.roles }}
+            - { name: PGQUORUM_SQL_ROLES, value: {{ join "," . | quote }} }
+            - { name: PGQUORUM_SQL_PORT, value: {{ quote $own.sql.port }} }
+            {{- end }}
             {{- with $own.zone }}
             - { name: PGQUORUM_ZONE, value: {{ quote . }} }
             {{- end }}
@@ -41,6 +51,9 @@ spec:
           ports:
             - { name: http, containerPort: {{ $own.httpPort }} }
             - { name: grpc, containerPort: {{ $own.grpcPort }} }
+            {{- if $own.sql.roles }}
+            - { name: sql, containerPort: {{ $own.sql.port }} }
+            {{- end }}
           {{- include "pgquorum.probes" ($own.tlsSecret | empty | ternary "HTTP" "HTTPS") | nindent 10 }}
           lifecycle:
             preStop:
@@ -71,4 +84,21 @@ spec:
   ports:
     - { name: http, port: {{ $own.httpPort }}, targetPort: http }
     - { name: grpc, port: {{ $own.grpcPort }}, targetPort: grpc }
+{{- if $own.sql.roles }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "pgquorum.name" . }}-sql
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "pgquorum.labels" $part | nindent 4 }}
+  {{- with $own.sql.service.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ $own.sql.service.type }}
+  selector: {{- include "pgquorum.selector" $part | nindent 4 }}
+  ports:
+    - { name: sql, port: {{ $own.sql.port }}, targetPort: sql }
+{{- end }}
 {{- include "pgquorum.budget" $part }}

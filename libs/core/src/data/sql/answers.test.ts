@@ -20,7 +20,7 @@ const transaction = fc
     ]),
   }));
 
-test('however a pipeline is cut into packets, the client gets exactly the answers before the first unconfirmed write', () => {
+test('in packets of any size, the client gets exactly the answers before the first unconfirmed write', () => {
   const sizes = fc.array(fc.oneof(fc.integer({ min: 1, max: 9 }), fc.integer({ min: 1, max: 900 })), {
     minLength: 1,
   });

@@ -175,7 +175,7 @@ export const accessSettings = {
     text(),
     undefined,
     'PEM file with the certificate of the gateway and its intermediate certificates. If set, HTTP and gRPC ' +
-      'accept only TLS.',
+      'accept only TLS, and the SQL port offers it.',
   ),
   tlsKeyFile: setting(
     'PGQUORUM_TLS_KEY_FILE',

@@ -9,6 +9,7 @@ import { packageDigest } from '#testing/package-digest.ts';
 test.each([
   ['pg/lib/client.js', 'ad6aa93c26b0bf26'],
   ['pg/lib/connection.js', 'f93e914bf408657f'],
+  ['pg/lib/crypto/sasl.js', '99f1a2607fe2a29f'],
   ['pg/lib/query.js', 'ecf885185f0ad8b8'],
   ['pg/lib/result.js', '6d7193da53f85576'],
   ['pg-logical-replication/dist/logical-replication-service.js', 'c9bf7a2c7eaccd45'],
