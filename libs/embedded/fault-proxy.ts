@@ -24,6 +24,8 @@ export interface DirectionFaults {
    * Resets the connection in the middle of the first piece for which this returns true. The first half is forwarded.
    */
   cutWithin: ((piece: Buffer) => boolean) | null;
+  /** If this returns a promise, the piece and all later pieces of its connection wait for it. */
+  holdUntil: ((piece: Buffer) => Promise<unknown> | null) | null;
 }
 
 const healthy = (): DirectionFaults => ({
@@ -33,6 +35,7 @@ const healthy = (): DirectionFaults => ({
   swallow: false,
   swallowFrom: null,
   cutWithin: null,
+  holdUntil: null,
 });
 
 type Direction = 'toServer' | 'toClient';
@@ -219,7 +222,9 @@ export class FaultProxy implements AsyncDisposable {
       const isFirst = held === 0;
       held += piece.length;
       const travelMs = this.#travelMs(direction, piece.length);
-      if (isFirst && travelMs < 1) return deliver(piece);
+      const released = faults.holdUntil?.(piece);
+      if (released) before = before.then(async () => void (await released));
+      else if (isFirst && travelMs < 1) return deliver(piece);
       const dueAt = performance.now() + travelMs;
       before = before.then(() => (to.destroyed ? undefined : sleepUntil(dueAt))).then(() => deliver(piece));
       regulate();

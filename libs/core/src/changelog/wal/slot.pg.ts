@@ -13,6 +13,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { clearTimer, monotonicMs, setRepeatingTimer, setTimer, type Timer } from '../../platform/runtime.ts';
+import { isConnectionError } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection, clientConfig, closeClient, openCounted } from '../../postgres/connect.pg.ts';
 import { destroySocket, socketOf } from '../../postgres/driver/fields.pg.ts';
@@ -254,22 +255,33 @@ export class SlotStream {
 
   /**
    * Creates the temporary copy of a slot, which is possible while others read that slot. The copy decodes everything
-   * from its start position, so the newest slot is the cheapest to copy.
+   * from its start position, so the newest slot is the cheapest to copy. That slot may advance beyond `from` or be
+   * dropped after it was chosen. Then another slot is chosen.
    */
   private async copySlot(client: pg.Client): Promise<void> {
     const { slot, from, copyOf } = this.options;
     if (copyOf === undefined) return;
-    const found = await client.query<{ slot_name: string }>(
-      `select slot_name from pg_replication_slots where slot_name in (${copyOf.map(quoteText).join(', ')})
-        and database = current_database() and plugin = 'pgoutput' and wal_status <> 'lost'
-         and confirmed_flush_lsn <= ${quoteText(lsnText(from))}::pg_lsn order by confirmed_flush_lsn desc limit 1`,
-    );
-    const source = found.rows[0];
-    if (source === undefined)
-      throw new PgquorumError('position_lost', `no slot has the changes after ${lsnText(from)} any more`);
-    await client.query(
-      `select pg_copy_logical_replication_slot(${quoteText(source.slot_name)}, ${quoteText(slot)}, true)`,
-    );
+    const usable = async (names: readonly string[]): Promise<string[]> => {
+      const { rows } = await client.query<{ name: string }>(
+        `select slot_name as name from pg_replication_slots where slot_name in (${names.map(quoteText).join(', ')})
+           and database = current_database() and plugin = 'pgoutput' and wal_status <> 'lost'
+           and confirmed_flush_lsn <= ${quoteText(lsnText(from))}::pg_lsn order by confirmed_flush_lsn desc`,
+      );
+      return rows.map(({ name }) => name);
+    };
+    for (const source of await usable(copyOf)) {
+      try {
+        const { rows } = await client.query<{ lsn: string }>(
+          `select lsn::text from pg_copy_logical_replication_slot(${quoteText(source)}, ${quoteText(slot)}, true)`,
+        );
+        if (lsnFromText(rows[0]!.lsn) <= from) return;
+      } catch (cause) {
+        if (isConnectionError(cause) || (await usable([source])).length > 0) throw cause;
+        continue;
+      }
+      await client.query(`select pg_drop_replication_slot(${quoteText(slot)})`);
+    }
+    throw new PgquorumError('position_lost', `no slot has the changes after ${lsnText(from)} any more`);
   }
 
   /**
