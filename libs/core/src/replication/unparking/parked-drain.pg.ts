@@ -105,6 +105,8 @@ class ParkedDrain {
   /** Origin -> the drain of its transactions. */
   private readonly transactions = new Map<number, TransactionDrain>();
   private readonly idle: IdleTime;
+  /** The flows of the current round. */
+  private flows: readonly Flow[] = [];
   /** The value of `idle.restarts` before the last round that has tried each waiting change on its own. */
   private triedAllAt: number | null = null;
   private triesEach = true;
@@ -201,6 +203,7 @@ class ParkedDrain {
     const { rows } = await this.session!.run<{ isLagging: boolean; last: number }>('late', factsSql, [
       this.options.log,
     ]);
+    this.flows = flows;
     this.idle.beginRound({ ...rows[0]!, firstLoose: flows[0]!.firstLoose ?? Infinity });
   }
 
@@ -321,11 +324,23 @@ class ParkedDrain {
 
   /**
    * Tries to apply more than one page of the flow in one transaction, because a page may contain only some of the
-   * changes that must be applied together.
+   * changes that must be applied together. Then tries them with the changes of the collection from other origins,
+   * because a copied state is parked under the node that has sent it.
    */
   private async tryTogether(flow: Flow, page: readonly ParkedChange[]): Promise<boolean> {
     const all = await readParked(this.session!, flow, '0', oneTransactionLimit);
-    return all.length > page.length && (await this.apply(all)) === null;
+    if (all.length > page.length && (await this.apply(all)) === null) return true;
+    const others = this.flows.filter(
+      (other) => other !== flow && other.collection === flow.collection && other.firstLoose !== null,
+    );
+    const share = (max: number): number => Math.ceil(max / others.length);
+    const more: ParkedChange[] = [];
+    for (const other of others) {
+      const limit = { changes: share(oneTransactionLimit.changes), bytes: share(oneTransactionLimit.bytes) };
+      more.push(...(await readParked(this.session!, other, '0', limit)));
+    }
+    if (more.length === 0) return false;
+    return (await this.apply([...all, ...more].toSorted((a, b) => Number(a.id) - Number(b.id)))) === null;
   }
 
   /** Applies all of these changes or none. Returns the reason if that fails. */
