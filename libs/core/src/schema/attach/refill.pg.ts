@@ -3,14 +3,17 @@
  * the other, intact nodes still have versions. A row of the new table that equals the row on an intact node gets that
  * row's version, and all other rows get new versions. Then the states of the intact nodes are copied in, and all nodes
  * are compared. Each step can be repeated from any checkpoint.
+ *
+ * No change log brings a node its own writes. So the intact nodes must have applied the last writes to the old table
+ * before the comparison, or the new table would never get them.
  */
 import type pg from 'pg';
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { CollectionPass, NodeCopy } from '../../replication/index.pg.ts';
-import { emptyReport } from '../../replication/index.ts';
+import { CollectionPass, logsOf, NodeCopy } from '../../replication/index.pg.ts';
+import { drain, emptyReport, lagText, type Lag, type Report } from '../../replication/index.ts';
 import { backfill, type Filling } from './backfill.pg.ts';
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import { adoptSql, versionsToAdoptSql } from '../../collections/unversioned-rows.ts';
@@ -23,6 +26,11 @@ export interface RefillOptions extends Filling {
   readonly refilled: readonly boolean[];
   readonly definition: CollectionDefinition;
 }
+
+/** Limits the waits for replication that the job can do without. */
+const catchUpMs = 30_000;
+/** Further comparisons check the rows that the comparison before them has parked. */
+const comparisonsMax = 3;
 
 export async function refill(options: RefillOptions): Promise<void> {
   const { clients, nodes, progress, refilled, table } = options;
@@ -42,6 +50,8 @@ export async function refill(options: RefillOptions): Promise<void> {
     ['stamp', stamped, stamp],
     ['copy', targets, (target: number) => copy(options, sources, target)],
   ] as const;
+  // A source that stays behind must not keep the table empty. The comparison repairs the outdated rows that it sends.
+  if (progress.at.phase === 'adopt') await catchUp(options, sources);
   for (const [at, [phase, all, step]] of steps.entries()) {
     if (progress.at.phase !== phase) continue;
     for (const node of all.filter((candidate) => candidate >= progress.at.node)) {
@@ -51,11 +61,33 @@ export async function refill(options: RefillOptions): Promise<void> {
     const next = steps[at + 1]?.[0] ?? 'verify';
     await progress.note({ phase: next, node: 0, after: null, left: 0, shard: 0 });
   }
-  await compare(options);
+  const [lag] = await catchUp(options, sources, options.stallMs);
+  if (lag !== undefined)
+    throw new PgquorumError(
+      'attach_incomplete',
+      `the new table of ${table.collection} may lack rows, because ${lagText(lag)}: attach it again later`,
+    );
+  await requireSame(options);
   for (const target of targets)
     await clients[target]!.query('update pgquorum.collection set refill = false where name = $1', [
       table.collection,
     ]);
+}
+
+/**
+ * Waits until these nodes have applied the logs of the refilled nodes, and their parked changes. Returns those that are
+ * still behind. Missed changes do not count, because their origin may have lost them with its table.
+ */
+function catchUp(
+  { nodes, clients, refilled, table, job, stallMs }: RefillOptions,
+  places: readonly number[],
+  withinMs = Math.min(catchUpMs, stallMs),
+): Promise<Lag[]> {
+  const logs = logsOf(nodes.map((node, at) => ({ node, client: clients[at]! })));
+  const origins = logs.filter((_, at) => refilled[at]);
+  const targets = places.map((at) => logs[at]!);
+  const away = nodes.map(({ number }) => number);
+  return drain(origins, targets, { collections: [table.collection], away, withinMs, signal: job.signal });
 }
 
 async function adopt(options: RefillOptions, source: number, target: number): Promise<void> {
@@ -112,7 +144,7 @@ async function copy(options: RefillOptions, sources: readonly number[], target: 
 /**
  * Compares all nodes and merges the differences: rows written during the copy, and rows that only one other node has.
  */
-async function compare({ nodes, job, table, cluster, logger, limiters }: RefillOptions): Promise<void> {
+async function compare({ nodes, job, table, cluster, logger, limiters }: RefillOptions): Promise<Report> {
   const { collection } = table;
   const report = emptyReport();
   const repair = { kind: 'merge' } as const;
@@ -122,6 +154,22 @@ async function compare({ nodes, job, table, cluster, logger, limiters }: RefillO
     report,
   );
   await pass.compare();
+  // This also clears the differences that anti-entropy has recorded while the table was incomplete.
+  for (let shard = 0; shard < pass.shards; shard += 1) await pass.recordUnrepaired(shard);
+  return report;
+}
+
+/**
+ * A comparison repairs one shard after the other. Rows that have exchanged unique values can only be written together,
+ * so it parks them and reports them as left. They are applied soon after the last of them was parked.
+ */
+async function requireSame(options: RefillOptions): Promise<void> {
+  const { collection } = options.table;
+  let report = await compare(options);
+  for (let done = 1; done < comparisonsMax && report.byOutcome.left > 0; done += 1) {
+    if ((await catchUp(options, [...options.nodes.keys()])).length > 0) break;
+    report = await compare(options);
+  }
   const { refused, left } = report.byOutcome;
   if (refused + left === 0 && report.unreachable.length === 0) return;
   throw new PgquorumError(
