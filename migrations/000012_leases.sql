@@ -79,8 +79,8 @@ begin
       where l.epoch is distinct from w.epoch limit 1
     ) w on true;
   if known.resource is not null and known.epoch <= known.lease_index then
-    if starts_with(known.resource, 'pgquorum:shard:') then
-      raise exception 'this node no longer writes %', known.resource using errcode = 'PQ022',
+    if starts_with(known.resource, 'pgquorum:shard:') or known.resource = 'pgquorum:writer' then
+      raise exception 'this node no longer holds %', known.resource using errcode = 'PQ022',
         hint = 'Repeat the transaction on the node that writes the shard now, or through the gateway.';
     end if;
     raise exception 'the lease of % is not held with epoch %', known.resource, known.epoch using errcode = 'PQ040',
@@ -183,6 +183,22 @@ comment on column pgquorum.shard_writer.generation is
   'The writer generation: the epoch since which the shard has only had orderly hand-overs.';
 comment on column pgquorum.shard_writer.version_epoch is 'The epoch that versions get when they are written here.';
 
+create function pgquorum.shard_lease(collection text, epoch bigint, definition jsonb, shard integer) returns text
+  language sql immutable parallel safe
+  return case when definition ? 'replicationFactor'
+    then 'pgquorum:shard:' || collection || ':' || epoch::text || ':' || shard::text else 'pgquorum:writer' end;
+comment on function pgquorum.shard_lease(text, bigint, jsonb, integer) is
+  'The lease under which a shard of a leased collection is written.';
+
+-- The writer lease goes on when a collection is replaced or gets a replication factor. The low 26 bits of a version's
+-- epoch are the writer generation.
+create view pgquorum.open_shard as
+  select o.collection, o.shard, o.resource, o.epoch, o.version_epoch from pgquorum.shard_writer o
+    join pgquorum.collection c on c.name = o.collection join pgquorum.reconciled r on r.collection = o.collection
+  where o.started = pg_postmaster_start_time() and o.version_epoch >> 26 = r.epoch
+    and (o.resource = 'pgquorum:writer') <> (c.definition ? 'replicationFactor');
+comment on view pgquorum.open_shard is 'The rows of pgquorum.shard_writer that fit their collection as it is now.';
+
 create function pgquorum.writer_lock_key(of_collection text) returns bigint
   language sql immutable strict parallel safe
   return hashtextextended('pgquorum writers of ' || of_collection, 0);
@@ -196,9 +212,9 @@ create function pgquorum.refuse_other_writer(of_collection text, of_shard intege
 declare
   writer text;
 begin
-  select l.holder into writer from pgquorum.lease l, pgquorum.reconciled c, pgquorum.topology t
-    where c.collection = of_collection and l.holder <> t.name
-      and l.resource = format('pgquorum:shard:%s:%s:%s', of_collection, c.epoch, of_shard);
+  select l.holder into writer from pgquorum.lease l, pgquorum.reconciled r, pgquorum.collection c, pgquorum.topology t
+    where r.collection = of_collection and c.name = of_collection and l.holder <> t.name
+      and l.resource = pgquorum.shard_lease(c.name, r.epoch, c.definition, of_shard);
   if found then
     raise exception 'shard % of collection % is written on node %', of_shard, of_collection, writer
       using errcode = 'PQ022', hint = format('Write on node %s, or through the gateway.', writer);
@@ -231,8 +247,8 @@ begin
       jsonb_object_agg(w.shard, o.version_epoch) as version_epochs,
       min(w.shard) filter (where o.epoch is null) as elsewhere
     into open from unnest(wanted) w(shard) left join lateral (
-      select o.resource, o.epoch, o.version_epoch from pgquorum.shard_writer o
-      where o.collection = of_collection and o.shard = w.shard and o.started = pg_postmaster_start_time() offset 0
+      select o.resource, o.epoch, o.version_epoch from pgquorum.open_shard o
+      where o.collection = of_collection and o.shard = w.shard offset 0
     ) o on true;
   if open.elsewhere is not null then perform pgquorum.refuse_other_writer(of_collection, open.elsewhere); end if;
   -- As in check_leases: an old snapshot does not show that a shard was closed.
@@ -278,6 +294,62 @@ create unlogged sequence pgquorum.writer_open minvalue 0;
 comment on sequence pgquorum.writer_open is
   'The epoch of the writer lease under which this node takes sessions of the SQL port, or 0. It is a sequence because'
   ' transactions with an old snapshot must see its newest value.';
+
+create unlogged table pgquorum.writer_note (
+  only_row boolean not null default true,
+  epoch bigint,
+  problem text collate "C",
+  generation bigint,
+  handed text[] collate "C",
+  constraint writer_note_pkey primary key (only_row),
+  constraint writer_note_only_row check (only_row)
+);
+comment on table pgquorum.writer_note is 'What is known about this node as the writer, in at most one row.';
+comment on column pgquorum.writer_note.problem is 'Why it cannot open, or hand over, the lease with this epoch.';
+comment on column pgquorum.writer_note.handed is
+  'The leased collections that the previous writer of this generation had open. They need no merge.';
+
+create function pgquorum.await_origins(origins integer[], positions bigint[]) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  for attempt in 1..100 loop
+    exit when (select bool_and(coalesce(pgquorum.applied_position(w.origin, 0) >= w.position, false))
+      from unnest(origins, positions) w(origin, position));
+    perform pg_sleep(0.004);
+  end loop;
+end
+$$;
+comment on function pgquorum.await_origins(integer[], bigint[]) is
+  'For a hand-over: waits up to half a second until this node has read these logs up to these positions.';
+
+-- A sequence with ranges stays in its range: the next one of this node is two billion numbers further. A number in the
+-- upper half of a type is ignored, so that one marker row cannot use up a sequence.
+create function pgquorum.advance_sequences() returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = 20 set row_security = off as $$
+declare
+  drawn record;
+  used numeric;
+begin
+  if not pgquorum.take_lock(hashtextextended('pgquorum sequences', 0), 1000) then return; end if;
+  for drawn in select s.state, s.last_number, c.relation, c.name
+    from pgquorum.stepped_sequences() s, jsonb_to_recordset(s.columns) c (relation oid, name text)
+    where pgquorum.range_of(s.state) is null
+  loop
+    begin
+      execute format('select max(%1$I) from %2$s where %1$I < $1', drawn.name, drawn.relation::regclass) into used
+        using (drawn.last_number / 2)::bigint;
+      if used is not null then perform pgquorum.skip_numbers(drawn.state, used); end if;
+    exception when lock_not_available or undefined_table or undefined_column or syntax_error or insufficient_privilege
+    then
+      -- The numbers of this node are still unique, so this must not keep the writer closed.
+      raise warning 'sequence % is not advanced: %', (drawn.state).seqrelid::regclass, sqlerrm;
+    end;
+  end loop;
+end
+$$;
+comment on function pgquorum.advance_sequences() is
+  'For a new writer: advances each sequence beyond the numbers in its columns. The node keeps its own share of numbers.';
+revoke execute on function pgquorum.advance_sequences(), pgquorum.await_origins(integer[], bigint[]) from public;
 
 create function pgquorum.port_lock_key() returns bigint
   language sql immutable parallel safe

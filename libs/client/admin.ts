@@ -40,6 +40,8 @@ import type {
   Topology,
   TopologyQuery,
   WriteQuery,
+  ClusterWriter,
+  WriterMove,
   WriterPage,
   WriterTransfer,
 } from './types.ts';
@@ -170,6 +172,11 @@ export class Cluster extends ClusterCalls {
   addLearner(body: NewLearner, options?: CallOptions): Promise<NodeRole | StartedJob> {
     const repeatable = body.url === undefined;
     return this.transport.json(requestTo(routes.addLearner, {}, { body, repeatable }), options);
+  }
+
+  /** Resolves when the node is the open writer. */
+  moveWriter(body: WriterMove, options?: CallOptions): Promise<ClusterWriter> {
+    return this.transport.json(requestTo(routes.moveWriter, {}, { body }), waiting(body.timeoutMs, options));
   }
 
   /** Resolves when the node is the writer of the shards. After the error `timeout`, the transfer continues. */

@@ -87,6 +87,9 @@ export const routes = {
   renewLease: { method: 'PUT', path: '/v1/leases/{resource}', repeatable: true },
   releaseLease: { method: 'DELETE', path: '/v1/leases/{resource}', repeatable: true },
   transferLease: { method: 'POST', path: '/v1/leases/{resource}/transfer', repeatable: true },
+  getWriter: { method: 'GET', path: '/v1/cluster/writer', repeatable: true },
+  moveWriter: { method: 'POST', path: '/v1/cluster/writer/move', repeatable: false },
+  setWriterOrder: { method: 'PUT', path: '/v1/cluster/writer/order', repeatable: false },
   listWriters: { method: 'GET', path: '/v1/cluster/writers/{collection}', repeatable: true },
   transferWriters: { method: 'POST', path: '/v1/cluster/writers/{collection}/transfer', repeatable: false },
   listShards: { method: 'GET', path: '/v1/cluster/shards/{collection}', repeatable: true },
@@ -393,6 +396,16 @@ export class ClusterCalls extends Calls {
   /** Ends an upgrade: raises the cluster version, if all processes know the new one. */
   raiseVersion(options?: CallOptions): Promise<Api.Versions> {
     return this.transport.json(requestTo(routes.raiseVersion), options);
+  }
+
+  /** The node that is the writer. */
+  writer(options?: CallOptions): Promise<Api.ClusterWriter> {
+    return this.transport.json(requestTo(routes.getWriter), options);
+  }
+
+  /** Names the nodes that are preferred when the writer fails. The writer does not move. */
+  setWriterOrder(body: Api.WriterOrder, options?: CallOptions): Promise<Api.ClusterWriter> {
+    return this.transport.json(requestTo(routes.setWriterOrder, {}, { body }), options);
   }
 
   /** The node that writes each shard of a leased collection. */

@@ -1636,6 +1636,31 @@ export interface AcquireRequest {
   readonly waitMs?: number;
 }
 
+export interface ClusterWriter {
+  /** Null while no node holds the writer lease. */
+  readonly node: string | null;
+  readonly epoch: string | null;
+  readonly since: string | null;
+  /** False while the node catches up, hands over, or cannot be reached. */
+  readonly open: boolean;
+  /** Why the node has not opened, or cannot hand over. */
+  readonly waitsFor: string | null;
+  readonly movesTo: string | null;
+  /** The nodes that are preferred after a failure, the best one first. */
+  readonly order: readonly string[];
+}
+
+export interface WriterMove {
+  readonly to: string;
+  /** How long to wait. Default: 25000. */
+  readonly timeoutMs?: number;
+}
+
+export interface WriterOrder {
+  /** The other nodes follow, the oldest first. */
+  readonly order?: readonly string[];
+}
+
 export interface WriterPage {
   readonly items: readonly ShardWriter[];
 }
@@ -1950,6 +1975,8 @@ export interface Health {
   /** What callers cannot do now, the worst first. Absent if they can do everything. */
   readonly unavailable?: readonly Unavailable[];
   readonly problems: readonly HealthProblem[];
+  /** Absent until the cluster has needed a writer. */
+  readonly writer?: WriterStatus;
   /** The collections in which writes have lost a conflict lately. Absent if there is none. */
   readonly lostWrites?: readonly LostWrites[];
   /** How far the archive of changes reaches. Absent while none is known. */
@@ -2016,6 +2043,7 @@ export interface HealthProblem {
     | 'nodes_differ'
     | 'collection_paused'
     | 'collection_behind'
+    | 'no_writer'
     | 'shards_without_writer'
     | 'transaction_in_doubt'
     | 'no_schema_node'
@@ -2080,6 +2108,11 @@ export interface HealthAction {
   readonly input?: Readonly<Record<string, unknown>>;
   /** The step can lose data or decisions. Ask before you take it. */
   readonly destroys: boolean;
+}
+
+export interface WriterStatus {
+  readonly node: string | null;
+  readonly open: boolean;
 }
 
 export interface LostWrites {

@@ -22,6 +22,7 @@ import { transactions } from './commands/transactions.ts';
 import { down, gateway, replicator, up } from './commands/up.ts';
 import { deleteRows, get, patch, put, search, tail } from './commands/vectors.ts';
 import { versions } from './commands/versions.ts';
+import { writer } from './commands/writer.ts';
 import type { Catalog } from './help.ts';
 
 export const catalog: Catalog = {
@@ -55,6 +56,7 @@ export const catalog: Catalog = {
     shards,
     move,
     rebalance,
+    writer,
     writers,
     leader,
     resume,

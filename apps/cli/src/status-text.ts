@@ -49,6 +49,9 @@ const searchMemoryText = ({ bytes, bytesMax, collections }: NonNullable<Health['
       .map((codes) => `${codes.collection} ${mebibytesText(codes.bytes)}`),
   );
 
+const writerText = ({ writer }: Health): string[] =>
+  writer?.node == null ? [] : [`writer ${writer.node}${writer.open ? '' : ' (not open)'}`];
+
 const unavailableLinesMax = 3;
 
 function unavailableLines({ unavailable = [] }: Health, most: number): string[] {
@@ -79,7 +82,9 @@ function heading(
   return [
     `${bold(stateText(status))}: ${healthyNodes} of ${totalNodes} nodes are alive`,
     ...unavailableLines(health, most),
-    [...(lagMs === null ? [] : [`lag ${durationText(lagMs)}`]), ...byStatus].join('; '),
+    [...(lagMs === null ? [] : [`lag ${durationText(lagMs)}`]), ...writerText(health), ...byStatus].join(
+      '; ',
+    ),
     fewOf('witnesses', witnesses),
     ...(archive ? [archiveText(archive)] : []),
     doubted

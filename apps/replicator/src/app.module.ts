@@ -122,6 +122,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     topology,
     members,
     memories: new Map(),
+    writers: new Map(),
     removed,
     waiting,
     opening,

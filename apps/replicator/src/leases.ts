@@ -50,6 +50,7 @@ export const writeShards =
           );
         },
         ttlMs: ttlMsOf(settings),
+        writers: r.writers,
         logger: r.logger.child({ node: node.name }),
       },
       schedule,

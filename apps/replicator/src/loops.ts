@@ -138,7 +138,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     name: 'writer',
     alone: true,
     everyMs: 500,
-    does: 'holds the leases of leased collections, and of transactions with locks',
+    does: 'holds the leases of the writer, of shards, and of transactions with locks',
     run: writeShards,
   },
   {

@@ -30,6 +30,8 @@ export interface Replication {
    * that its database has lost no write.
    */
   readonly memories: Map<string, RaftMemory>;
+  /** Says for the served nodes whether they are the open writer. A node without an entry is not. */
+  readonly writers: Map<string, { readonly isOpen: boolean }>;
   /** The options with which this process has opened its cluster (`openCluster`). */
   readonly opening: InitOptions;
   /** Call this if the nodes of the cluster, or their node numbers, differ from `nodes`. */

@@ -1,4 +1,4 @@
-/** Serves /healthz, /readyz and /metrics of this process if PGQUORUM_METRICS_PORT is set. */
+/** Serves /healthz, /readyz, /primary, /replica and /metrics of this process if PGQUORUM_METRICS_PORT is set. */
 import { createServer, type IncomingMessage, type Server, type ServerResponse } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import {
@@ -8,6 +8,7 @@ import {
   type OnApplicationBootstrap,
 } from '@nestjs/common';
 import { HealthMetrics } from '#core/health/index.ts';
+import { requestWriter } from '#core/shards/index.pg.ts';
 import { servedOf } from './loops.ts';
 import { witnessesOf } from '#core/cluster/topology/index.ts';
 import { REPLICATION, type Replication } from './replication.ts';
@@ -16,6 +17,7 @@ import { REPLICATION, type Replication } from './replication.ts';
 export class StatusServer implements OnApplicationBootstrap, BeforeApplicationShutdown {
   readonly #replication: Replication;
   #server: Server | null = null;
+  #requesting: Promise<void> | undefined;
 
   constructor(@Inject(REPLICATION) replication: Replication) {
     this.#replication = replication;
@@ -40,7 +42,7 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
   }
 
   async #answer(request: IncomingMessage, response: ServerResponse, health: HealthMetrics): Promise<void> {
-    const path = (request.url ?? '/').split('?')[0];
+    const [path, query] = (request.url ?? '/').split('?');
     if (path === '/metrics') {
       const { metrics, view } = this.#replication;
       health.show(await view.board.health(), view.nodes.clusterVersion);
@@ -49,7 +51,26 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
     } else if (path === '/healthz')
       response.writeHead(200, { 'content-type': 'application/json' }).end('{"status":"ok"}');
     else if (path === '/readyz') await this.#ready(response);
+    else if (path === '/primary' || path === '/replica')
+      this.#role(response, path.slice(1), new URLSearchParams(query).get('node'));
     else response.writeHead(404).end();
+  }
+
+  /** For load balancers: 200 if the node has this role, and otherwise 503. It waits for no database. */
+  #role(response: ServerResponse, wanted: string, named: string | null): void {
+    const { served, writers, view, nodes, logger } = this.#replication;
+    const send = (status: number, body: object): void =>
+      void response.writeHead(status, { 'content-type': 'application/json' }).end(JSON.stringify(body));
+    const names = served.map(({ name }) => name);
+    const node = named ?? (names.length === 1 ? names[0]! : '');
+    if (!names.includes(node)) return send(400, { error: `add ?node= with one of: ${names.join(', ')}` });
+    this.#requesting ??= requestWriter(nodes).catch((err: unknown) => {
+      logger.warn({ err }, 'cannot ask for a writer: the next request tries again');
+      this.#requesting = undefined;
+    });
+    const isUp = view.nodes.live.some(({ name }) => name === node);
+    const role = writers.get(node)?.isOpen === true ? 'primary' : isUp ? 'replica' : 'unavailable';
+    send(role === wanted ? 200 : 503, { node, role });
   }
 
   /**
@@ -83,5 +104,6 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
   async beforeApplicationShutdown(): Promise<void> {
     const server = this.#server;
     if (server !== null) await new Promise((resolve) => server.close(resolve));
+    await this.#requesting;
   }
 }

@@ -39,7 +39,7 @@ groups:
           runbook_url: docs/operating/decisions.md#what-needs-which-nodes
 
       - alert: PgquorumShardsWithoutWriter
-        expr: cluster_code:pgquorum_problems:max{code="shards_without_writer"} > 0
+        expr: cluster_code:pgquorum_problems:max{code=~"no_writer|shards_without_writer"} > 0
         for: 2m
         labels: { severity: critical }
         annotations:

@@ -40,6 +40,9 @@ begin
     return null;
   end if;
 
+  -- The SQL port waits for a majority, also after a statement without rows: it may have built on a pending commit.
+  if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
+
   -- This function names the table and its key, so both must be unchanged.
   if (case tg_nargs
     when 0 then tg_table_name <> 'posts' or tg_table_schema <> 'public'
@@ -236,6 +239,9 @@ begin
     end if;
     return null;
   end if;
+
+  -- The SQL port waits for a majority, also after a statement without rows: it may have built on a pending commit.
+  if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
 
   -- This function names the table and its key, so both must be unchanged.
   if (case tg_nargs
@@ -557,6 +563,9 @@ begin
     return null;
   end if;
 
+  -- The SQL port waits for a majority, also after a statement without rows: it may have built on a pending commit.
+  if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
+
   -- This function names the table and its key, so both must be unchanged.
   if (case tg_nargs
     when 0 then tg_table_name <> 'posts' or tg_table_schema <> 'public'
@@ -753,6 +762,9 @@ begin
     end if;
     return null;
   end if;
+
+  -- The SQL port waits for a majority, also after a statement without rows: it may have built on a pending commit.
+  if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
 
   -- This function names the table and its key, so both must be unchanged.
   if (case tg_nargs

@@ -1,7 +1,7 @@
-/** Leases, and the writers of leased collections. */
+/** Leases, the writer, and the writers of leased collections. */
 import { z } from 'zod';
 import { epochPattern, resourcePattern, ttlMsRange, type LeaseInfo } from '#core/cluster/topology/index.ts';
-import type { WriterView } from '#core/shards/index.pg.ts';
+import type { ClusterWriterView, WriterView } from '#core/shards/index.pg.ts';
 import { nodeAddress } from '#core/platform/config/settings.ts';
 import { operations } from '../operation.ts';
 import {
@@ -78,6 +78,21 @@ const resourceState = z
     waiting,
   })
   .meta({ id: 'LeaseState' });
+const clusterWriter = shows<ClusterWriterView>()(
+  z
+    .object({
+      node: z.string().nullable().describe('Null while no node holds the writer lease.'),
+      epoch: z.string().nullable(),
+      since: time.nullable(),
+      open: z.boolean().describe('False while the node catches up, hands over, or cannot be reached.'),
+      waitsFor: z.string().nullable().describe('Why the node has not opened, or cannot hand over.'),
+      movesTo: z.string().nullable(),
+      order: z
+        .array(z.string())
+        .describe('The nodes that are preferred after a failure, the best one first.'),
+    })
+    .meta({ id: 'ClusterWriter' }),
+);
 const writer = shows<WriterView>()(
   z
     .object({
@@ -188,6 +203,47 @@ export const leaseOperations = operations('leases', {
     body: leaseTransferRequest,
     answers: answer('The lease of the new holder.', lease),
   },
+  getWriter: {
+    summary: 'The node that is the writer.',
+    guide: 'concepts/leased-collections.md#the-writer',
+    http: 'GET /v1/cluster/writer',
+    rpc: 'Cluster/GetWriter',
+    client: 'cluster.writer',
+    needs: seesCluster,
+    topology: true,
+    answers: answer('The writer.', clusterWriter),
+  },
+  moveWriter: {
+    summary: 'Makes another node the writer. After a 504, the request is withdrawn.',
+    http: 'POST /v1/cluster/writer/move',
+    rpc: 'Cluster/MoveWriter',
+    client: { byHand: 'cluster.moveWriter' },
+    needs: ['cluster:admin'],
+    topology: true,
+    stream: true,
+    audit: { action: 'writer.move', fields: ['to'] },
+    body: z.strictObject({ to: nodeAddress.shape.name, timeoutMs: waitTimeout }).meta({ id: 'WriterMove' }),
+    answers: answer('The node is the open writer.', clusterWriter),
+  },
+  setWriterOrder: {
+    summary: 'Names the nodes that are preferred when the writer fails. The writer does not move.',
+    http: 'PUT /v1/cluster/writer/order',
+    rpc: 'Cluster/SetWriterOrder',
+    client: 'cluster.setWriterOrder',
+    needs: ['cluster:admin'],
+    topology: true,
+    audit: { action: 'writer.order', fields: ['order'] },
+    body: z
+      .strictObject({
+        order: z
+          .array(nodeAddress.shape.name)
+          .max(64)
+          .default([])
+          .describe('The other nodes follow, the oldest first.'),
+      })
+      .meta({ id: 'WriterOrder' }),
+    answers: answer('The writer.', clusterWriter),
+  },
   listWriters: {
     summary: 'The node that writes each shard of a leased collection.',
     guide: 'reference/api.md#writers',
@@ -202,7 +258,7 @@ export const leaseOperations = operations('leases', {
   },
   transferWriters: {
     summary:
-      'Lets another node write shards of a leased collection. After a 504, it stays the desired writer.',
+      'Lets another node write shards of a collection with a replication factor. After a 504, the choice stays.',
     http: 'POST /v1/cluster/writers/{collection}/transfer',
     rpc: 'Cluster/TransferWriters',
     client: { byHand: 'cluster.transferWriters' },

@@ -112,6 +112,11 @@ export const health = shows<Health>()(
         .optional()
         .describe('What callers cannot do now, the worst first. Absent if they can do everything.'),
       problems: z.array(healthProblem),
+      writer: z
+        .object({ node: z.string().nullable(), open: z.boolean() })
+        .meta({ id: 'WriterStatus' })
+        .optional()
+        .describe('Absent until the cluster has needed a writer.'),
       lostWrites: z
         .array(lostWrites)
         .optional()

@@ -1,8 +1,8 @@
-/** Serves the operations on the writers of leased collections. */
+/** Serves the operations on the writer, and on the writers of leased collections. */
 import { Controller, Inject, type OnModuleDestroy } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { RenewedLeases } from '#core/cluster/leases/index.ts';
-import { readWriters, transferWriter } from '#core/shards/index.pg.ts';
+import { moveWriter, orderWriters, readWriter, readWriters, transferWriter } from '#core/shards/index.pg.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
@@ -19,6 +19,22 @@ export class WritersController implements OnModuleDestroy {
     @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(RenewedLeases) private readonly leases: RenewedLeases,
   ) {}
+
+  @Serves(api.getWriter)
+  get(): Promise<Result<'getWriter'>> {
+    return readWriter(this.#cluster);
+  }
+
+  @Serves(api.moveWriter)
+  move({ to, timeoutMs }: Input<'moveWriter'>, caller: Call): Promise<Result<'moveWriter'>> {
+    const move = { ...this.#cluster, to, waitMs: waitMsOf(timeoutMs, caller), by: caller.principal };
+    return this.#transfers.during(caller, (signal) => moveWriter({ ...move, signal }));
+  }
+
+  @Serves(api.setWriterOrder)
+  order({ order }: Input<'setWriterOrder'>, caller: Call): Promise<Result<'setWriterOrder'>> {
+    return orderWriters({ ...this.#cluster, order, by: caller.principal });
+  }
 
   @Serves(api.listWriters)
   async list({ collection }: Input<'listWriters'>): Promise<Result<'listWriters'>> {
@@ -55,6 +71,10 @@ export class WritersController implements OnModuleDestroy {
 
   #about(collection: string) {
     checkCollectionName(collection);
-    return { nodes: this.nodes.all, reader: this.leases.reader, collection };
+    return { ...this.#cluster, collection };
+  }
+
+  get #cluster() {
+    return { nodes: this.nodes.all, reader: this.leases.reader };
   }
 }

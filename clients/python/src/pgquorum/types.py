@@ -1968,6 +1968,34 @@ class AcquireRequest(TypedDict):
 
 
 @final
+class ClusterWriter(TypedDict):
+    node: str | None
+    """Null while no node holds the writer lease."""
+    epoch: str | None
+    since: str | None
+    open: bool
+    """False while the node catches up, hands over, or cannot be reached."""
+    waitsFor: str | None
+    """Why the node has not opened, or cannot hand over."""
+    movesTo: str | None
+    order: Sequence[str]
+    """The nodes that are preferred after a failure, the best one first."""
+
+
+@final
+class WriterMove(TypedDict):
+    to: str
+    timeoutMs: NotRequired[int]
+    """How long to wait. Default: 25000."""
+
+
+@final
+class WriterOrder(TypedDict):
+    order: NotRequired[Sequence[str]]
+    """The other nodes follow, the oldest first."""
+
+
+@final
 class ShardWriter(TypedDict):
     shard: int
     writer: str | None
@@ -2344,11 +2372,11 @@ class HealthProblem(TypedDict):
         "member_waiting", "new_era", "topology_behind", "node_suspected", "node_declared_down", "node_returning",
         "kafka_unavailable", "edge_down", "edge_starting", "edge_lagging", "edge_resync", "changes_parked",
         "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters", "nodes_differ",
-        "collection_paused", "collection_behind", "shards_without_writer", "transaction_in_doubt", "no_schema_node",
-        "node_closed", "table_changed", "table_inherited", "large_objects", "merge_unfit", "schemas_differ",
-        "rows_unversioned", "index_broken", "index_failed", "sql_needs_index", "search_memory_full",
-        "codes_unreadable", "embedding_behind", "embedding_failed", "sequence_near_end", "sequence_unchecked",
-        "backup_failed", "backup_overdue", "archive_behind", "archive_broken"]
+        "collection_paused", "collection_behind", "no_writer", "shards_without_writer", "transaction_in_doubt",
+        "no_schema_node", "node_closed", "table_changed", "table_inherited", "large_objects", "merge_unfit",
+        "schemas_differ", "rows_unversioned", "index_broken", "index_failed", "sql_needs_index",
+        "search_memory_full", "codes_unreadable", "embedding_behind", "embedding_failed", "sequence_near_end",
+        "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind", "archive_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""
@@ -2370,6 +2398,12 @@ class HealthProblem(TypedDict):
     """Tells the operator the next step."""
     actions: Sequence[HealthAction]
     """The steps that a command can take. The first one never destroys."""
+
+
+@final
+class WriterStatus(TypedDict):
+    node: str | None
+    open: bool
 
 
 @final
@@ -2480,6 +2514,8 @@ class Health(TypedDict):
     unavailable: NotRequired[Sequence[Unavailable]]
     """What callers cannot do now, the worst first. Absent if they can do everything."""
     problems: Sequence[HealthProblem]
+    writer: NotRequired[WriterStatus]
+    """Absent until the cluster has needed a writer."""
     lostWrites: NotRequired[Sequence[LostWrites]]
     """The collections in which writes have lost a conflict lately. Absent if there is none."""
     archive: NotRequired[ArchiveStatus]

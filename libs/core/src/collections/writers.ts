@@ -3,10 +3,14 @@
  *
  * In a leased collection, the node that holds the lease of a shard takes all its writes. Other collections have
  * transaction leases: the node that holds such a lease runs the transactions with locking reads, and all other writes
- * may go to any node.
+ * may go to any node. For all collections without a replication factor, one lease does both: that of the writer.
  */
 
 export const shardLeasePrefix = 'pgquorum:shard:';
+/** The node that holds this lease is the writer. */
+export const writerLease = 'pgquorum:writer';
+/** The name of a setting in the topology (shards/writers/terms.ts). */
+export const writerSetting = 'writer';
 
 interface Named {
   readonly name: string;
@@ -14,21 +18,22 @@ interface Named {
   readonly epoch: number;
 }
 
-/** The function pgquorum.refuse_other_writer makes the same names. */
-export const shardLeasesOf = ({ name, epoch }: Named): string => `${shardLeasePrefix}${name}:${epoch}:`;
-export const shardLease = (collection: Named, shard: number): string =>
-  `${shardLeasesOf(collection)}${shard}`;
-
-/**
- * All collections without a replication factor share one transaction lease, so one node can run a transaction that
- * spans several of them.
- */
+/** The locking transactions of all collections without a replication factor. The writer runs them. */
 export const sharedTransactions: Named = { name: 'transactions.shared', epoch: 0 };
-/** The node that holds this lease is the writer. */
-export const writerLease = shardLease(sharedTransactions, 0);
+
+/** The names of all leases of a group begin with this. The function pgquorum.shard_lease makes the same names. */
+export const shardLeasesOf = ({ name, epoch }: Named): string =>
+  name === sharedTransactions.name ? writerLease : `${shardLeasePrefix}${name}:${epoch}:`;
+export const shardLease = (group: Named, shard: number): string =>
+  group.name === sharedTransactions.name ? writerLease : `${shardLeasesOf(group)}${shard}`;
+
 export const transactionsPrefix = 'transactions/';
 
 type Placed = Named & { readonly definition: { readonly replicationFactor?: number } };
+
+/** The lease under which a shard of a leased collection is written. */
+export const leaseOfShard = (collection: Placed, shard: number): string =>
+  collection.definition.replicationFactor === undefined ? writerLease : shardLease(collection, shard);
 
 /** The name and epoch under which a collection that is not leased has its transaction leases. */
 export const transactionGroup = ({ name, epoch, definition }: Placed): Named =>
@@ -67,16 +72,18 @@ export interface Writers {
   readonly byShard: Readonly<Record<number, ShardWriter>>;
 }
 
-const prefixSql = `'${shardLeasePrefix}' || o.collection || ':' || o.epoch || ':'`;
-/** SQL: whether the row `l` of pgquorum.lease belongs to the collection of the row `o` of pgquorum.reconciled. */
-export const isShardLeaseSql = `l.resource > ${prefixSql} and l.resource < ${prefixSql} || '~'`;
-export const shardOfLeaseSql = `split_part(l.resource, ':', -1)`;
+/**
+ * SQL: each shard `s` that has a writer, with its lease `l`. `c` and `o` are the rows of pgquorum.collection and
+ * pgquorum.reconciled.
+ */
+export const shardLeasesSql = `generate_series(0, c.shards - 1) s(shard)
+  join pgquorum.lease l on l.resource = pgquorum.shard_lease(c.name, o.epoch, c.definition, s.shard)`;
 
 /** SQL: the Writers of the row `c` of pgquorum.collection. Null unless it is leased. */
 export const writersSql = `(select jsonb_build_object('index', t.lease_index, 'byShard', (
-    select coalesce(jsonb_object_agg(${shardOfLeaseSql},
+    select coalesce(jsonb_object_agg(s.shard,
       jsonb_build_object('node', l.holder, 'generation', l.details -> 'generation' -> 'epoch')), '{}')
-    from pgquorum.lease l where ${isShardLeaseSql}))
+    from ${shardLeasesSql}))
   from pgquorum.topology t, pgquorum.reconciled o
   where o.collection = c.name and c.definition ->> 'writes' = 'leased')`;
 

@@ -67,5 +67,6 @@ export { verifyDue } from './verify/anti-entropy.pg.ts';
 export { CollectionPass } from './verify/collection-pass.pg.ts';
 export { runReferenceChecks } from './verify/orphans.pg.ts';
 export type { PurgeBlocker } from './verify/purge.pg.ts';
+export { compareSmall } from './verify/small-collections.pg.ts';
 export { anyDueSql } from './verify/verified.pg.ts';
 export { verifyJob, verifyWork } from './verify/verify-job.pg.ts';

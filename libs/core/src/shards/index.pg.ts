@@ -15,10 +15,14 @@ export { runAutomaticRebalance } from './rebalance/automatic.pg.ts';
 export { RebalanceSurvey } from './rebalance/survey.pg.ts';
 
 export {
+  moveWriter,
+  orderWriters,
+  readWriter,
   readWriters,
   requestLeases,
   requestWriter,
   transferWriter,
+  type ClusterWriterView,
   type WriterView,
 } from './writers/requests.pg.ts';
 export { runWriter } from './writers/writer.pg.ts';

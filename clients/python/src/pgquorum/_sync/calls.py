@@ -1811,6 +1811,42 @@ class ClusterCalls(Calls):
         )
         return cast(api.Versions, self._transport.json(request))
 
+    def writer(self) -> api.ClusterWriter:
+        """The node that is the writer."""
+        request = Request(
+            "GET",
+            "/v1/cluster/writer",
+            repeat="always",
+        )
+        return cast(api.ClusterWriter, self._transport.json(request))
+
+    def move_writer(self, to: str, *, timeout_ms: int | None = None) -> api.ClusterWriter:
+        """Makes another node the writer. After a 504, the request is withdrawn.
+
+        Args:
+            timeout_ms: How long to wait. Default: 25000.
+        """
+        request = Request(
+            "POST",
+            "/v1/cluster/writer/move",
+            body={"to": to, "timeoutMs": timeout_ms},
+            waits_ms=25000,
+        )
+        return cast(api.ClusterWriter, self._transport.json(request))
+
+    def set_writer_order(self, *, order: Sequence[str] | None = None) -> api.ClusterWriter:
+        """Names the nodes that are preferred when the writer fails. The writer does not move.
+
+        Args:
+            order: The other nodes follow, the oldest first.
+        """
+        request = Request(
+            "PUT",
+            "/v1/cluster/writer/order",
+            body={"order": order},
+        )
+        return cast(api.ClusterWriter, self._transport.json(request))
+
     def writers(self, collection: str) -> Sequence[api.ShardWriter]:
         """The node that writes each shard of a leased collection."""
         request = Request(
@@ -1829,7 +1865,7 @@ class ClusterCalls(Calls):
         shards: Sequence[int] | None = None,
         timeout_ms: int | None = None,
     ) -> Sequence[api.ShardWriter]:
-        """Lets another node write shards of a leased collection. After a 504, it stays the desired writer.
+        """Lets another node write shards of a collection with a replication factor. After a 504, the choice stays.
 
         Args:
             to: Null: the order of placement decides again.

@@ -14,5 +14,6 @@ export {
   memberStatusSql,
   readMemberStatus,
   readTopology,
+  sendProposal,
   storeTopology,
 } from './tables.pg.ts';

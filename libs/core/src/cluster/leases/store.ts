@@ -69,6 +69,8 @@ const undecided = (): PgquorumError =>
       'replicators on a majority of the nodes',
   );
 
+type Transfer = { readonly to: string; readonly isOrderly?: false };
+
 interface Open {
   readonly session: LeaseSession;
   readonly reader: LeaseReader;
@@ -182,18 +184,25 @@ export class LeaseStore implements AsyncDisposable {
   /** Hands a lease to `to`, ahead of the other waiters. Throws `lease_holder_unknown` if `to` does not wait for it. */
   async transfer(resource: string, epoch: string, to: string): Promise<Held | Lost> {
     checkHolder(to, 'to');
-    return this.#changing(resource, epoch, async ({ session, reader }, lease) => {
-      // Do not check beforehand whether `to` waits: the log decides that. A read can miss a waiter that an earlier read
-      // has shown.
-      await this.#decided(session, session.send({ kind: 'transfer', resource, epoch: lease.epoch, to }));
-      const now = await reader.get(resource);
-      if (now?.epoch !== lease.epoch) return now?.holder === to ? held(now) : lost(now);
-      const others = now.waiting.map(({ holder }) => holder).join(', ');
-      throw new PgquorumError(
-        'lease_holder_unknown',
-        `${to} does not wait for the lease of ${resource}; ${others === '' ? 'nobody does' : `these do: ${others}`}`,
-      );
-    });
+    return this.#changing(resource, epoch, (open, lease) => this.#transfer(open, lease, { to }));
+  }
+
+  async #transfer(
+    { session, reader }: Open,
+    { resource, epoch }: Lease,
+    how: Transfer,
+  ): Promise<Held | Lost> {
+    const { to } = how;
+    // Do not check beforehand whether `to` waits: the log decides that. A read can miss a waiter that an earlier read
+    // has shown.
+    await this.#decided(session, session.send({ kind: 'transfer', resource, epoch, ...how }));
+    const now = await reader.get(resource);
+    if (now?.epoch !== epoch) return now?.holder === to ? held(now) : lost(now);
+    const others = now.waiting.map(({ holder }) => holder).join(', ');
+    throw new PgquorumError(
+      'lease_holder_unknown',
+      `${to} does not wait for the lease of ${resource}; ${others === '' ? 'nobody does' : `these do: ${others}`}`,
+    );
   }
 
   /** Takes over a lease that another process has acquired, and keeps it alive. Its holder and epoch do not change. */
@@ -292,6 +301,11 @@ export class LeaseStore implements AsyncDisposable {
         isHeld,
         remainingMs,
         release,
+        // The holder need not read its lease first, which saves a round trip.
+        transfer: (how) =>
+          isHeld()
+            ? this.#using((open) => this.#transfer(open, lease, how))
+            : this.#changing(lease.resource, String(lease.epoch), (open) => this.#transfer(open, lease, how)),
       }),
     };
   }
@@ -369,6 +383,7 @@ interface Holding {
   readonly isHeld: () => boolean;
   readonly remainingMs: () => number;
   readonly release: () => Promise<void>;
+  readonly transfer: (how: Transfer) => Promise<Held | Lost>;
 }
 
 /** A lease that this process was granted. */
@@ -419,8 +434,9 @@ export class WriterLease implements AsyncDisposable {
     return this.#holding.store.check(this.resource, this.epoch);
   }
 
-  async transfer(to: string): Promise<Held | Lost> {
-    const outcome = await this.#holding.store.transfer(this.resource, this.epoch, to);
+  async transfer(to: string, how?: Omit<Transfer, 'to'>): Promise<Held | Lost> {
+    checkHolder(to, 'to');
+    const outcome = await this.#holding.transfer({ to, ...how });
     void this.release();
     return outcome;
   }

@@ -81,6 +81,10 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
   return needed;
 }
 
+/** The nodes that count for a commit to a collection that every node holds. */
+export const countedNodes = (topology: Topology) =>
+  presentNodes(topology).filter(({ role, joining }) => role !== 'witness' && joining !== 'copying');
+
 /**
  * The replicas of all shards that may have been written on this node, and the future replicas of the shards that are
  * moving. Nodes that are still joining are left out, as a gateway leaves them out of a write.
@@ -93,11 +97,7 @@ export function replicaSetsOf(topology: Topology, name: string): string[][] {
       .flatMap(({ replicas, next }) => (next === null ? [replicas] : [replicas, next])),
   );
   if (collections.some(({ map }) => map.length === 0) || schemaChangesOf(topology) !== null)
-    sets.push(
-      presentNodes(topology).flatMap((node) =>
-        node.role === 'witness' || node.joining === 'copying' ? [] : node.name,
-      ),
-    );
+    sets.push(countedNodes(topology).map((node) => node.name));
   return [...new Map(sets.map((set) => [set.toSorted().join(), set.toSorted()])).values()];
 }
 

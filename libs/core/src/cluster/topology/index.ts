@@ -31,7 +31,7 @@ export {
   type CollectionCommand,
 } from './collection-commands.ts';
 export type { Command } from './decide.ts';
-export { edgeBetween, guardiansOf, peersOf, surplusEdges, withEdges } from './edges.ts';
+export { countedNodes, edgeBetween, guardiansOf, peersOf, surplusEdges, withEdges } from './edges.ts';
 export { followedNumber, followedSetting, type FollowCommand } from './followed-schema.ts';
 export {
   checkHolder,

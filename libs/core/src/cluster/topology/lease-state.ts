@@ -5,7 +5,7 @@
  * once, even if it is in the log several times. The state does not know whether a session is alive: advisory locks show
  * that (gone.ts), and then a command ends the session.
  */
-import { shardLeasePrefix } from '../../collections/writers.ts';
+import { shardLeasePrefix, writerLease } from '../../collections/writers.ts';
 import { unreachable } from '../../platform/errors/error.ts';
 
 /** The request of one holder for one resource. */
@@ -77,8 +77,8 @@ export type LeaseStep = { readonly resource: string } & (
   /** Moves the lease to this session, which keeps it alive from now on. Its holder and epoch do not change. */
   | { readonly kind: 'adopt'; readonly epoch: number; readonly ticket: number }
   | { readonly kind: 'release'; readonly epoch: number }
-  /** Does nothing unless `to` waits for the lease. */
-  | { readonly kind: 'transfer'; readonly epoch: number; readonly to: string }
+  /** Does nothing unless `to` waits for the lease. If it is not orderly, a new writer generation begins. */
+  | { readonly kind: 'transfer'; readonly epoch: number; readonly to: string; readonly isOrderly?: false }
 );
 
 export type LeaseCommand = { readonly at: string } & (
@@ -180,7 +180,7 @@ class NextState {
         return this.#grant(
           lease.resource,
           [next, ...lease.waiting.filter((waiter) => waiter !== next)],
-          lease.generation,
+          step.isOrderly === false ? null : lease.generation,
         );
       }
       default:
@@ -203,7 +203,8 @@ class NextState {
     handed: WriterGeneration | null = null,
   ): void {
     if (first === undefined) return void this.#leases.delete(resource);
-    const generation = resource.startsWith(shardLeasePrefix) ? (handed ?? this.#newGeneration) : null;
+    const isForWrites = resource === writerLease || resource.startsWith(shardLeasePrefix);
+    const generation = isForWrites ? (handed ?? this.#newGeneration) : null;
     this.#generations = Math.max(this.#generations, generation?.number ?? 0);
     this.#touch(first);
     this.#leases.set(resource, {

@@ -17,7 +17,7 @@ import {
   type NeededLease,
   type TransactionPart,
 } from '../../cluster/topology/index.ts';
-import { generationOf, shardLease } from '../../collections/writers.ts';
+import { generationOf, leaseOfShard } from '../../collections/writers.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -348,7 +348,7 @@ class Commit {
               generation: generation.epoch,
             }))
           : [...shards].map((shard) => ({
-              resource: shardLease(collection, shard),
+              resource: leaseOfShard(collection, shard),
               holder,
               generation: generationOf(collection, { shard })!,
             })),

@@ -61,7 +61,7 @@ const reportStatement = statement(
       select ${leaseJsonSql} || jsonb_build_object('isOpen', o.epoch is not null)
       from pgquorum.lease l left join pgquorum.shard_writer o on o.collection = $3 and o.resource = l.resource
         and o.epoch = l.epoch and o.started = pg_postmaster_start_time()
-      where l.resource > $1 and l.resource < $1 || '~') as leases
+      where l.resource >= $1 and l.resource < $1 || '~') as leases
     from pgquorum.topology t`,
 );
 

@@ -15,8 +15,12 @@ import { monotonicMs } from '../../platform/runtime.ts';
 
 /** A write that is on enough replicas. */
 export interface FencedWrite {
-  /** In a leased collection: the name of the shard's lease, and the writer generation of the commit. */
-  readonly writer?: { readonly resource: string; readonly generation: number | undefined } | undefined;
+  /**
+   * In a leased collection: the name of the shard's lease, and the writer generation of the commit. `own` is the lease
+   * that replaces the writer lease if the collection gets a replication factor.
+   */
+  readonly writer?:
+    { readonly resource: string; readonly own?: string; readonly generation: number | undefined } | undefined;
   /** The nodes that have the write. */
   readonly acks: readonly string[];
 }
@@ -56,7 +60,9 @@ export class Fencing {
     try {
       leases = await this.#read(
         fence,
-        writes.flatMap(({ writer }) => writer?.resource ?? []),
+        writes.flatMap(({ writer }) =>
+          writer === undefined ? [] : [writer.resource, writer.own ?? writer.resource],
+        ),
       );
     } catch (cause) {
       if (!isPgquorumError(cause)) throw cause;
@@ -88,7 +94,7 @@ export class Fencing {
  */
 function isOnWriter({ writer, acks }: FencedWrite, leases: LeasesRead): boolean {
   if (writer === undefined) return true;
-  const lease = leases.get(writer.resource);
+  const lease = leases.get(writer.own ?? writer.resource) ?? leases.get(writer.resource);
   if (lease === undefined) return false;
   return writer.generation === undefined
     ? acks.includes(lease.holder)

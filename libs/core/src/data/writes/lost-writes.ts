@@ -11,7 +11,7 @@
 import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/index.ts';
 import { mergesColumns } from '../../collections/conflict-rules.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
-import { shardLease } from '../../collections/writers.ts';
+import { leaseOfShard } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';
 import { sameDot, type Dot } from '../../model/clocks/dot.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
@@ -78,7 +78,10 @@ export async function earlierOutcomes(
     answers = await askFates(
       replicas,
       context,
-      writes.map((write) => ({ ...write, lease: collection.writers && shardLease(collection, write.shard) })),
+      writes.map((write) => ({
+        ...write,
+        lease: collection.writers && leaseOfShard(collection, write.shard),
+      })),
       { request },
     );
   } catch (cause) {

@@ -22,7 +22,7 @@
  */
 import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { shardLease } from '../../collections/writers.ts';
+import { leaseOfShard, shardLease } from '../../collections/writers.ts';
 import { keyText } from '../../model/changes/change.ts';
 import { isMet, everyReplica, requiredOf, type ReplicaLists } from '../../model/consistency.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -425,7 +425,9 @@ export class QuorumReplicator {
     const isLeased = collection.writers !== undefined;
     const fencedWrites = writes.map(({ id, shard, generation }) => ({
       acks: acknowledgements.get(id)!.acks,
-      writer: isLeased ? { resource: shardLease(collection, shard), generation } : undefined,
+      writer: isLeased
+        ? { resource: leaseOfShard(collection, shard), own: shardLease(collection, shard), generation }
+        : undefined,
     }));
     const errors = await this.#fencing.confirmLeases(fence, fencedWrites);
     const refusals = new Map<string, PgquorumError>();

@@ -15,7 +15,7 @@ import { schemaNodeFindings } from './schema-node-problems.ts';
 import { schemaFindings } from './schema-problems.ts';
 import { transactionFindings } from './transaction-problems.ts';
 import { findUnavailable } from './unavailable.ts';
-import { writerFindings } from './writer-problems.ts';
+import { writerFindings, writerOf } from './writer-problems.ts';
 import { localTablesOf } from '../../schema/whole/local-tables.ts';
 import { joinVersions, upgradeOf } from '../../cluster/versions/versions.ts';
 import { embeddingFindings, embeddingOf } from './embedding-problems.ts';
@@ -73,6 +73,7 @@ const effects: ReadonlySet<Finding['code']> = new Set([
   'changes_parked',
   'collection_paused',
   'collection_behind',
+  'no_writer',
   'shards_without_writer',
 ]);
 const effectsNamedMax = 3;
@@ -116,6 +117,7 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
   return {
     status: isUnavailable ? 'unavailable' : problems.length > 0 ? 'degraded' : 'healthy',
     healthyNodes: nodes.filter((node) => nodeStatus(node, limits) === 'alive').length,
+    ...writerOf(evidence),
     totalNodes: nodes.length,
     ...(unavailable.length > 0 && { unavailable }),
     problems,

@@ -39,6 +39,7 @@ export class HealthMetrics {
   readonly #archiveCompleteLag: Gauge<'backup'>;
   readonly #clusterVersion: Gauge;
   readonly #upgrade: Gauge;
+  readonly #writer: Gauge<'node'>;
 
   constructor(registry: Registry) {
     const registers = [registry];
@@ -91,6 +92,12 @@ export class HealthMetrics {
       help: 'The cluster version, which says which commands and formats may be written. 0 until a node has answered.',
       registers,
     });
+    this.#writer = new Gauge({
+      name: 'pgquorum_writer',
+      help: '1 for the node that is the writer, or 0 while it is not open. No value without a writer.',
+      labelNames: ['node'],
+      registers,
+    });
     this.#upgrade = new Gauge({
       name: 'pgquorum_upgrade_unfinished',
       help: '1 while a process knows a higher version than the cluster has.',
@@ -101,6 +108,9 @@ export class HealthMetrics {
   show(health: Health, clusterVersion: number): void {
     this.#clusterVersion.set(clusterVersion);
     this.#upgrade.set(Number(health.upgrade !== undefined));
+    this.#writer.reset();
+    if (health.writer?.node != null)
+      this.#writer.set({ node: health.writer.node }, Number(health.writer.open));
     this.#archiveLag.reset();
     if (health.archive) this.#archiveLag.set({ backup: health.archive.backup }, health.archive.lagMs / 1000);
     this.#archiveCompleteLag.reset();

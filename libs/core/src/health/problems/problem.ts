@@ -43,6 +43,7 @@ export const problemCodes = [
   'nodes_differ',
   'collection_paused',
   'collection_behind',
+  'no_writer',
   'shards_without_writer',
   'transaction_in_doubt',
   'no_schema_node',
@@ -159,6 +160,8 @@ export interface Health {
   /** The worst first. Absent if callers can do everything. */
   readonly unavailable?: readonly Unavailable[] | undefined;
   readonly problems: readonly HealthProblem[];
+  /** Absent until the cluster has needed a writer. */
+  readonly writer?: { readonly node: string | null; readonly open: boolean } | undefined;
   /** The highest count first. Absent if there are none. */
   readonly lostWrites?: readonly LostWrites[] | undefined;
   /** Absent if no node that answers has the archive of a whole backup. */

@@ -1,10 +1,10 @@
-/** Finds shards of leased collections that take no writes. Pure. */
+/** Finds a writer that is not open, and shards of leased collections that take no writes. Pure. */
 import { actions } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import { whyNoDecisions } from './control-problems.ts';
 import type { LeasedFacts } from '../status/report.ts';
 import type { Evidence } from './evidence.ts';
-import { explanationOf, type Explanation, type Finding } from './problem.ts';
+import { explanationOf, type Explanation, type Finding, type Health } from './problem.ts';
 
 /** A new writer usually begins to accept writes within this time after it got the lease. */
 const openingMs = 2000;
@@ -38,10 +38,45 @@ export function closedShards(evidence: Evidence) {
   });
 }
 
+/** The holder according to the newest report, and the holder's own report. Undefined if no writer is needed. */
+function writerReport({ nodes }: Evidence) {
+  const [newest] = nodes
+    .flatMap(({ details }) => details?.writer ?? [])
+    .toSorted((a, b) => b.index - a.index);
+  return newest && { ...newest, own: nodes.find(({ name }) => name === newest.holder)?.details?.writer };
+}
+
+export function writerOf(evidence: Evidence): Pick<Health, 'writer'> {
+  const found = writerReport(evidence);
+  return found === undefined ? {} : { writer: { node: found.holder, open: found.own?.isOpen === true } };
+}
+
+function noWriter(evidence: Evidence, undecided: Explanation | undefined | null): Finding[] {
+  const found = writerReport(evidence);
+  if (found === undefined || found.own?.isOpen === true) return [];
+  const { holder, own, isMoving, heldMs } = found;
+  if (own != null && (isMoving === true || Math.abs(heldMs!) < openingMs)) return [];
+  const why =
+    own?.problem == null
+      ? otherwise(
+          holder === null
+            ? 'no node holds the writer lease'
+            : `${holder} holds the lease, but has not opened`,
+          'wait a moment; if it stays so, bring back a majority of the nodes with their replicators',
+        )
+      : otherwise(
+          `${holder} may lack acknowledged commits: ${own.problem}`,
+          'bring back the nodes that are down; if a change cannot be applied, remove the cause and replay it, ' +
+            'or discard it (pgquorum dead-letters, pgquorum clashes)',
+        );
+  const explanation = explanationOf(undecided ?? { ...why, actions: [actions.writer()] });
+  return [{ code: 'no_writer', what: 'no node is open as the writer', ...explanation }];
+}
+
 /** `ofControl`: the findings about the Raft group, which grants the leases. */
 export function writerFindings(evidence: Evidence, ofControl: readonly Finding[]): Finding[] {
   const undecided = whyNoDecisions(evidence, ofControl);
-  return closedShards(evidence).map(({ collection, shards, total, holder }) => {
+  const ofShards = closedShards(evidence).map(({ collection, shards, total, holder }): Finding => {
     const named = shards.slice(0, namedMax).join(', ') + (shards.length > namedMax ? ', …' : '');
     const explanation = explanationOf(
       undecided ?? { ...whyClosed(holder), actions: [actions.writers(collection)] },
@@ -49,6 +84,7 @@ export function writerFindings(evidence: Evidence, ofControl: readonly Finding[]
     const what = `${shards.length} of the ${total} shards of ${collection} take no writes: ${named}`;
     return { code: 'shards_without_writer', collection, what, ...explanation };
   });
+  return [...ofShards, ...noWriter(evidence, undecided)];
 }
 
 const whyClosed = (holder: string | undefined): Explanation =>

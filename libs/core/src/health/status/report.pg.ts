@@ -22,7 +22,7 @@ import { brokenIndexesSql, embeddingStateColumns, indexStateColumns } from '../.
 import { changedTablesSql } from '../../collections/changed-table.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { indexedRowsMin } from '../../collections/vector-index.ts';
-import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
+import { shardLeasesSql, writerLease, writerSetting } from '../../collections/writers.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { absentStandbysSql, msSql } from '../../postgres/expressions.ts';
 import { unconfirmed } from '../../membership/index.ts';
@@ -163,13 +163,21 @@ const sinceSql = (time: string): string => `${msSql(time)} as "sinceMs"`;
 
 const leasedSql = `select c.name as collection, (c.definition ->> 'shards')::integer as shards, t.lease_index as index,
     ${msSql('clock_timestamp()')} as "nowMs",
-    ${rowsSql(`select ${shardOfLeaseSql}::integer as shard, l.holder, l.details ->> 'since' as since,
-      l.details -> 'waiting' <> '[]' as "isAwaited" from pgquorum.lease l where ${isShardLeaseSql}`)} as leases,
+    ${rowsSql(`select s.shard, l.holder, l.details ->> 'since' as since,
+      l.details -> 'waiting' <> '[]' as "isAwaited" from ${shardLeasesSql}`)} as leases,
     array(select w.shard from pgquorum.shard_writer w
       join pgquorum.lease l on l.resource = w.resource and l.epoch = w.epoch
       where w.collection = c.name and w.started = pg_postmaster_start_time()) as open
   from pgquorum.collection c join pgquorum.reconciled o on o.collection = c.name, pgquorum.topology t
   where c.definition ->> 'writes' = 'leased'`;
+
+const writerSql = `(select json_build_object('index', t.lease_index, 'holder', l.holder,
+    'heldMs', ${msSql(`clock_timestamp() - (l.details ->> 'since')::timestamptz`)},
+    'isMoving', l.details -> 'waiting' <> '[]' and ${settingSql(writerSetting)} #> '{last,epoch}' = to_jsonb(l.epoch),
+    'isOpen', pg_sequence_last_value('pgquorum.writer_open') = l.epoch,
+    'problem', (select w.problem from pgquorum.writer_note w where w.epoch = l.epoch))
+  from pgquorum.topology t left join pgquorum.lease l on l.resource = '${writerLease}'
+  where ${settingSql(writerSetting)} is not null and not pg_is_in_recovery())`;
 
 const placedSql = `select c.name as collection, coalesce(o.revision, 0) as revision, c.shards,
     c.definition ->> 'consistency' as consistency, c.definition @> '{"readOnly": true}' as "isReadOnly",
@@ -251,7 +259,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   ${rowsSql(plainSearchesSql)} as "plainSearches",
   array(select g.collection from pgquorum.index_edition g where g.collection is not null) as "withCodes",
   ${rowsSql(leasedSql)} as leased, ${schemasSql} as schemas, ${rowsSql(lostWritesSql)} as "lostWrites",
-  ${rowsSql(unfitRulesSql)} as "unfitRules", ${rowsSql(embeddingSql)} as embedding,
+  ${rowsSql(unfitRulesSql)} as "unfitRules", ${rowsSql(embeddingSql)} as embedding, ${writerSql} as writer,
   ${rowsSql(`select sequence, problem, ${sinceSql('since')} from pgquorum.sequence_problem order by 1`)} as sequences,
   exists (select from pgquorum.collection c where c.definition #> '{attached,withSchema}' = 'true'
     union all select from pgquorum.topology_part p where p.kind = 'settings' and p.name = '${schemaChangesSetting}')

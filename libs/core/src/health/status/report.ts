@@ -113,6 +113,19 @@ export interface NodeFacts extends NodeState {
   } | null;
 }
 
+/** One node's report about the writer. */
+export interface WriterFacts {
+  /** The Raft index of the last lease command that the node has applied. */
+  readonly index: number;
+  readonly holder: string | null;
+  readonly heldMs: number | null;
+  /** The holder has been open, and another node waits for the lease. */
+  readonly isMoving: boolean | null;
+  /** These two are about the node that reports. */
+  readonly isOpen: boolean | null;
+  readonly problem: string | null;
+}
+
 /** One node's report about the writers of a leased collection. */
 export interface LeasedFacts {
   readonly collection: string;
@@ -193,6 +206,8 @@ export interface NodeDetails {
   readonly largeObjects?: readonly { collection: string; table: string; column: string }[];
   readonly children?: readonly ChildTable[];
   readonly local?: readonly Omit<LocalTable, 'nodes'>[];
+  /** Null until the cluster has needed a writer. */
+  readonly writer?: WriterFacts | null;
   readonly leased?: readonly LeasedFacts[];
   readonly lostWrites?: readonly LostWritesFacts[];
   /** The asynchronous vector indexes that lack their codes, or have a build or a problem. */

@@ -39,7 +39,7 @@ import { cutover, lastingFence } from '../../cluster/edges/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
-import { shardLeasePrefix } from '../../collections/writers.ts';
+import { shardLeasePrefix, writerLease } from '../../collections/writers.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { endsJob, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
@@ -140,7 +140,7 @@ const progressAt = (step: RemovalStep) =>
   ({ done: removalSteps.indexOf(step), total: removalSteps.length - 1, unit: 'steps' }) as const;
 
 const shardLeasesSql = `select from pgquorum.lease l
-  where l.holder = $1 and starts_with(l.resource, '${shardLeasePrefix}') limit 1`;
+  where l.holder = $1 and (starts_with(l.resource, '${shardLeasePrefix}') or l.resource = '${writerLease}') limit 1`;
 const drainMs = 30_000;
 const handOverPatience = { everyMs: 100, withinMs: 30_000 };
 

@@ -52,6 +52,7 @@ export const actions = {
   leader: () => harmless('Show the leader', ['leader'], 'getLeader'),
   job: (id: string) => harmless('Show the job', ['jobs', 'show', id], 'getJob', { id }),
   backupSchedule: () => harmless('Show the schedule', ['backup', 'schedule'], 'getBackupSchedule'),
+  writer: () => harmless('Show the writer', ['writer'], 'getWriter'),
   writers: (collection: string) =>
     harmless('Show the writers', ['writers', collection], 'listWriters', { collection }),
   collection: (name: string) =>

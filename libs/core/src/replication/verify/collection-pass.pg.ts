@@ -180,25 +180,28 @@ export class CollectionPass implements AsyncDisposable {
 
   /**
    * Copies to one node everything that the other nodes had of these shards when `gather` was called. Unlike a repair,
-   * it waits for no change log and reports nothing: it merges all keys that differ.
+   * it waits for no change log and reports nothing: it merges all keys that differ. Returns the number of rows that
+   * the node's table refuses.
    */
-  async gather(name: string, shards: readonly number[]): Promise<void> {
+  async gather(name: string, shards: readonly number[]): Promise<number> {
+    let refused = 0;
     const target = this.nodes.find((node) => node.name === name);
     if (target === undefined) throw new PgquorumError('node_unreachable', `node ${name}`);
     await this.digest(shards);
     const even = !shards.some((shard) => this.#uneven.has(shard));
     for (const source of this.nodes.filter((node) => node !== target)) {
       const found: KeyTexts[] = [];
-      const merge = (): Promise<void> =>
+      const merge = (): Promise<number> =>
         mergeKeys({ limiters: undefined, ...this.#options, even }, { source, target }, found.splice(0));
       for (const shard of shards) {
         const buckets = this.#differing.get(shard);
         if (buckets === undefined || !source.holds(shard)) continue;
         for await (const keys of this.#differingKeys({ shard, buckets }, [target, source]))
-          if (found.push(...keys) >= this.#pageKeys) await merge();
+          if (found.push(...keys) >= this.#pageKeys) refused += await merge();
       }
-      if (found.length > 0) await merge();
+      if (found.length > 0) refused += await merge();
     }
+    return refused;
   }
 
   /**

@@ -132,12 +132,12 @@ async function mergeAll(
 
 type CopyOptions = Pick<RepairOptions, 'cluster' | 'collection' | 'limiters' | 'logger' | 'signal'>;
 
-/** Merges the states of these keys into the target. Rows that its table refuses are left to the change log. */
+/** Merges the states of these keys into the target. Returns the number of rows that its table refuses. */
 export async function mergeKeys(
   options: CopyOptions & Pick<RepairOptions, 'even'>,
   pair: { readonly source: VerifyNode; readonly target: VerifyNode },
   keys: readonly KeyTexts[],
-): Promise<void> {
+): Promise<number> {
   const views = await pair.target.views(keys);
   const refused = new Map<string, Repaired>();
   for (const [lost, group] of Map.groupBy(
@@ -150,6 +150,7 @@ export async function mergeKeys(
       { from: pair.source.name, to: pair.target.name, rows: refused.size },
       'a table refuses rows that another node has',
     );
+  return refused.size;
 }
 
 async function copy(

@@ -13,7 +13,8 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { summarySql } from './digest-sql.ts';
 
 export interface SmallOptions {
-  readonly me: ClusterNode;
+  /** The node whose share of the shards is compared. Null: all shards. */
+  readonly me: ClusterNode | null;
   readonly nodes: readonly ClusterNode[];
   readonly logger: Logger;
 }
@@ -47,7 +48,10 @@ export async function compareSmall(
   const opened = await Promise.allSettled(all.map(({ address }) => connect(address, connection)));
   const clients = opened.flatMap((outcome) => (outcome.status === 'fulfilled' ? [outcome.value] : []));
   const nodes = all.filter((_, at) => opened[at]!.status === 'fulfilled');
-  const share = { place: nodes.findIndex(({ name }) => name === me.name), of: nodes.length };
+  const share =
+    me === null
+      ? { place: 0, of: 1 }
+      : { place: nodes.findIndex(({ name }) => name === me.name), of: nodes.length };
   const equal = new Map<string, number>();
   const close = () => Promise.all(clients.map((client) => closeClient(client)));
   const abort = (): void => void close();

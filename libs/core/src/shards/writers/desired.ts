@@ -8,13 +8,17 @@
  *
  * Transaction leases (collections/writers.ts) follow the same rules. For them, the replica on the oldest node ranks
  * first.
+ *
+ * Collections that every node holds have no leases of their own. They follow the writer (cluster-writer.pg.ts).
  */
 import {
   groupText,
   neededGroupsSetting,
   sharedTransactions,
   transactionGroup,
+  writerSetting,
 } from '../../collections/writers.ts';
+import { writerSettingOf } from './terms.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import {
   presentNodes,
@@ -38,7 +42,7 @@ export interface LeaseGroup {
   readonly name: string;
   readonly epoch: number;
   readonly shards: number;
-  /** Null for the single lease that all collections without a replication factor share. */
+  /** Null for the transactions of all collections without a replication factor. */
   readonly collection: LeasedCollection | null;
   /** The names of the collections that the leases protect. */
   readonly collections: readonly string[];
@@ -67,10 +71,26 @@ export function possibleGroups({ collections }: Topology): LeaseGroup[] {
 /** The groups whose leases the nodes should hold. */
 export function leaseGroups(topology: Topology): LeaseGroup[] {
   const needed = (topology.settings.get(neededGroupsSetting)?.value ?? []) as readonly string[];
+  const hasWriter = topology.settings.has(writerSetting);
   return possibleGroups(topology).filter(
-    (group) => group.kind === 'writes' || needed.includes(groupText(group)),
+    (group) =>
+      group.kind === 'writes' || needed.includes(groupText(group)) || (hasWriter && followsWriter(group)),
   );
 }
+
+export const followsWriter = ({ collection }: Pick<LeaseGroup, 'collection'>): boolean =>
+  collection?.live.definition.replicationFactor === undefined;
+
+export const followerGroups = (topology: Topology): LeaseGroup[] =>
+  possibleGroups(topology).filter(followsWriter);
+
+export const shardsOf = ({ shards }: LeaseGroup): number[] => [...Array(shards).keys()];
+
+/** Changes with each change of the group's collection. */
+export const revisionText = (group: LeaseGroup): string =>
+  `${groupText(group)} ${group.collection?.revision ?? 0}`;
+
+export const isHandedOver = ({ epoch, generation }: Lease): boolean => generation!.epoch !== epoch;
 
 /** The writers that an operator has chosen for a collection. Stored as a setting in the topology. */
 export interface DesiredWriters {
@@ -111,6 +131,14 @@ const fitNodes = (topology: Topology): string[] =>
     .flatMap(({ name, role, joining, change }) =>
       role !== 'witness' && joining === null && change === null ? name : [],
     );
+
+/** The nodes that may be the writer, the best one first. A free lease is for the requested node, or the last writer. */
+export function writerCandidates(topology: Topology, lease: Lease | undefined): string[] {
+  const { order, move, last } = writerSettingOf(topology);
+  const fit = fitNodes(topology);
+  const first = lease === undefined ? [move, last].flatMap((named) => named?.node ?? []) : [];
+  return [...new Set([...first, ...order, ...fit])].filter((name) => fit.includes(name));
+}
 
 /** Returns a function that gives the nodes that may hold a lease of the group, the best one first. */
 export function holderOrder(

@@ -29,10 +29,29 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { CollectionPass, logsOf } from '../../replication/index.pg.ts';
 import { emptyReport } from '../../replication/index.ts';
-import type { Lease, Topology } from '../../cluster/topology/index.ts';
+import type { Lease, ShardPlacement, Topology } from '../../cluster/topology/index.ts';
 import type { WriterLease } from '../../cluster/leases/index.ts';
 import { redoLacking, whileClosed } from '../../cluster/transactions/index.pg.ts';
 import { replicasOf, type LeaseGroup } from './desired.ts';
+
+export interface WriterOptions {
+  readonly cluster: string;
+  readonly node: ClusterNode;
+  readonly nodes: readonly ClusterNode[];
+  readonly placement: ShardPlacement;
+  /** Whether another node can write, and has applied the last changes of the collections. */
+  readonly canServe: (node: string, collections: readonly string[]) => boolean;
+  /** If the process or its node is frozen for this long, other nodes take over. */
+  readonly ttlMs: number;
+  /** While the loop runs, it has an entry here for its node, which says whether the node is the open writer. */
+  readonly writers: Map<string, { readonly isOpen: boolean }>;
+  readonly logger: Logger;
+}
+
+export interface OpenedShard extends Pick<HeldShard, 'shard' | 'lease'> {
+  /** Whether the node is known to have all acknowledged writes. If not, it merges them first. */
+  readonly hasWrites: boolean;
+}
 
 export interface HeldShard {
   readonly shard: number;
@@ -59,36 +78,38 @@ export interface WriterContext {
 /** How long to wait for running writes when shards are closed. It must be short, because new writes wait meanwhile. */
 const drainWithinMs = 700;
 /** How long the target may take to catch up. The time is short while the shards are closed, because writes wait. */
-const catchUpMs = { open: 10_000, closed: 2000 };
+export const catchUpMs = { open: 10_000, closed: 2000 };
 
-const onNode = <T>(
-  { signal }: WriterContext,
+type OpenContext = Omit<WriterContext, 'yields'>;
+
+export const onNode = <T>(
+  { signal }: Pick<WriterContext, 'signal'>,
   { address }: ClusterNode,
   work: (client: pg.Client) => Promise<T>,
 ): Promise<T> => withConnection(address, { ...peerConnection, application: 'pgquorum writer', signal }, work);
 
 /** Opens shards whose leases this node holds. `sources` are the other nodes that can be reached. */
 export async function openShards(
-  context: WriterContext,
-  held: readonly HeldShard[],
-  sources: readonly ClusterNode[],
+  context: OpenContext,
+  held: readonly OpenedShard[],
+  { sources, client: own }: { readonly sources: readonly ClusterNode[]; readonly client?: pg.Client },
 ): Promise<void> {
   const { node, group } = context;
-  const taken = held.flatMap(({ shard, lease }) => (lease.generation!.epoch === lease.epoch ? shard : []));
+  const taken = held.flatMap(({ shard, hasWrites }) => (hasWrites ? [] : shard));
+  const onOwn = (work: (client: pg.Client) => Promise<void>) =>
+    own === undefined ? onNode(context, node, work) : work(own);
   // Redoes this node's missing parts of committed transactions. The redo comes before the merge, so that a part that
   // finishes meanwhile is found on the other replicas. The redo is also needed after a hand-over, because the earlier
   // holder may have failed, or this node may have been away since.
   const shards = group.collection === null ? null : held.map(({ shard }) => shard);
-  await onNode(context, node, (client) =>
-    redoLacking(client, { ...context, collections: group.collections, shards }),
-  );
+  await onOwn((client) => redoLacking(client, { ...context, collections: group.collections, shards }));
   if (taken.length > 0 && group.kind === 'writes') await gatherHalf(context, taken, sources);
-  await onNode(context, node, (client) => putOpen(client, group, held));
+  await onOwn((client) => putOpen(client, context, held));
 }
 
 /** Merges the rows of at least half of the replicas, or throws. Any half overlaps with every majority. */
 async function gatherHalf(
-  context: WriterContext,
+  context: OpenContext,
   shards: readonly number[],
   sources: readonly ClusterNode[],
 ): Promise<void> {
@@ -108,7 +129,7 @@ async function gatherHalf(
 
 /** Merges the rows of the sources into the target. Returns a function that names the compared nodes of a shard. */
 async function gather(
-  { cluster, group, logger, signal }: WriterContext,
+  { cluster, group, logger, signal }: OpenContext,
   {
     target,
     sources,
@@ -127,9 +148,10 @@ async function gather(
 
 async function putOpen(
   client: pg.Client,
-  { kind, name, epoch, shards, collection }: LeaseGroup,
-  held: readonly HeldShard[],
+  { group, signal }: OpenContext,
+  held: readonly OpenedShard[],
 ): Promise<void> {
+  const { kind, name, epoch, shards, collection } = group;
   if (kind === 'transactions')
     await client.query(
       `insert into pgquorum.transaction_gate (collection, shard, dropped_with)
@@ -143,6 +165,7 @@ async function putOpen(
     generation: lease.generation!.epoch,
     version_epoch: String(versionEpoch(epoch, lease.generation!.number)),
   }));
+  signal.throwIfAborted();
   await client.query(
     `insert into pgquorum.shard_writer (collection, shard, resource, epoch, generation, version_epoch)
      select $1, g.shard, g.resource, g.epoch, g.generation, g.version_epoch from jsonb_to_recordset($2)
@@ -151,7 +174,6 @@ async function putOpen(
        generation = excluded.generation, version_epoch = excluded.version_epoch, started = excluded.started`,
     [name, JSON.stringify(rows)],
   );
-  if (collection === null) await client.query(`select setval('pgquorum.writer_open', $1)`, [rows[0]!.epoch]);
 }
 
 /**
@@ -182,27 +204,27 @@ export async function handOver(
         drainMs: withTravel(catchUpMs.closed),
         signal,
         fence: lastingFence(() => whileClosed(gates, () => closeShards(own, group.name, shards))),
-        commit: () => transfer(held, target),
+        commit: async () => void (await awaitAll(held.map((shard) => transferLease(shard.own, target.name)))),
       });
     }),
   );
 }
 
-async function transfer(held: readonly HeldShard[], target: ClusterNode): Promise<void> {
-  await awaitAll(
-    held.map(({ own }) =>
-      own.transfer(target.name).catch((cause: unknown) => {
-        // Raft may still decide the transfer, despite the error. So the lease is released: this node must not write the
-        // shard under it again.
-        if (!hasCode(cause, 'lease_holder_unknown')) void own.release();
-        throw cause;
-      }),
-    ),
-  );
+export async function transferLease(own: WriterLease, to: string, how?: { isOrderly: false }): Promise<void> {
+  await own.transfer(to, how).catch((cause: unknown) => {
+    // Raft may still decide the transfer, despite the error. So the lease is released: this node must not write under
+    // it again.
+    if (!hasCode(cause, 'lease_holder_unknown')) void own.release();
+    throw cause;
+  });
 }
 
 /** Closes the shards to writes. Waits for the transactions that are writing to the collection. */
-async function closeShards(client: pg.Client, collection: string, shards: readonly number[]): Promise<void> {
+export async function closeShards(
+  client: pg.Client,
+  collection: string,
+  shards: readonly number[],
+): Promise<void> {
   await transaction(client, async () => {
     const { rows } = await client.query<{ alone: boolean }>(
       `select pgquorum.take_lock(${locks.writers('$1')}, ${drainWithinMs}) as alone`,
@@ -216,24 +238,25 @@ async function closeShards(client: pg.Client, collection: string, shards: readon
   });
 }
 
-/** The transactions that hold the writers' advisory lock, and have read pgquorum.shard_writer to check their write. */
-const writingSql = `select l.pid from pg_locks l
+/** The transactions that hold this advisory lock, and have read the relation to check their write. */
+export const writingSql = (lock: string, relation: string): string => `select l.pid from pg_locks l
   where l.locktype = 'advisory' and l.objsubid = 1 and l.granted
-    and ((l.classid::bigint << 32) | l.objid::bigint) = ${locks.writers('$1')}
+    and ((l.classid::bigint << 32) | l.objid::bigint) = ${lock}
     and l.virtualtransaction in (
-      select r.virtualtransaction from pg_locks r where r.relation = 'pgquorum.shard_writer'::regclass)`;
+      select r.virtualtransaction from pg_locks r where r.relation = '${relation}'::regclass)`;
+
+export function refuseWriting([first]: readonly { pid: number | null }[], where: string): void {
+  if (first === undefined) return;
+  const state = first.pid === null ? 'prepared' : `still open, in process ${first.pid}`;
+  throw new PgquorumError('table_busy', `a transaction that has written ${where} is ${state}`);
+}
 
 /**
  * The fallback if the writers' advisory lock cannot be taken: any role can hold that lock without writing. This locks
  * pgquorum.shard_writer instead. It is only a fallback because it also makes the writers of other collections wait.
  */
 async function lockWriterTable(client: pg.Client, collection: string): Promise<void> {
-  const { rows } = await client.query<{ pid: number | null }>(writingSql, [collection]);
-  if (rows.length > 0)
-    throw new PgquorumError(
-      'table_busy',
-      `a transaction that has written to ${collection} is ` +
-        (rows[0]!.pid === null ? 'prepared' : `still open, in process ${rows[0]!.pid}`),
-    );
+  const sql = writingSql(locks.writers('$1'), 'pgquorum.shard_writer');
+  refuseWriting((await client.query<{ pid: number | null }>(sql, [collection])).rows, `to ${collection}`);
   await client.query(`set local lock_timeout = ${drainWithinMs}; lock table pgquorum.shard_writer`);
 }

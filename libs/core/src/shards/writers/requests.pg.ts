@@ -1,11 +1,12 @@
-/** The requests with which operators list the writers of a leased collection, and give shards another writer. */
+/** The requests with which operators show and move the writer, and the writers of shards. */
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import {
   groupText,
   neededGroupsSetting,
-  shardLease,
+  leaseOfShard,
   shardLeasesOf,
-  sharedTransactions,
+  writerLease,
+  writerSetting,
 } from '../../collections/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
@@ -17,14 +18,16 @@ import { TopologyStore } from '../../cluster/control/index.pg.ts';
 import { collectionNamed, nodeNamed, type Topology } from '../../cluster/topology/index.ts';
 import type { LeaseReader } from '../../cluster/leases/index.ts';
 import {
+  followsWriter,
   isLeased,
-  leaseGroups,
+  possibleGroups,
   replicasOf,
   desiredWritersName,
   desiredWritersOf,
   desiredWriterOf,
   type LeasedCollection,
 } from './desired.ts';
+import { writerSettingOf, type WriterSetting } from './terms.ts';
 
 export interface WriterView {
   readonly shard: number;
@@ -62,17 +65,107 @@ export interface WritersView {
 export async function requestLeases(nodes: readonly Place[], group: string): Promise<void> {
   await using store = new TopologyStore(nodes);
   const valueFor = (before: Topology): string[] => {
-    const needed = leaseGroups(before).filter(({ kind }) => kind === 'transactions');
-    return [...new Set([...needed.map(groupText), group])];
+    const needed = (before.settings.get(neededGroupsSetting)?.value ?? []) as readonly string[];
+    const possible = possibleGroups(before).filter(({ kind }) => kind === 'transactions');
+    return [...new Set([...possible.map(groupText).filter((text) => needed.includes(text)), group])];
   };
   await store.set(neededGroupsSetting, valueFor, 'pgquorum');
 }
 
 /** A cluster has a writer from the first time that somebody needs one. This does not wait until it has. */
-export const requestWriter = (nodes: readonly Place[]): Promise<void> =>
-  requestLeases(nodes, groupText(sharedTransactions));
+export async function requestWriter(nodes: readonly Place[]): Promise<void> {
+  await using store = new TopologyStore(nodes);
+  if (!(await store.read()).settings.has(writerSetting))
+    await store.set(writerSetting, writerSettingOf, 'pgquorum');
+}
 
 const pollEveryMs = 30;
+const connection = { ...peerConnection, answerWithinMs: 2000 };
+
+export interface ClusterWriterView {
+  /** Null while nobody holds the writer lease. */
+  readonly node: string | null;
+  readonly epoch: string | null;
+  readonly since: string | null;
+  readonly open: boolean;
+  /** Why the node has not opened, or why its hand-over has failed. */
+  readonly waitsFor: string | null;
+  /** The node to which an operator is moving the writer. */
+  readonly movesTo: string | null;
+  readonly order: readonly string[];
+}
+
+type ClusterRequest = Pick<WriterRequest, 'nodes' | 'reader'>;
+
+export async function readWriter({ nodes, reader }: ClusterRequest): Promise<ClusterWriterView> {
+  await using store = new TopologyStore(nodes);
+  await using sessions = new Sessions(nodes, connection);
+  return await viewOf(writerSettingOf(await store.read()), reader, sessions);
+}
+
+/** Sets the order of preference for the next failure. The writer does not move. */
+export async function orderWriters(
+  request: ClusterRequest & { readonly order: readonly string[]; readonly by: string },
+): Promise<ClusterWriterView> {
+  const order = [...new Set(request.order)];
+  await using store = new TopologyStore(request.nodes);
+  const valueFor = (before: Topology): WriterSetting => {
+    for (const name of order) checkWriter(before, name, 'order');
+    return { ...writerSettingOf(before), order };
+  };
+  await store.set(writerSetting, valueFor, request.by);
+  return await readWriter(request);
+}
+
+/** Resolves when the node `to` is the open writer. After `waitMs`, it withdraws the request, and throws `timeout`. */
+export async function moveWriter(
+  request: Omit<WriterRequest, 'collection'> & { readonly to: string; readonly by: string },
+): Promise<ClusterWriterView> {
+  const { nodes, reader, to, by, waitMs, signal } = request;
+  await using store = new TopologyStore(nodes);
+  await using sessions = new Sessions(nodes, connection);
+  const topology = await store.read();
+  checkWriter(topology, to, 'to');
+  let setting = writerSettingOf(topology);
+  const setMove = async (moveFor: (before: WriterSetting) => WriterSetting['move']): Promise<void> => {
+    const valueFor = (before: Topology) => ({
+      ...writerSettingOf(before),
+      move: moveFor(writerSettingOf(before)),
+    });
+    setting = (await store.set(writerSetting, valueFor, by)).value;
+  };
+  let view!: ClusterWriterView;
+  const isMoved = async (): Promise<boolean> => {
+    view = await viewOf(setting, reader, sessions);
+    const wanted = view.node === to ? null : to;
+    if (view.movesTo === wanted) return view.node === to && view.open;
+    await setMove(() => (wanted === null ? null : { node: to, epoch: Number(view.epoch) }));
+    return false;
+  };
+  if (await until(isMoved, { everyMs: pollEveryMs, withinMs: waitMs, stop: signal })) return view;
+  await setMove(({ move }) => (move?.node === to ? null : move));
+  const why = view.waitsFor ?? 'check that the node and its replicator are up';
+  throw new PgquorumError('timeout', `${to} has not opened as the writer in time: ${why}`);
+}
+
+const isOpenSql = `select pg_sequence_last_value('pgquorum.writer_open') is not distinct from $1 as open,
+  (select w.problem from pgquorum.writer_note w where w.epoch = $1) as problem`;
+
+async function viewOf(
+  { order, move }: WriterSetting,
+  reader: LeaseReader,
+  sessions: Sessions<Place>,
+): Promise<ClusterWriterView> {
+  const lease = await reader.get(writerLease);
+  const movesTo = move?.epoch === (lease?.epoch ?? 0) ? move.node : null;
+  if (lease === null)
+    return { node: null, epoch: null, since: null, open: false, waitsFor: null, movesTo, order };
+  const { holder: node, epoch, since } = lease;
+  const [found] = await rowsOn<{ open: boolean; problem: string | null }>(sessions, node, isOpenSql, [epoch]);
+  const { open, problem } = found ?? { open: false, problem: `${node} does not answer` };
+  const waitsFor = open && movesTo === null ? null : problem;
+  return { node, epoch: String(epoch), since, open, waitsFor, movesTo, order };
+}
 
 /** Waits until every shard is open on some node. */
 export async function readWriters(request: WriterRequest): Promise<WritersView> {
@@ -124,18 +217,26 @@ function leasedIn(topology: Topology, name: string): LeasedCollection {
 
 function checkTransfer(topology: Topology, { collection: name, shards = [], to }: WriterTransfer): void {
   const collection = leasedIn(topology, name);
+  if (followsWriter({ collection }))
+    throw invalid(
+      `every node holds collection ${name}, so it follows the writer of the cluster: use pgquorum writer move`,
+    );
   const count = collection.live.definition.shards;
   if (shards.some((shard) => !Number.isInteger(shard) || shard < 0 || shard >= count))
     throw invalid(`shards: collection ${name} has the shards 0 to ${count - 1}`);
   if (to === null) return;
-  const node = nodeNamed(topology, to);
-  if (node === undefined) throw new PgquorumError('node_not_found', `node ${to}`);
-  if (node.role === 'witness') throw invalid(`to: ${to} is a witness, and holds no rows`);
-  if (node.joining !== null || node.change !== null)
-    throw new PgquorumError('membership_busy', `node ${to} is joining or being removed`);
+  checkWriter(topology, to, 'to');
   const foreign = shards.find((shard) => !replicasOf(topology, collection, shard).includes(to));
   if (foreign !== undefined)
     throw invalid(`to: ${to} does not hold shard ${foreign} of ${name}; move the shard first`);
+}
+
+function checkWriter(topology: Topology, to: string, field: string): void {
+  const node = nodeNamed(topology, to);
+  if (node === undefined) throw new PgquorumError('node_not_found', `node ${to}`);
+  if (node.role === 'witness') throw invalid(`${field}: ${to} is a witness, and holds no rows`);
+  if (node.joining !== null || node.change !== null)
+    throw new PgquorumError('membership_busy', `node ${to} is joining or being removed`);
 }
 
 async function watch(
@@ -147,17 +248,18 @@ async function watch(
   const collection = leasedIn(topology, request.collection);
   const desiredWriters = desiredWritersOf(topology, collection);
   const limit = collection.live.definition.shards;
-  await using sessions = new Sessions(nodes, { ...peerConnection, answerWithinMs: 2000 });
+  await using sessions = new Sessions(nodes, connection);
+  const prefix = followsWriter({ collection }) ? writerLease : shardLeasesOf(collection);
   let writers: WriterView[] = [];
   const poll = async (): Promise<boolean> => {
-    const leases = await reader.list({ prefix: shardLeasesOf(collection), after: '', limit });
+    const leases = await reader.list({ prefix, after: '', limit });
     const holders = [...new Set(leases.map(({ holder }) => holder))];
     const open = new Set(
       (await Promise.all(holders.map((name) => openOn(sessions, name, collection.name)))).flat(),
     );
     const byResource = new Map(leases.map((lease) => [lease.resource, lease]));
     writers = Array.from({ length: limit }, (_, shard) => {
-      const lease = byResource.get(shardLease(collection, shard));
+      const lease = byResource.get(leaseOfShard({ ...collection, ...collection.live }, shard));
       const desired = desiredWriterOf(desiredWriters, shard);
       if (lease === undefined) return { shard, writer: null, epoch: null, since: null, open: false, desired };
       const { holder, epoch, since } = lease;
@@ -182,15 +284,19 @@ async function watch(
 
 /** Returns the shards that are open for writes on the node, each as the text `<shard> <lease epoch>`. */
 async function openOn(sessions: Sessions<Place>, node: string, collection: string): Promise<string[]> {
+  const sql = `select o.shard || ' ' || o.epoch as open from pgquorum.open_shard o where o.collection = $1`;
+  return (await rowsOn<{ open: string }>(sessions, node, sql, [collection])).map(({ open }) => open);
+}
+
+/** Returns no rows if the node cannot be reached. */
+async function rowsOn<R extends object>(
+  sessions: Sessions<Place>,
+  node: string,
+  sql: string,
+  values: unknown[],
+) {
   try {
-    const { rows } = await (
-      await sessions.on(node)
-    ).query<{ open: string }>(
-      `select o.shard || ' ' || o.epoch as open from pgquorum.shard_writer o
-       where o.collection = $1 and o.started = pg_postmaster_start_time()`,
-      [collection],
-    );
-    return rows.map(({ open }) => open);
+    return (await (await sessions.on(node)).query<R>(sql, values)).rows;
   } catch (cause) {
     if (!isUnreachable(cause)) throw cause;
     await sessions.close(node);

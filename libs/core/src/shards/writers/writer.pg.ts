@@ -1,6 +1,7 @@
 /**
  * The loop `writer` of a replicator. It holds the leases of the shards that its node writes, or whose transactions it
- * runs (desired.ts says which). It opens and hands over these shards (handover.pg.ts).
+ * runs (desired.ts says which). It opens and hands over these shards (handover.pg.ts). It also runs the node's part in
+ * the writer lease (cluster-writer.pg.ts).
  *
  * The leases last as long as the connection to the node. If the connection fails, or the node cannot write, the loop
  * ends with an error, and other nodes take over at once.
@@ -15,16 +16,11 @@ import {
   shardLeasesOf,
   sharedTransactions,
   transactionsPrefix,
+  writerLease,
+  writerSetting,
 } from '../../collections/writers.ts';
-import {
-  livenessOf,
-  nodeNamed,
-  noTopology,
-  settingSql,
-  type Lease,
-  type ShardPlacement,
-} from '../../cluster/topology/index.ts';
-import type { Logger } from '../../platform/observability/logger.ts';
+import { livenessOf, nodeNamed, noTopology, settingSql, type Lease } from '../../cluster/topology/index.ts';
+import { hasAcknowledgedSql } from '../../changelog/index.pg.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs, pause } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -34,8 +30,24 @@ import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { leaseJsonSql, readTopology } from '../../cluster/control/index.pg.ts';
 import { ownLeases } from '../../cluster/leases/index.pg.ts';
 import type { LeaseStore, WriterLease } from '../../cluster/leases/index.ts';
-import { handOver, openShards, type WriterContext, type HeldShard } from './handover.pg.ts';
-import { holderOrder, leaseGroups, successorOf, wantOf, type LeaseGroup } from './desired.ts';
+import { closeWriterSql, ClusterWriter } from './cluster-writer.pg.ts';
+import { closePortSql } from './move.pg.ts';
+import {
+  handOver,
+  openShards,
+  type WriterOptions,
+  type WriterContext,
+  type HeldShard,
+} from './handover.pg.ts';
+import {
+  followsWriter,
+  holderOrder,
+  isHandedOver,
+  leaseGroups,
+  successorOf,
+  wantOf,
+  type LeaseGroup,
+} from './desired.ts';
 import {
   cannotWrite,
   requireWritable,
@@ -43,18 +55,6 @@ import {
   type Unwritable,
 } from '../../postgres/unwritable.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-
-export interface WriterOptions {
-  readonly cluster: string;
-  readonly node: ClusterNode;
-  readonly nodes: readonly ClusterNode[];
-  readonly placement: ShardPlacement;
-  /** Whether another node can write, and has applied the last changes of the collections. */
-  readonly canServe: (node: string, collections: readonly string[]) => boolean;
-  /** If the process or its node is frozen for this long, other nodes take over. */
-  readonly ttlMs: number;
-  readonly logger: Logger;
-}
 
 /**
  * The pause between two polls. `idle`: while nothing changes. `busy`: while shards change their writers. `perShard`:
@@ -66,14 +66,14 @@ const retryPauseMs = { opening: 300, handing: 5000 };
 
 /**
  * SQL for the `leaseGroups` whose collections this node has reconciled. `text` is the `groupText` of the group.
- * `collection` is null for the transaction lease that several collections share.
+ * `collection` is null for the transactions that follow the writer.
  */
 const groupsSql = `select g.text, g.collection from (
     select case when c.definition ->> 'writes' = 'leased' then '' else '${transactionsPrefix}' end
       || c.name || ' ' || o.epoch, c.name, c.definition ->> 'writes' = 'leased'
     from pgquorum.collection c join pgquorum.reconciled o on o.collection = c.name
-    union all select '${groupText(sharedTransactions)}', null, false
-  ) g(text, collection, is_leased) where g.is_leased or ${settingSql(neededGroupsSetting)} ? g.text`;
+    union all select '${groupText(sharedTransactions)}', null, ${settingSql(writerSetting)} is not null
+  ) g(text, collection, is_needed) where g.is_needed or ${settingSql(neededGroupsSetting)} ? g.text`;
 
 /** Runs until the signal aborts or an error occurs. */
 export async function runWriter(options: WriterOptions, schedule: Schedule): Promise<void> {
@@ -85,6 +85,7 @@ export async function runWriter(options: WriterOptions, schedule: Schedule): Pro
     await withConnection(address, connection, async (client) => {
       await requireWritable(client, options.node.name);
       await NodeLock.hold(address, 'writer', schedule, async (lock) => {
+        await client.query(closeWriterSql);
         await using writer = new NodeWriter(options, client);
         while (!schedule.signal.aborted) {
           // Checks the lock without a statement. On a frozen server, a statement would wait longer than the TTL.
@@ -103,7 +104,10 @@ export async function runWriter(options: WriterOptions, schedule: Schedule): Pro
  */
 const pollSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", ${unwritableSql} as unwritable,
     case when t.lease_index <> $1 then array(select ${leaseJsonSql} from pgquorum.lease l
-      where l.resource > '${shardLeasePrefix}' and l.resource < '${shardLeasePrefix}~') end as leases,
+      where l.resource > '${shardLeasePrefix}' and l.resource < '${shardLeasePrefix}~'
+        or l.resource = '${writerLease}') end as leases,
+    (select ${hasAcknowledgedSql} and t.current_since = pg_postmaster_start_time() from pgquorum.node n) as "isWhole",
+    case when not pg_is_in_recovery() then (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::float8 end as position,
     (select json_object_agg(g.text, case when t.current_since = pg_postmaster_start_time() then array(
         select r.shard from pgquorum.shard_role r where r.collection = g.collection and r.role = 'replica'
         union all select 0 where g.collection is null) else '{}' end)
@@ -113,6 +117,8 @@ const pollSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", 
 interface PollRow {
   readonly index: number;
   readonly leaseIndex: number;
+  readonly isWhole: boolean | null;
+  readonly position: number;
   readonly unwritable: Unwritable | null;
   readonly leases: readonly Lease[] | null;
   /** The `groupText` of each lease group -> the shards whose leases the node could hold. */
@@ -138,6 +144,7 @@ class NodeWriter implements AsyncDisposable {
   readonly #options: WriterOptions;
   readonly #client: pg.Client;
   readonly #store: LeaseStore;
+  #writer: ClusterWriter | undefined;
   /** This map and the next two are keyed by the name (`resource`) of the lease. */
   readonly #claims = new Map<string, Claim>();
   #leases = new Map<string, Lease>();
@@ -171,13 +178,26 @@ class NodeWriter implements AsyncDisposable {
       text: pollSql,
       values: [this.#leaseIndex],
     });
-    const { index, leaseIndex, leases, held, unwritable } = rows[0]!;
+    const { index, leaseIndex, leases, held, unwritable, isWhole, position } = rows[0]!;
     if (unwritable !== null) return this.#resign(unwritable);
     if (index > this.#topology.index) this.#topology = await readTopology(this.#client);
     if (leases !== null) this.#leases = new Map(leases.map((lease) => [lease.resource, lease]));
     this.#leaseIndex = leaseIndex;
     await this.#forgetEnded();
-    const groups = leaseGroups(this.#topology);
+    const all = leaseGroups(this.#topology);
+    if (this.#writer === undefined && all.some(followsWriter)) {
+      const parts = { client: this.#client, store: this.#store, wake: () => this.#hurry() };
+      this.#writer = new ClusterWriter(this.#options, parts);
+      this.#options.writers.set(this.#options.node.name, this.#writer);
+    }
+    await this.#writer?.poll({
+      topology: this.#topology,
+      lease: this.#leases.get(writerLease),
+      isAble: isWhole === true,
+      position,
+      has: (group) => held?.[groupText(group)]?.length === group.shards,
+    });
+    const groups = all.filter((group) => !followsWriter(group));
     const prefixes = groups.map(shardLeasesOf);
     for (const [resource, { giveUp }] of this.#claims)
       if (!prefixes.some((prefix) => resource.startsWith(prefix))) giveUp.abort();
@@ -193,7 +213,7 @@ class NodeWriter implements AsyncDisposable {
   }
 
   async pause(signal: AbortSignal): Promise<void> {
-    const ms = monotonicMs() < this.#busyUntilMs ? pollMs.busy : pollMs.idle;
+    const ms = monotonicMs() < this.#busyUntilMs || this.#writer?.isBusy === true ? pollMs.busy : pollMs.idle;
     await Promise.all([
       pause(ms, AbortSignal.any([signal, this.#wake.signal])),
       pause(this.#shards * pollMs.perShard, signal),
@@ -202,7 +222,15 @@ class NodeWriter implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     for (const { stop } of this.#tasks.values()) stop.abort();
-    await this.#store.close();
+    const { node, writers, logger } = this.#options;
+    writers.delete(node.name);
+    await awaitAll([
+      this.#writer?.stop(),
+      this.#store.close(),
+      commitStatement(this.#client, { access: 'read write' }, closeWriterSql).catch((err: unknown) =>
+        logger.debug({ err }, 'the writer is closed when its node answers again'),
+      ),
+    ]);
     await Promise.all([...this.#tasks.values()].map(({ done }) => done));
   }
 
@@ -214,8 +242,13 @@ class NodeWriter implements AsyncDisposable {
   async #resign(why: Unwritable): Promise<never> {
     for (const { stop } of this.#tasks.values()) stop.abort();
     await awaitAll([
+      this.#writer?.stop(),
       this.#store.close(),
-      commitStatement(this.#client, { access: 'read write' }, 'delete from pgquorum.shard_writer'),
+      commitStatement(
+        this.#client,
+        { access: 'read write' },
+        `${closePortSql}; delete from pgquorum.shard_writer`,
+      ),
     ]);
     throw cannotWrite(this.#options.node.name, why);
   }
@@ -233,7 +266,9 @@ class NodeWriter implements AsyncDisposable {
     if (!this.#hasEnded) return;
     this.#hasEnded = false;
     const kept = [...this.#claims].flatMap(([resource, { own }]) => (own === undefined ? [] : resource));
-    await this.#client.query('delete from pgquorum.shard_writer o where o.resource <> all ($1)', [kept]);
+    await this.#client.query('delete from pgquorum.shard_writer o where o.resource <> all ($1)', [
+      [...kept, writerLease],
+    ]);
   }
 
   #claimShards(group: LeaseGroup, able: ReadonlySet<number>, before: ReadonlyMap<string, number>): void {
@@ -304,7 +339,8 @@ class NodeWriter implements AsyncDisposable {
     const closed = held.filter(({ shard, claim }) => claim.isOpen !== true && able.has(shard));
     if (closed.length > 0)
       return this.#start(group, { kind: 'opening', peers }, async (context) => {
-        await openShards(context, closed, peers);
+        const shards = closed.map(({ shard, lease }) => ({ shard, lease, hasWrites: isHandedOver(lease) }));
+        await openShards(context, shards, { sources: peers });
         for (const { claim } of closed) claim.isOpen = true;
         context.logger.info(
           { shards: closed.map(({ shard }) => shard) },

@@ -1,0 +1,157 @@
+/**
+ * What the cluster remembers about its writers, and what a new writer concludes from the positions of the nodes. Pure.
+ *
+ * A node records a term before it opens as the writer. The next writer ends that term at the furthest position that was
+ * reported to it. Invariant: every commit that the SQL port has acknowledged lies in a term. So only the terms can keep
+ * a new writer closed, and a dead letter outside them cannot.
+ */
+import { writerSetting } from '../../collections/writers.ts';
+import type { Topology } from '../../cluster/topology/index.ts';
+
+/** The part of its log that a node may have written as the writer. If it was the writer twice, one term spans both. */
+export interface Term {
+  /** The node number to which the positions belong. */
+  readonly number: number;
+  readonly from: number;
+  /** Where the term has last ended. */
+  readonly to: number;
+  /** The epoch of the writer lease when the node began the term. Null once the term has ended. */
+  readonly epoch: number | null;
+}
+
+interface NodeAtEpoch {
+  readonly node: string;
+  readonly epoch: number;
+}
+
+/** A setting in the topology. A cluster that has this setting has a writer. */
+export interface WriterSetting {
+  /** The nodes that operators prefer after a failure, the best one first. */
+  readonly order: readonly string[];
+  /** A request to move the writer. It holds only for the lease with this epoch, so the writer never moves back. */
+  readonly move: NodeAtEpoch | null;
+  /** The last writer that has opened. */
+  readonly last: NodeAtEpoch | null;
+  /** By the name of the node. */
+  readonly terms: Readonly<Record<string, Term>>;
+}
+
+export const writerSettingOf = ({ settings }: Topology): WriterSetting =>
+  (settings.get(writerSetting)?.value as WriterSetting | undefined) ?? {
+    order: [],
+    move: null,
+    last: null,
+    terms: {},
+  };
+
+/** A position that no node reaches. It stands for a position that is not known. */
+export const endless = Number.MAX_SAFE_INTEGER;
+
+/** Positions by the name of their origin. */
+export type Positions = Readonly<Record<string, number>>;
+
+/** What a node has of the log of one origin. */
+export interface OriginReport {
+  /** The node has read the log up to here. Null during a resync, and if the origin has another number now. */
+  readonly position: number | null;
+  /** Some changes before the position must still be copied. */
+  readonly hasMissed: boolean;
+  /** The first change in the origin's term that is parked, or a dead letter. */
+  readonly setAside: { readonly position: number; readonly text: string } | null;
+}
+
+export interface PositionReport {
+  readonly name: string;
+  /** The Raft index of the node's leases, or 0 if it has not caught up since its server started. */
+  readonly leaseIndex: number;
+  /** Whether the node still has all that it has confirmed. */
+  readonly isWhole: boolean;
+  /** The node was restored, and has not yet sent its peers the writes that it gets back. */
+  readonly wentBack: boolean;
+  readonly schemaNumber: number;
+  /** By name. It includes the node itself, with the end of its own log. */
+  readonly origins: Readonly<Record<string, OriginReport>>;
+}
+
+export interface Origin {
+  readonly name: string;
+  readonly number: number;
+}
+
+export interface Survey {
+  readonly terms: WriterSetting['terms'];
+  /** The nodes that count for commits, with their present numbers. */
+  readonly nodes: readonly Origin[];
+  readonly reports: readonly PositionReport[];
+}
+
+/** How far a node must have applied the logs, to have every commit of a writer that these reporters have confirmed. */
+export function neededFor(
+  reporters: readonly PositionReport[],
+  { terms, nodes, reports }: Survey,
+): Positions {
+  const neededOf = (name: string, { number, to, epoch }: Term): number | null => {
+    const origin = nodes.find((node) => node.name === name);
+    const itself = reports.find((report) => report.name === name);
+    // No node keeps a position for a former number. A removal or a resync brings its writes to all nodes.
+    if (origin?.number !== number) {
+      if (epoch !== null || itself?.wentBack === true) return endless;
+      if (origin === undefined) return null;
+    }
+    const logEnd = (itself?.isWhole === true ? itself.origins[name]?.position : null) ?? endless;
+    const furthest = Math.max(0, ...reporters.map(({ origins }) => origins[name]?.position ?? logEnd));
+    return epoch === null && origin.number === number ? Math.min(furthest, to) : furthest;
+  };
+  const needed = Object.entries(terms).map(([name, term]) => [name, neededOf(name, term)] as const);
+  return Object.fromEntries(needed.flatMap(([name, at]) => (at === null ? [] : [[name, at]])));
+}
+
+/** The end of the log of each node that has reported. */
+export const logEndsOf = (reports: readonly PositionReport[]): Positions =>
+  Object.fromEntries(
+    reports.flatMap(({ name, isWhole, origins }) => (isWhole ? [[name, origins[name]?.position ?? 0]] : [])),
+  );
+
+export interface Lack {
+  /** `behind`: the edge may still bring the changes. `missed`: only a copy can. */
+  readonly kind: 'behind' | 'missed' | 'set aside';
+  readonly origin: string;
+  readonly text: string;
+}
+
+/** Returns an empty list if the node has applied the logs up to these positions. */
+export function lacksOf({ name, origins }: PositionReport, needed: Positions): Lack[] {
+  return Object.entries(needed).flatMap(([origin, wanted]) => {
+    if (origin === name) return [];
+    const { position = null, hasMissed = false, setAside = null } = origins[origin] ?? {};
+    const lacks: Lack[] = [];
+    if (setAside !== null && setAside.position <= wanted)
+      lacks.push({ kind: 'set aside', origin, text: `${name} has ${setAside.text}` });
+    if (position === null || hasMissed || wanted === endless)
+      lacks.push({ kind: 'missed', origin, text: `${name} may have missed changes of ${origin}` });
+    else if (position < wanted)
+      lacks.push({ kind: 'behind', origin, text: `${name} has not yet applied all changes of ${origin}` });
+    return lacks;
+  });
+}
+
+/** Begins the term of a node whose log ends at `position`. */
+export function withTerm(
+  setting: WriterSetting,
+  { name, number, position, epoch }: Origin & { readonly position: number; readonly epoch: number },
+): WriterSetting {
+  const before = setting.terms[name];
+  const { from, to } = before?.number === number ? before : { from: position, to: position };
+  return { ...setting, terms: { ...setting.terms, [name]: { number, from, to, epoch } } };
+}
+
+/** Records that a writer has opened, and ends the earlier terms of the other nodes at these positions. */
+export function withOpened(setting: WriterSetting, last: NodeAtEpoch, ends: Positions): WriterSetting {
+  const terms = Object.entries(setting.terms).map(([name, term]): [string, Term] =>
+    name === last.node || term.epoch === null || term.epoch >= last.epoch
+      ? [name, term]
+      : [name, { ...term, epoch: null, to: Math.max(term.to, ends[name] ?? endless) }],
+  );
+  const move = setting.move !== null && setting.move.epoch >= last.epoch ? setting.move : null;
+  return { ...setting, move, last, terms: Object.fromEntries(terms) };
+}

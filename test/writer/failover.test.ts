@@ -1,0 +1,140 @@
+/** The writer fails. Anti-entropy is off, so only the writers can bring a commit to a node that has missed it. */
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { eventually, longWait } from '#testing/wait.ts';
+import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
+import { stopLog } from '../harness/faults/database.ts';
+import { copyFolder } from '../identity/copies.ts';
+import { isWhole } from '../leases/holders/cluster.ts';
+import { commit, has, isOpen, moveTo, opened, prefer, waitsFor } from './writer.ts';
+
+let cluster: Cluster;
+
+function withCluster(options: ClusterOptions): void {
+  beforeAll(async () => {
+    cluster = await startCluster({ servers: true, env: { PGQUORUM_VERIFY_ROWS_PER_S: '0' }, ...options });
+    await cluster.ready();
+  });
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
+}
+
+const cutLog = (from: number, to: number) => stopLog(cluster.servers[from]!, cluster.servers[to]!);
+const kill = (place: number) => cluster.servers[place]!.kill9();
+async function bringBack(...places: number[]): Promise<void> {
+  await Promise.all(places.map((place) => cluster.servers[place]!.start()));
+  await isWhole(cluster);
+  await cluster.ready();
+  await cluster.caughtUp();
+}
+const refuse = (place: number, id: string) =>
+  cluster.query(place, `alter table docs add constraint no_${id} check (id <> '${id}')`);
+
+describe('on three nodes', () => {
+  withCluster({ collections: { docs: {}, orders: { writes: 'leased', shards: 8 } } });
+
+  test('the furthest node takes over without a merge, the other one catches up, and the writer stays', async () => {
+    await prefer(cluster, 'n1', 'n2', 'n3');
+    await moveTo(cluster, 0);
+    await cutLog(0, 1);
+    await commit(cluster, 0, 'furthest');
+    // A comparison would wait for this lock.
+    await using session = await cluster.session(1);
+    await session.query('begin; lock table pgquorum.version_docs');
+    await kill(0);
+    expect(await opened(cluster, [1, 2])).toBe(2);
+    await session.query('commit');
+    await eventually('n2 has the commit', () => has(cluster, 1, 'furthest'));
+    await eventually('one statement writes all shards of the leased collection', () =>
+      cluster.query(2, `insert into orders (id) select 'k' || generate_series(1, 100)`),
+    );
+    await bringBack(0);
+    await cluster.healthy();
+    const sql = `select from pgquorum.lease where holder = 'n3' and resource = 'pgquorum:writer'
+      and details -> 'waiting' = '[]'`;
+    await eventually('no node asks for the lease', async () => (await cluster.query(0, sql)).length);
+    expect([await isOpen(cluster, 0), await isOpen(cluster, 2)]).toEqual([false, true]);
+  });
+
+  test('a leased collection opens with a row that is in no log position, and does not delay other tables', async () => {
+    await moveTo(cluster, 0);
+    await cutLog(0, 2);
+    await commit(cluster, 0, 'ahead');
+    await cutLog(0, 1);
+    // So only n3 takes the row from the gateway.
+    await cluster.query(1, `alter table orders add constraint refuses check (id <> 'delivered')`);
+    const vectors = [{ id: 'delivered', embedding: [1, 2, 3] }];
+    await cluster.insist('POST', '/v1/collections/orders/vectors?timeoutMs=60000', { vectors });
+    await using session = await cluster.session(2);
+    await session.query('begin; lock table pgquorum.version_orders');
+    await kill(0);
+    expect(await opened(cluster, [1, 2])).toBe(1);
+    const write = () => cluster.query(1, `insert into orders (id) values ('next')`);
+    await expect(write()).rejects.toMatchObject({ code: 'PQ022' });
+    await cluster.query(1, 'alter table orders drop constraint refuses');
+    await session.query('commit');
+    await eventually('the collection is open', write);
+    expect(await has(cluster, 1, 'delivered', 'orders')).toBe(true);
+    await bringBack(0);
+  });
+
+  test('a commit that is only a dead letter keeps the writer closed until it is applied or discarded', async () => {
+    await moveTo(cluster, 0);
+    for (const place of [1, 2]) await refuse(place, 'refused');
+    await cutLog(0, 1);
+    await commit(cluster, 0, 'refused');
+    await kill(0);
+    await waitsFor(cluster, /has a dead letter in collection docs/);
+    expect([await isOpen(cluster, 1), await isOpen(cluster, 2)]).toEqual([false, false]);
+    for (const place of [1, 2]) await cluster.query(place, 'alter table docs drop constraint no_refused');
+    for (const { id } of (await cluster.call<{ items: { id: string }[] }>('GET', '/v1/dead-letters')).items)
+      await cluster.insist('POST', `/v1/dead-letters/${id}/replay`);
+    expect(await has(cluster, await opened(cluster, [1, 2]), 'refused')).toBe(true);
+    await bringBack(0);
+  });
+
+  test('a restored node does not report, so no writer opens without the commit that it has lost', async () => {
+    await moveTo(cluster, 0);
+    const restored = cluster.servers[1]!;
+    await restored.stop();
+    await copyFolder(restored.dataDir, `${restored.dataDir}-copy`);
+    await bringBack(1);
+    await moveTo(cluster, 0);
+    await cutLog(0, 2);
+    await commit(cluster, 0, 'lost');
+    // The resync cannot read the commit, but the restored node can vote again.
+    await using session = await cluster.session(0);
+    await session.query('begin; lock table pgquorum.version_docs');
+    await restored.stop('immediate');
+    await copyFolder(`${restored.dataDir}-copy`, restored.dataDir);
+    await restored.start();
+    const sql = 'select from pgquorum.resync where went_back';
+    await eventually('n2 resyncs', async () => (await cluster.query(1, sql)).length, longWait);
+    await isWhole(cluster);
+    await kill(0);
+    await waitsFor(cluster, /has only those of n3$/);
+    await cluster.servers[0]!.start();
+    expect(await has(cluster, await opened(cluster, [0, 1, 2]), 'lost')).toBe(true);
+  });
+});
+
+describe('on five nodes', () => {
+  withCluster({ count: 5, collections: ['docs'] });
+
+  test('after two failures, the next writer merges what different nodes have of the two logs', async () => {
+    await prefer(cluster, 'n2', 'n5');
+    await moveTo(cluster, 0);
+    for (const to of [3, 4]) await cutLog(0, to);
+    await commit(cluster, 0, 'first');
+    // These nodes refuse the copy that the second writer sends them.
+    for (const place of [3, 4]) await refuse(place, 'first');
+    await kill(0);
+    const second = await opened(cluster, [1, 2, 3, 4]);
+    expect([1, 2]).toContain(second);
+    const other = 3 - second;
+    await cutLog(second, other);
+    await commit(cluster, second, 'second');
+    await kill(second);
+    for (const place of [3, 4]) await cluster.query(place, 'alter table docs drop constraint no_first');
+    const third = await opened(cluster, [other, 3, 4]);
+    expect([await has(cluster, third, 'first'), await has(cluster, third, 'second')]).toEqual([true, true]);
+  });
+});

@@ -1,0 +1,122 @@
+/** The writer without faults: how it begins, how it moves, and who shows it. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { has, isOpen, moveTo, opened, prefer } from './writer.ts';
+
+let cluster: Cluster;
+
+beforeAll(async () => {
+  cluster = await startCluster({ collections: ['docs'], replicatorEnv: { PGQUORUM_METRICS_PORT: '0' } });
+  await cluster.ready();
+});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
+
+function ask(path: string, method = 'GET'): Promise<Response> {
+  const [, port] = [...cluster.log.matchAll(/"port":(\d+).*metrics are served/g)].at(-1)!;
+  return fetch(`http://127.0.0.1:${port}${path}`, { method });
+}
+const statuses = (path: string, method?: string) =>
+  Promise.all(cluster.nodes.map(async ({ name }) => (await ask(`${path}?node=${name}`, method)).status));
+
+/** A session as the SQL port begins it. */
+async function portSession(place: number) {
+  const { epoch } = await cluster.client().cluster.writer();
+  return cluster.session(place, { options: `-c pgquorum.port=${epoch}` });
+}
+
+test('the first check of a load balancer asks for a writer, and old dead letters do not keep it closed', async () => {
+  for (const place of [0, 1]) await cluster.query(place, `alter table docs add check (id <> 'old')`);
+  await cluster.query(2, `insert into docs (id) values ('old')`);
+  const letters = async () => (await cluster.everywhere('select from pgquorum.dead_letter')).flat();
+  await eventually('two nodes refuse the row', async () => (await letters()).length === 2);
+  expect(await cluster.client().cluster.writer()).toMatchObject({ node: null, open: false });
+  expect((await ask('/primary')).status).toBe(400);
+  expect((await ask('/primary?node=n1')).status).toBe(503);
+  await opened(cluster, cluster.places);
+  await moveTo(cluster, 2);
+  await moveTo(cluster, 1);
+  await cluster.query(2, 'delete from docs');
+});
+
+test('replicators, health and metrics name the writer', async () => {
+  await moveTo(cluster, 1);
+  for (const method of ['GET', 'HEAD', 'OPTIONS'])
+    expect(await statuses('/primary', method)).toEqual([503, 200, 503]);
+  await eventually('all show n2', async () => {
+    expect(await statuses('/replica')).toEqual([200, 503, 200]);
+    expect((await cluster.client().cluster.health()).writer).toEqual({ node: 'n2', open: true });
+    expect(await (await ask('/metrics')).text()).toMatch(/^pgquorum_writer\{.*node="n2".*\} 1$/m);
+    return true;
+  });
+});
+
+test('a move waits for a transaction that has written, and opens again if that does not end', async () => {
+  await moveTo(cluster, 1);
+  await using session = await portSession(1);
+  await session.query(`begin; insert into docs (id) values ('running')`);
+  const moving = moveTo(cluster, 0);
+  await eventually('the writer is open again, and names the transaction', async () => {
+    const { node, open, waitsFor } = await cluster.client().cluster.writer();
+    return node === 'n2' && open && /through the SQL port is still open/.test(waitsFor ?? '');
+  });
+  await session.query('commit');
+  await moving;
+  expect(await has(cluster, 0, 'running')).toBe(true);
+  await expect(session.query(`insert into docs (id) values ('late')`)).rejects.toMatchObject({
+    code: '57P01',
+  });
+});
+
+test('a session that only holds the lock of the port does not stop a move', async () => {
+  await moveTo(cluster, 0);
+  await using session = await cluster.session(0);
+  await session.query('select pg_advisory_lock_shared(pgquorum.port_lock_key())');
+  await moveTo(cluster, 1);
+});
+
+test('a new writer draws numbers above those in use, and none that the old writer has drawn', async () => {
+  await cluster.everywhere('create table numbered (id serial primary key)');
+  const body = { table: 'public.numbered', fix: true };
+  const { job } = await cluster.call<{ job: { id: string } }>(
+    'POST',
+    '/v1/collections/numbered/attach',
+    body,
+  );
+  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  const numbers = async (place: number, sql: string) =>
+    (await cluster.query<{ id: number }>(place, sql)).map(({ id }) => id);
+  const insertSql = 'insert into numbered select from generate_series(1, 50) returning id';
+  await moveTo(cluster, 1);
+  const used = await numbers(1, insertSql);
+  const drawn = await numbers(1, `select nextval('numbered_id_seq')::int as id from generate_series(1, 50)`);
+  await moveTo(cluster, 2);
+  const next = await numbers(2, insertSql);
+  expect(Math.min(...next)).toBeGreaterThan(Math.max(...used));
+  expect(next.filter((id) => drawn.includes(id))).toEqual([]);
+});
+
+test('a leased collection follows the writer until it gets a replication factor', async () => {
+  await moveTo(cluster, 2);
+  await cluster.create('orders', { writes: 'leased', shards: 4 });
+  const sql = `insert into orders (id) select generate_series(1, 40) on conflict (id) do update set metadata = '{}'`;
+  await eventually('the writer has opened the collection', () => cluster.query(2, sql));
+  const transfer = () => cluster.client().cluster.transferWriters('orders', { to: 'n1', timeoutMs: 120_000 });
+  await expect(transfer()).rejects.toThrow(/pgquorum writer move/);
+  await cluster.insist('PATCH', '/v1/collections/orders', { replicationFactor: 3 });
+  await transfer();
+  await cluster.query(0, sql);
+  await expect(cluster.query(2, sql)).rejects.toMatchObject({ code: 'PQ022' });
+  expect(await isOpen(cluster, 2)).toBe(true);
+});
+
+test('the writer closes when its replicator stops, and is the writer again after the start', async () => {
+  await prefer(cluster, 'n1');
+  await moveTo(cluster, 2);
+  await cluster.replicator.stop();
+  expect(await cluster.query(2, 'select last_value from pgquorum.writer_open')).toEqual([
+    { last_value: '0' },
+  ]);
+  await cluster.replicator.start();
+  expect(await opened(cluster, cluster.places)).toBe(2);
+});
