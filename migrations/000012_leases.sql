@@ -377,6 +377,10 @@ begin
         hint = 'Connect again, and repeat the transaction.';
     end if;
   end if;
+  -- A crash must not lose the commit before the port waits for it.
+  if level <> 'one' and current_setting('synchronous_commit') = 'off' then
+    perform set_config('synchronous_commit', 'local', true);
+  end if;
   raise info '%', level using errcode = 'PQ080';
   -- Once is enough for a transaction.
   perform set_config('pgquorum.port', '', true);

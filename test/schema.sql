@@ -69,6 +69,44 @@ $$;
 COMMENT ON FUNCTION pgquorum.advance_dot(at_least bigint) IS 'Moves the sequence of counters forward to at least this one. Needed when the sequence went back: a key has already seen a higher counter of this node.';
 
 --
+-- Name: advance_sequences(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.advance_sequences() RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET lock_timeout TO '20'
+    SET row_security TO 'off'
+    AS $_$
+declare
+  drawn record;
+  used numeric;
+begin
+  if not pgquorum.take_lock(hashtextextended('pgquorum sequences', 0), 1000) then return; end if;
+  for drawn in select s.state, s.last_number, c.relation, c.name
+    from pgquorum.stepped_sequences() s, jsonb_to_recordset(s.columns) c (relation oid, name text)
+    where pgquorum.range_of(s.state) is null
+  loop
+    begin
+      execute format('select max(%1$I) from %2$s where %1$I < $1', drawn.name, drawn.relation::regclass) into used
+        using (drawn.last_number / 2)::bigint;
+      if used is not null then perform pgquorum.skip_numbers(drawn.state, used); end if;
+    exception when lock_not_available or undefined_table or undefined_column or syntax_error or insufficient_privilege
+    then
+      -- The numbers of this node are still unique, so this must not keep the writer closed.
+      raise warning 'sequence % is not advanced: %', (drawn.state).seqrelid::regclass, sqlerrm;
+    end;
+  end loop;
+end
+$_$;
+
+--
+-- Name: FUNCTION advance_sequences(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.advance_sequences() IS 'For a new writer: advances each sequence beyond the numbers in its columns. The node keeps its own share of numbers.';
+
+--
 -- Name: applied_position(bigint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -214,6 +252,29 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.await_decision(of_id uuid, within_ms double precision) IS 'The decision, as soon as this node has it.';
+
+--
+-- Name: await_origins(integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.await_origins(origins integer[], positions bigint[]) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  for attempt in 1..100 loop
+    exit when (select bool_and(coalesce(pgquorum.applied_position(w.origin, 0) >= w.position, false))
+      from unnest(origins, positions) w(origin, position));
+    perform pg_sleep(0.004);
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION await_origins(origins integer[], positions bigint[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.await_origins(origins integer[], positions bigint[]) IS 'For a hand-over: waits up to half a second until this node has read these logs up to these positions.';
 
 --
 -- Name: await_position(bigint, bigint, bigint, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -607,8 +668,8 @@ begin
       where l.epoch is distinct from w.epoch limit 1
     ) w on true;
   if known.resource is not null and known.epoch <= known.lease_index then
-    if starts_with(known.resource, 'pgquorum:shard:') then
-      raise exception 'this node no longer writes %', known.resource using errcode = 'PQ022',
+    if starts_with(known.resource, 'pgquorum:shard:') or known.resource = 'pgquorum:writer' then
+      raise exception 'this node no longer holds %', known.resource using errcode = 'PQ022',
         hint = 'Repeat the transaction on the node that writes the shard now, or through the gateway.';
     end if;
     raise exception 'the lease of % is not held with epoch %', known.resource, known.epoch using errcode = 'PQ040',
@@ -4538,9 +4599,9 @@ CREATE FUNCTION pgquorum.refuse_other_writer(of_collection text, of_shard intege
 declare
   writer text;
 begin
-  select l.holder into writer from pgquorum.lease l, pgquorum.reconciled c, pgquorum.topology t
-    where c.collection = of_collection and l.holder <> t.name
-      and l.resource = format('pgquorum:shard:%s:%s:%s', of_collection, c.epoch, of_shard);
+  select l.holder into writer from pgquorum.lease l, pgquorum.reconciled r, pgquorum.collection c, pgquorum.topology t
+    where r.collection = of_collection and c.name = of_collection and l.holder <> t.name
+      and l.resource = pgquorum.shard_lease(c.name, r.epoch, c.definition, of_shard);
   if found then
     raise exception 'shard % of collection % is written on node %', of_shard, of_collection, writer
       using errcode = 'PQ022', hint = format('Write on node %s, or through the gateway.', writer);
@@ -4948,6 +5009,10 @@ begin
       raise exception 'this node is no longer the writer' using errcode = 'admin_shutdown',
         hint = 'Connect again, and repeat the transaction.';
     end if;
+  end if;
+  -- A crash must not lose the commit before the port waits for it.
+  if level <> 'one' and current_setting('synchronous_commit') = 'off' then
+    perform set_config('synchronous_commit', 'local', true);
   end if;
   raise info '%', level using errcode = 'PQ080';
   -- Once is enough for a transaction.
@@ -5795,6 +5860,20 @@ END;
 --
 
 COMMENT ON FUNCTION pgquorum.set_remove(collection text, key text, field text, element text) IS 'Removes an element from an or-set of a row. Returns the elements that are left.';
+
+--
+-- Name: shard_lease(text, bigint, jsonb, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.shard_lease(collection text, epoch bigint, definition jsonb, shard integer) RETURNS text
+    LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN CASE WHEN (definition ? 'replicationFactor'::text) THEN ((((('pgquorum:shard:'::text || collection) || ':'::text) || (epoch)::text) || ':'::text) || (shard)::text) ELSE 'pgquorum:writer'::text END;
+
+--
+-- Name: FUNCTION shard_lease(collection text, epoch bigint, definition jsonb, shard integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.shard_lease(collection text, epoch bigint, definition jsonb, shard integer) IS 'The lease under which a shard of a leased collection is written.';
 
 --
 -- Name: shard_lock_key(text, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6883,8 +6962,8 @@ begin
       jsonb_object_agg(w.shard, o.version_epoch) as version_epochs,
       min(w.shard) filter (where o.epoch is null) as elsewhere
     into open from unnest(wanted) w(shard) left join lateral (
-      select o.resource, o.epoch, o.version_epoch from pgquorum.shard_writer o
-      where o.collection = of_collection and o.shard = w.shard and o.started = pg_postmaster_start_time() offset 0
+      select o.resource, o.epoch, o.version_epoch from pgquorum.open_shard o
+      where o.collection = of_collection and o.shard = w.shard offset 0
     ) o on true;
   if open.elsewhere is not null then perform pgquorum.refuse_other_writer(of_collection, open.elsewhere); end if;
   -- As in check_leases: an old snapshot does not show that a shard was closed.
@@ -8393,6 +8472,102 @@ CREATE TABLE pgquorum.open_gate (
 COMMENT ON TABLE pgquorum.open_gate IS 'Transactions that have begun to write while the node was open share a lock on this table. Closing waits for them.';
 
 --
+-- Name: reconciled; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.reconciled (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    epoch bigint DEFAULT 0 NOT NULL,
+    revision integer DEFAULT 0 NOT NULL,
+    problem text COLLATE pg_catalog."C",
+    problem_since timestamp with time zone,
+    unwatched text[] DEFAULT '{}'::text[] NOT NULL COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE reconciled; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.reconciled IS 'How far each collection on this node is reconciled with the topology. The row stays after a drop.';
+
+--
+-- Name: COLUMN reconciled.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.reconciled.epoch IS 'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
+
+--
+-- Name: COLUMN reconciled.problem; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.reconciled.problem IS 'Why the next revision cannot be applied.';
+
+--
+-- Name: COLUMN reconciled.unwatched; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.reconciled.unwatched IS 'On a restored node: the vector columns whose texts it may have changed without the trigger of their embedder.';
+
+--
+-- Name: shard_writer; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.shard_writer (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    shard integer NOT NULL,
+    resource text NOT NULL COLLATE pg_catalog."C",
+    epoch bigint NOT NULL,
+    generation bigint NOT NULL,
+    version_epoch bigint NOT NULL,
+    started timestamp with time zone DEFAULT pg_postmaster_start_time() NOT NULL
+);
+
+--
+-- Name: TABLE shard_writer; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.shard_writer IS 'The shards of leased collections that are open for writes on this node. A row counts only while the node has the lease with this epoch, and until the server stops.';
+
+--
+-- Name: COLUMN shard_writer.collection; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.shard_writer.collection IS 'A leased collection, or a group of transaction leases.';
+
+--
+-- Name: COLUMN shard_writer.generation; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.shard_writer.generation IS 'The writer generation: the epoch since which the shard has only had orderly hand-overs.';
+
+--
+-- Name: COLUMN shard_writer.version_epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.shard_writer.version_epoch IS 'The epoch that versions get when they are written here.';
+
+--
+-- Name: open_shard; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.open_shard AS
+ SELECT o.collection,
+    o.shard,
+    o.resource,
+    o.epoch,
+    o.version_epoch
+   FROM ((pgquorum.shard_writer o
+     JOIN pgquorum.collection c ON ((c.name = o.collection)))
+     JOIN pgquorum.reconciled r ON ((r.collection = o.collection)))
+  WHERE ((o.started = pg_postmaster_start_time()) AND ((o.version_epoch >> 26) = r.epoch) AND ((o.resource = 'pgquorum:writer'::text) <> (c.definition ? 'replicationFactor'::text)));
+
+--
+-- Name: VIEW open_shard; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.open_shard IS 'The rows of pgquorum.shard_writer that fit their collection as it is now.';
+
+--
 -- Name: parked; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -8875,43 +9050,6 @@ COMMENT ON TABLE pgquorum.raft_message IS 'Raft messages to this node. Their sen
 COMMENT ON COLUMN pgquorum.raft_message.is_answered IS 'False: the sender of this heartbeat fetches the answer here. True: the answer is the same as the previous one.';
 
 --
--- Name: reconciled; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.reconciled (
-    collection text NOT NULL COLLATE pg_catalog."C",
-    epoch bigint DEFAULT 0 NOT NULL,
-    revision integer DEFAULT 0 NOT NULL,
-    problem text COLLATE pg_catalog."C",
-    problem_since timestamp with time zone,
-    unwatched text[] DEFAULT '{}'::text[] NOT NULL COLLATE pg_catalog."C"
-);
-
---
--- Name: TABLE reconciled; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.reconciled IS 'How far each collection on this node is reconciled with the topology. The row stays after a drop.';
-
---
--- Name: COLUMN reconciled.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.reconciled.epoch IS 'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
-
---
--- Name: COLUMN reconciled.problem; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.reconciled.problem IS 'Why the next revision cannot be applied.';
-
---
--- Name: COLUMN reconciled.unwatched; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.reconciled.unwatched IS 'On a restored node: the vector columns whose texts it may have changed without the trigger of their embedder.';
-
---
 -- Name: record_shape; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -9253,44 +9391,6 @@ COMMENT ON COLUMN pgquorum.shard_map.replicas IS 'Names of nodes, the preferred 
 --
 
 COMMENT ON COLUMN pgquorum.shard_map.next IS 'The replicas that the shard is moving to. Null while it does not move.';
-
---
--- Name: shard_writer; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE UNLOGGED TABLE pgquorum.shard_writer (
-    collection text NOT NULL COLLATE pg_catalog."C",
-    shard integer NOT NULL,
-    resource text NOT NULL COLLATE pg_catalog."C",
-    epoch bigint NOT NULL,
-    generation bigint NOT NULL,
-    version_epoch bigint NOT NULL,
-    started timestamp with time zone DEFAULT pg_postmaster_start_time() NOT NULL
-);
-
---
--- Name: TABLE shard_writer; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.shard_writer IS 'The shards of leased collections that are open for writes on this node. A row counts only while the node has the lease with this epoch, and until the server stops.';
-
---
--- Name: COLUMN shard_writer.collection; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.shard_writer.collection IS 'A leased collection, or a group of transaction leases.';
-
---
--- Name: COLUMN shard_writer.generation; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.shard_writer.generation IS 'The writer generation: the epoch since which the shard has only had orderly hand-overs.';
-
---
--- Name: COLUMN shard_writer.version_epoch; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.shard_writer.version_epoch IS 'The epoch that versions get when they are written here.';
 
 --
 -- Name: signing_key; Type: TABLE; Schema: pgquorum; Owner: -
@@ -10124,6 +10224,37 @@ CREATE TABLE pgquorum.watched (
 COMMENT ON TABLE pgquorum.watched IS 'The state of each node (origin = target) and edge in the last event about it. So each change of state makes one event, whichever process notices it.';
 
 --
+-- Name: writer_note; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.writer_note (
+    only_row boolean DEFAULT true NOT NULL,
+    epoch bigint,
+    problem text COLLATE pg_catalog."C",
+    generation bigint,
+    handed text[] COLLATE pg_catalog."C",
+    CONSTRAINT writer_note_only_row CHECK (only_row)
+);
+
+--
+-- Name: TABLE writer_note; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.writer_note IS 'What is known about this node as the writer, in at most one row.';
+
+--
+-- Name: COLUMN writer_note.problem; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.writer_note.problem IS 'Why it cannot open, or hand over, the lease with this epoch.';
+
+--
+-- Name: COLUMN writer_note.handed; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.writer_note.handed IS 'The leased collections that the previous writer of this generation had open. They need no merge.';
+
+--
 -- Name: writer_open; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
@@ -10685,6 +10816,13 @@ ALTER TABLE ONLY pgquorum.verified
 
 ALTER TABLE ONLY pgquorum.watched
     ADD CONSTRAINT watched_pkey PRIMARY KEY (kind, origin, target);
+
+--
+-- Name: writer_note writer_note_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.writer_note
+    ADD CONSTRAINT writer_note_pkey PRIMARY KEY (only_row);
 
 --
 -- Name: conflict_by_collection; Type: INDEX; Schema: pgquorum; Owner: -

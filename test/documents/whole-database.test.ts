@@ -1,4 +1,9 @@
-/** Types the commands of the guide for a whole database, and then lets the application write on all nodes. */
+/**
+ * Types the commands of the guide for a whole database, and then lets the application write on all nodes, and through
+ * the SQL port.
+ */
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { withClient, withDatabase } from '#embedded/database.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
@@ -12,7 +17,8 @@ import { readerOf } from './transcript.ts';
 const problem = await pythonClientsProblem();
 if (problem !== undefined) process.stderr.write(`skipped: the guide for a whole database (${problem})\n`);
 
-const appUrl = ({ port }: TestServer): string => `postgres://app:app-secret@127.0.0.1:${port}/shop`;
+const appUrl = ({ port }: Pick<TestServer, 'port'>): string =>
+  `postgres://app:app-secret@127.0.0.1:${port}/shop`;
 
 /** The rows of all tables except `django_session`, as the application reads them. */
 const rowsOn = (server: TestServer) =>
@@ -57,8 +63,13 @@ const rowsOn = (server: TestServer) =>
       for (const [at, server] of on.entries()) await psql(server, scripts[at]!);
     };
     await administer(await reader.follow('pgquorum init'), servers);
+    for (const access of servers.map(({ dataDir }) => join(dataDir, 'pg_hba.conf')))
+      writeFileSync(access, `host all app 127.0.0.1/32 scram-sha-256\n${readFileSync(access, 'utf8')}`);
     await Promise.all(servers.map((server) => server.restart()));
     for (const server of empty) await psql(server, `alter role app password 'app-secret'`);
+    const port = Number(
+      / SQL postgres:\/\/app@127.0.0.1:(\d+)\/shop/.exec(await reader.follow('pgquorum up'))![1],
+    );
     expect(scriptsIn(await reader.follow())).toEqual([]);
 
     const worked = await Promise.all(
@@ -80,6 +91,7 @@ const rowsOn = (server: TestServer) =>
       const { rows } = await withClient(appUrl(server), (client) => client.query(counts));
       expect(rows).toEqual([{ users: 4, details: 4, sessions: 1 }]);
     }
+    expect(await runClients(['django_site', 'work', appUrl({ port }), 'port'])).toEqual(worked[0]);
     const [first, ...others] = await Promise.all(
       servers.map(({ superUrl }) => objectsOf(withDatabase(superUrl, 'shop'))),
     );

@@ -151,7 +151,7 @@ const folders: Rule = {
 };
 
 const suffixes: readonly (readonly [where: RegExp, allowed: RegExp])[] = [
-  [/^libs\//, /^(pg|kafka|s3|testing|property)$/],
+  [/^libs\//, /^(d|pg|kafka|s3|testing|property)$/],
   [/^apps\//, /^(d|pg|controller|filter|guard|module|runner|server)$/],
   [/^bench\//, /^bench$/],
   [/^test\//, /^(slow|property)$/],

@@ -27,6 +27,8 @@ export const shardLeasesOf = ({ name, epoch }: Named): string =>
 export const shardLease = (group: Named, shard: number): string =>
   group.name === sharedTransactions.name ? writerLease : `${shardLeasesOf(group)}${shard}`;
 
+/** A gateway has a connection with this name while its SQL port has sessions that take the node for the writer. */
+export const portSessionsApplication = 'pgquorum sql port with sessions';
 export const transactionsPrefix = 'transactions/';
 
 type Placed = Named & { readonly definition: { readonly replicationFactor?: number } };

@@ -3,7 +3,7 @@
  *
  * Invariant: no frame that proves a commit passes before a wait has succeeded that began after this commit. Such frames
  * are:
- * - the tag COMMIT, and a ReadyForQuery outside a transaction, if a trigger has reported a write (pgquorum.report_write);
+ * - the tag COMMIT, and a ReadyForQuery outside a transaction, after the message of pgquorum.report_write;
  * - the tag COMMIT PREPARED, whose writes were reported to another session;
  * - the violation of a constraint, which proves the commit of another session.
  *
@@ -92,7 +92,7 @@ export class Answers {
   }
 
   /** Whether reported writes may have been committed, although the client has not been told. */
-  get isInDoubt(): boolean {
+  get isHolding(): boolean {
     return this.isWaiting || (this.#level !== 'one' && this.isRunning);
   }
 
@@ -119,9 +119,13 @@ export class Answers {
     switch (type) {
       case 'Q': // Query
       case 'F': // FunctionCall
+        // After an error in the extended protocol, the server skips these until the next Sync.
+        if (!this.#hasUnsynced) this.#due += 1;
+        this.#syncsSinceStatement = 0;
+        return;
       case 'S': // Sync
         this.#due += 1;
-        this.#syncsSinceStatement = type === 'S' ? this.#syncsSinceStatement + 1 : 0;
+        this.#syncsSinceStatement += 1;
         this.#hasUnsynced = false;
         return;
       case 'c': // CopyDone
@@ -131,6 +135,7 @@ export class Answers {
         this.#hasUnsynced ||= this.#syncsSinceStatement > 0;
         this.#syncsSinceStatement = 0;
         return;
+      case 'P': // Parse
       case 'E': // Execute
         this.#syncsSinceStatement = 0;
         this.#hasUnsynced = true;
@@ -147,7 +152,8 @@ export class Answers {
       case 'C': // CommandComplete
         return this.#noteTag(head.toString('latin1', 0, head.length - 1), end);
       case 'Z': // ReadyForQuery
-        this.#due = Math.max(0, this.#due - 1);
+        if (this.#due === 0) this.#hasUnsynced = false;
+        else this.#due -= 1;
         this.#isInTransaction = head.toString('latin1') !== 'I';
         return this.#isInTransaction ? this.#endTail('one', end) : this.#endTransaction(end);
       case 'N': // NoticeResponse
@@ -171,6 +177,9 @@ export class Answers {
     this.#tailHasResults = true;
     if (tag === 'COMMIT PREPARED') this.#level = stronger(this.#level, this.#options.level);
     if (tag.startsWith('COMMIT')) this.#endTransaction(end);
+    // These statements may have committed, and no ReadyForQuery will follow until the client has seen their tag.
+    else if ((tag === 'CALL' || tag === 'DO') && this.#due === 0 && !this.#isInTransaction)
+      this.#endTail(this.#level, end);
   }
 
   #noteError(sqlstate: string | undefined, end: number): void {

@@ -11,39 +11,39 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { setTimer } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { connectionProblem, endpointOf, loginOf } from '../../postgres/connect.pg.ts';
-import { scram } from '../../postgres/driver/scram.ts';
+import { runScram } from '../../postgres/driver/scram.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import { connectTimeoutMs } from '../../postgres/timeouts.ts';
 import { authCodes, fieldOf, frame, int32, requestCodes, SessionError } from './frames.ts';
 import type { Login } from './greeting.ts';
+import type { Route } from './routes.pg.ts';
 import { ignoringErrors, readBody, readLetter, socketOptions } from './sockets.ts';
 
 /** If the gateway vanishes, the server ends its sessions, and so frees their locks. Clients may set other values. */
 const keepAlives = '-c tcp_keepalives_idle=10 -c tcp_keepalives_interval=5 -c tcp_keepalives_count=3';
 
 /** Resolves when the server has accepted the password. Throws a SessionError if it refuses, else `node_unreachable`. */
-export function logIn(
-  { node, epoch }: { readonly node: ClusterNode; readonly epoch: number },
-  login: Login,
-  signal: AbortSignal,
-): Promise<Socket> {
+export function logIn({ node, epoch, confirm }: Route, login: Login, signal: AbortSignal): Promise<Socket> {
   const parameters = new Map(login.parameters)
     .set('database', Buffer.from(loginOf(node.address).database).toString('latin1'))
     .set('options', `${keepAlives} ${login.parameters.get('options') ?? ''}`);
   // Ours comes last, so it wins.
   const texts = [...parameters, ['pgquorum.port', String(epoch)]].flat();
+  // This runs beside the login. If the route has ended, the signal aborts.
+  const confirmed = confirm();
   return open(node, signal, async (socket) => {
-    socket.write(frame('', int32(requestCodes.startup), ...texts, ''));
-    const expect = (code: number): Promise<string> => readAuthentication(socket, node.name, code);
-    const mechanisms = (await expect(authCodes.sasl)).split('\0');
-    const exchange = scram.startSession(mechanisms);
-    socket.write(
-      frame('p', exchange.mechanism, int32(exchange.response.length), Buffer.from(exchange.response)),
-    );
-    await scram.continueSession(exchange, login.password, await expect(authCodes.saslContinue));
-    socket.write(frame('p', Buffer.from(exchange.response)));
-    scram.finalizeSession(exchange, await expect(authCodes.saslFinal));
-    await expect(authCodes.ok);
+    const ask = (message: Buffer, expected: number): Promise<string> => {
+      socket.write(message);
+      return readAuthentication(socket, node.name, expected);
+    };
+    const mechanisms = await ask(frame('', int32(requestCodes.startup), ...texts, ''), authCodes.sasl);
+    await runScram(mechanisms.split('\0'), login.password, {
+      begin: (mechanism, message) =>
+        ask(frame('p', mechanism, int32(message.length), message), authCodes.saslContinue),
+      prove: (message) => ask(frame('p', message), authCodes.saslFinal),
+    });
+    await readAuthentication(socket, node.name, authCodes.ok);
+    await confirmed;
   });
 }
 

@@ -15,7 +15,13 @@ import type { Settings } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { retry } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { clearTimer, setRepeatingTimer, setTimer, type Timer } from '../../platform/runtime.ts';
+import {
+  clearTimer,
+  setRepeatingTimer,
+  setTimer,
+  timeoutSignal,
+  type Timer,
+} from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { connectionProblem, loginOf } from '../../postgres/connect.pg.ts';
 import { authCodes, frame, int32, SessionError } from './frames.ts';
@@ -37,6 +43,7 @@ const greetingMs = 10_000;
 const strangersMax = 1000;
 /** How many cancel requests with unknown keys are passed on at once. Anybody can send them. */
 const foreignCancelsMax = 16;
+const cancelMs = 4000;
 
 export class SqlPort {
   readonly #options: SqlPortOptions;
@@ -75,7 +82,7 @@ export class SqlPort {
     });
     this.#ends = new Counter({
       name: 'pgquorum_sql_port_sessions_ended_total',
-      help: 'By outcome: closed, refused, failed (a bad frame), ended (by the port), in_doubt (a commit had no answer).',
+      help: 'Ended sessions of the SQL port. With the outcome in_doubt, a commit may have had no answer.',
       labelNames: ['outcome'],
       registers,
     });
@@ -98,12 +105,9 @@ export class SqlPort {
     const { sqlRoles: roles, sqlPort, host } = settings;
     if (roles === undefined) return undefined;
     const databases = (): string[] => nodes.all.map(({ address }) => loginOf(address).database);
-    this.#server.on('connection', (socket) => {
-      const serving: Promise<void> = this.#serve(ignoringErrors(socket), { roles, databases, tls }).finally(
-        () => this.#serving.delete(serving),
-      );
-      this.#serving.add(serving);
-    });
+    this.#server.on('connection', (socket) =>
+      this.#track(this.#serve(ignoringErrors(socket), { roles, databases, tls })),
+    );
     await once(this.#server.listen(sqlPort, host), 'listening').catch((cause: unknown) => {
       const detail = `PGQUORUM_SQL_PORT: cannot listen on port ${sqlPort} (${connectionProblem(cause)})`;
       throw new PgquorumError('settings_invalid', detail, { cause });
@@ -123,8 +127,14 @@ export class SqlPort {
     this.#stop.abort();
     for (const socket of this.#strangers) socket.destroy();
     for (const session of this.#sessions) session.end({ why: 'the gateway stops', isOrderly: true });
-    await Promise.all(this.#serving);
+    // A session that ends may add a cancel request.
+    for (const work of this.#serving) await work;
     await this.#routes[Symbol.asyncDispose]();
+  }
+
+  #track(work: Promise<void>): void {
+    const tracked: Promise<void> = work.finally(() => this.#serving.delete(tracked));
+    this.#serving.add(tracked);
   }
 
   #lateSessions(): Session[] {
@@ -183,8 +193,11 @@ export class SqlPort {
     using _listener = addAbortListener(this.#stop.signal, abort);
     this.#admitted += 1;
     try {
-      const on = (cause: unknown): boolean => hasCode(cause, 'node_unreachable');
-      await retry(() => this.#relay(client, login, signal), { on, everyMs: 100, stop: signal });
+      await retry(() => this.#relay(client, login, signal), {
+        on: (cause) => hasCode(cause, 'node_unreachable'),
+        everyMs: 100,
+        stop: signal,
+      });
     } catch (cause) {
       if (cause !== signal.reason && !hasCode(cause, 'node_unreachable')) throw cause;
       throw new SessionError({
@@ -222,7 +235,7 @@ export class SqlPort {
     this.#ends.inc({ outcome });
     // A long statement would keep its locks, and so hold up a hand-over.
     if (outcome !== 'closed' && session.isRunning && session.cancelKey !== undefined)
-      void this.#cancelOn([route.node], session.cancelKey);
+      this.#track(this.#cancelOn([route.node], session.cancelKey));
   }
 
   /** The session may belong to another gateway. All nodes then get the request, and only its server knows the key. */
@@ -241,6 +254,6 @@ export class SqlPort {
   async #cancelOn(nodes: readonly ClusterNode[], key: Buffer): Promise<void> {
     const log = (err: unknown): void =>
       this.#options.logger.debug({ err }, 'a cancel request did not reach a node');
-    await Promise.all(nodes.map((node) => cancelOn(node, key, this.#stop.signal).catch(log)));
+    await Promise.all(nodes.map((node) => cancelOn(node, key, timeoutSignal(cancelMs)).catch(log)));
   }
 }

@@ -13,7 +13,7 @@ import { ReplicaWaits } from '../../cluster/edges/replica-waits.pg.ts';
 import type { LeaseReader } from '../../cluster/leases/index.ts';
 import type { Nodes } from '../../cluster/nodes/index.pg.ts';
 import type { Lease } from '../../cluster/topology/index.ts';
-import { writerLease } from '../../collections/writers.ts';
+import { portSessionsApplication, writerLease } from '../../collections/writers.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -34,6 +34,8 @@ export interface Route {
   /** The epoch of the writer lease, or 0 on the nearest node. */
   readonly epoch: number;
   readonly waits: ReplicaWaits;
+  /** Asks the node once more, and ends the route if the writer has moved since the last poll. Never rejects. */
+  readonly confirm: () => Promise<void>;
   /** Ends all sessions of the route, because its waits have failed for good. */
   readonly fail: (why: string) => void;
 }
@@ -63,7 +65,9 @@ interface NodeState {
   readonly started: string;
 }
 
-const stateSql = `select n.number, pg_sequence_last_value('pgquorum.writer_open')::float8 as open,
+/** The name of the connection tells a hand-over whether this gateway still has sessions on the writer. */
+const stateSql = `select set_config('application_name', $3, false), n.number,
+    pg_sequence_last_value('pgquorum.writer_open')::float8 as open,
     extract(epoch from pg_postmaster_start_time())::text as started
   from pgquorum.node n where n.cluster = $1 and n.name = $2`;
 
@@ -115,6 +119,7 @@ export class Routes implements AsyncDisposable {
     const leave = (): void => {
       route.users.delete(user);
       route.usedAtMs = monotonicMs();
+      if (route.end?.isOrderly === true && route.users.size === 0) void route.confirm();
     };
     return { ...route, [Symbol.dispose]: leave };
   }
@@ -179,7 +184,11 @@ export class Routes implements AsyncDisposable {
     const { nodes, settings } = this.#options;
     const read = async (): Promise<NodeState> => {
       const client = await this.#connections.on(nodes.byName(name)!.address);
-      const statement = { name: 'port', text: stateSql, values: [settings.cluster, name] };
+      const hasSessions = this.#routes
+        .values()
+        .some(({ kind, node, users }) => kind === 'writer' && node.name === name && users.size > 0);
+      const values = [settings.cluster, name, hasSessions ? portSessionsApplication : application];
+      const statement = { name: 'port', text: stateSql, values };
       const [state] = (await runPrepared<NodeState>(client, statement)).rows;
       if (state !== undefined) return state;
       await this.#connections.close(name);
@@ -218,6 +227,8 @@ export class Routes implements AsyncDisposable {
     if (lease === undefined) return abrupt(`no majority confirms that node ${name} is the writer`);
     if (lease === null || lease.generation?.epoch !== generation)
       return abrupt(`node ${name} is no longer the writer`);
+    // A crash of one backend keeps the start of the server, but resets the sequence.
+    if (state.open === null) return abrupt(`node ${name} has crashed`);
     if (lease.epoch === epoch && state.open === epoch) return undefined;
     return { why: `the writer moves away from node ${name}`, isOrderly: true };
   }
@@ -246,6 +257,7 @@ export class Routes implements AsyncDisposable {
       kind,
       epoch: lease?.epoch ?? 0,
       waits: new ReplicaWaits({ ...server, nodes: () => nodes.all, application }),
+      confirm: () => state.ask(),
       fail: (why) => endRoute(route, { why, isOrderly: false }),
       users: new Set(),
       usedAtMs: monotonicMs(),
@@ -307,20 +319,20 @@ class Polled<T> {
   }
 
   poll({ everyMs, atOnce = 1 }: { readonly everyMs: number; readonly atOnce?: number }): void {
-    const askedAtMs = monotonicMs();
-    if (this.#unanswered >= atOnce || askedAtMs < this.#askedAtMs + everyMs) return;
-    this.#askedAtMs = askedAtMs;
+    if (this.#unanswered < atOnce && monotonicMs() >= this.#askedAtMs + everyMs) void this.ask();
+  }
+
+  async ask(): Promise<void> {
+    const askedAtMs = (this.#askedAtMs = monotonicMs());
     this.#unanswered += 1;
-    void this.#options
-      .read()
-      .then(
-        (value) => {
-          this.#last = { value, askedAtMs };
-          this.problem = 'no answer has come';
-          this.#options.onValue();
-        },
-        (cause: unknown) => void (this.problem = connectionProblem(cause)),
-      )
-      .finally(() => (this.#unanswered -= 1));
+    try {
+      this.#last = { value: await this.#options.read(), askedAtMs };
+      this.problem = 'no answer has come';
+      this.#options.onValue();
+    } catch (cause) {
+      this.problem = connectionProblem(cause);
+    } finally {
+      this.#unanswered -= 1;
+    }
   }
 }

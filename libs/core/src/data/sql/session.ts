@@ -81,7 +81,7 @@ export class Session {
     server.on('data', (chunk: Buffer) => this.#step(() => this.#answers.fromServer(chunk)));
     for (const socket of [client, server]) {
       const closed = (): void => {
-        if (socket === server && this.#answers.isInDoubt)
+        if (socket === server && this.#answers.isHolding)
           this.#terminate(`node ${this.route.node.name} has closed it`);
         else this.#finish('closed');
       };
@@ -157,12 +157,12 @@ export class Session {
   }
 
   #terminate(why: string): void {
-    const { isInDoubt, isRunning } = this.#answers;
-    const mayHaveCommitted = isInDoubt || isRunning;
+    // The report of a running statement may still be on its way.
+    const isInDoubt = this.#answers.isWaiting || this.#answers.isRunning;
     const farewell = reportFrame('FATAL', {
       condition: isInDoubt ? 'transaction_resolution_unknown' : 'admin_shutdown',
       message: `terminating connection because ${why}`,
-      hint: mayHaveCommitted
+      hint: isInDoubt
         ? 'Connect again, and check whether the last transaction was committed.'
         : 'Connect again.',
     });

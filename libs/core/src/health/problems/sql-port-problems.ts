@@ -12,7 +12,7 @@ export function sqlPortFindings({ sqlPort }: Evidence): Finding[] {
       what: `commits wait for other nodes in ${sqlPort.lateCommits} of the sessions of this gateway's SQL port`,
       ...otherwise(
         sqlPort.problems.join(' ').replace(/\.$/, '') || 'the other nodes have not answered',
-        'bring back these nodes with their replicators; if they apply a large transaction or a slow schema change, wait',
+        'bring back these nodes and their replicators, or wait if they apply a large write or a slow schema change',
       ),
     });
   if (sqlPort.isFull)

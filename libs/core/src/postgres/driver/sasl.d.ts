@@ -8,7 +8,6 @@ declare module 'pg/lib/crypto/sasl.js' {
   const sasl: {
     startSession(mechanisms: readonly string[]): Exchange;
     continueSession(exchange: Exchange, password: string, challenge: string): Promise<void>;
-    /** Throws unless the server has proved that it knows the password. */
     finalizeSession(exchange: Exchange, signature: string): void;
   };
   export default sasl;

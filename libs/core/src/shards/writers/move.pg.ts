@@ -7,12 +7,13 @@
 import type pg from 'pg';
 import { countedNodes } from '../../cluster/topology/index.ts';
 import { whileClosed } from '../../cluster/transactions/index.pg.ts';
+import { portSessionsApplication } from '../../collections/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
-import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
+import { roundTripMs, spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { beatSql, expediteSql } from '../../replication/index.pg.ts';
 import { revisionText, shardsOf, type LeaseGroup } from './desired.ts';
 import { catchUpMs, closeShards, onNode, refuseWriting, writingSql } from './handover.pg.ts';
@@ -42,6 +43,8 @@ export const advanceSequencesSql = 'select pgquorum.advance_sequences()';
 
 /** The gateways need about a second to notice that the writer is closed, and to end the transactions that go on. */
 const portDrainMs = 2000;
+/** A gateway that works ends its sessions within this time. One that hangs must not hold up the move. */
+const sessionsEndMs = 800;
 /** After this time, the successor gets the changes of a third node by a merge. */
 const thirdNodesMs = 3000;
 
@@ -69,7 +72,10 @@ export async function moveWriterTo(context: PositionContext, move: WriterMove): 
       for (const group of groups) await closeShards(client, group.name, shardsOf(group));
     });
   });
-  await drainTo(context, target, { thirds, withinMs: catchUpMs.closed });
+  await awaitAll([
+    drainTo(context, target, { thirds, withinMs: catchUpMs.closed }),
+    awaitSessions(context, target),
+  ]);
   await move.transfer();
 }
 
@@ -165,4 +171,18 @@ async function closePort(client: pg.Client): Promise<void> {
   };
   await until(isDrained, { everyMs: 5, withinMs: portDrainMs });
   refuseWriting(writing, 'through the SQL port');
+}
+
+/** Waits until the gateways have ended their sessions here, which would read old rows once the successor is open. */
+async function awaitSessions(
+  { node, connections, signal }: PositionContext,
+  target: ClusterNode,
+): Promise<void> {
+  const client = await connections.on(node.address);
+  const sql =
+    'select from pg_stat_activity a where a.datname = current_database() and a.application_name = $1';
+  const haveEnded = async (): Promise<boolean> =>
+    (await client.query(sql, [portSessionsApplication])).rows.length === 0;
+  // The successor opens only after the transfer, which takes some of this time.
+  await until(haveEnded, { everyMs: 10, withinMs: sessionsEndMs - 2 * roundTripMs(target.address), signal });
 }

@@ -112,6 +112,12 @@ test.each<[string, Buffer[], string[], string[]]>([
     ['DISCARD ALL', 'ready I', 'SET', 'ready I'],
     ['INSERT 0 1', 'ready I'],
   ],
+  [
+    'a block that commits before the Sync',
+    [execute(`do $$ begin ${insert}; commit; end $$`), flush()],
+    [],
+    ['DO'],
+  ],
 ])('the port holds %s until a majority has it', async (_, frames, passing, held) => {
   using wire = await Wire.open(portUrl(cluster));
   await whileStalled(others, async () => {
@@ -121,11 +127,15 @@ test.each<[string, Buffer[], string[], string[]]>([
   expect(withoutWarnings(await wire.upTo(held.at(-1)!))).toEqual(held);
 });
 
-test('before its Sync, a pipeline gets all answers but that to a commit, also after a copy', async () => {
+test('before its Sync, a pipeline gets all answers but that to a commit, also after skipped messages', async () => {
   using wire = await Wire.open(portUrl(cluster));
   const data = serialize.copyData(Buffer.from('copied\n'));
   wire.send(execute('copy docs (id) from stdin'), sync(), data, serialize.copyDone(), sync());
   expect(withoutWarnings(await wire.upTo('ready I'))).toEqual(['COPY 1', 'ready I']);
+  expect(await wire.send(execute('wrong'), query('select'), sync()).upTo('ready I')).toEqual([
+    '42601',
+    'ready I',
+  ]);
   await whileStalled(others, async () => {
     expect(await wire.send(execute('begin'), execute(insert), flush()).upTo('INSERT 0 1')).toEqual([
       'BEGIN',

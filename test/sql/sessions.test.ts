@@ -224,7 +224,10 @@ test('bad frames end their session and nothing else', async () => {
     const socket = connect(other.gateway.sqlPort!, '127.0.0.1').on('error', () => undefined); // a reset is an end too
     const closed = new Promise((resolve) => socket.once('close', resolve));
     await once(socket.resume(), 'connect');
-    for (const step of beginning) await Promise.all([once(socket, 'data'), socket.write(step)]);
+    for (const step of beginning) {
+      socket.write(step);
+      await once(socket, 'data');
+    }
     socket.write(Buffer.concat(pieces), () => (resets ? socket.resetAndDestroy() : socket.end()));
     await closed;
   };
