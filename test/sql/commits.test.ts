@@ -161,7 +161,7 @@ test('health names the nodes for which a commit waits', async () => {
   using wire = await Wire.open(portUrl(cluster));
   await whileStalled(others, async (resume) => {
     wire.query(insert);
-    const why = expect.stringContaining(`Node ${cluster.nodes[others[0]!]!.name} `);
+    const why = others.map((place) => `Node ${cluster.nodes[place]!.name} is behind`).join('. ');
     await followAdvice(cluster.gateway, { code: 'sql_commits_wait', why }, resume);
   });
 });

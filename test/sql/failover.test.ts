@@ -14,7 +14,7 @@ beforeAll(async () => {
     regions: true,
     gateways: 2,
     collections: ['docs'],
-    env: sqlPortEnv,
+    env: { ...sqlPortEnv, PGQUORUM_FAILURE_TIMEOUT_MS: '10000' },
     tuning: { sqlCommitLateMs: 200, sqlLoginWaitMs: longWait.withinMs },
   });
   await createPortRole(cluster);
