@@ -55,7 +55,7 @@ test('the job does not succeed before the other nodes have applied the last writ
   for (const place of [0, 1, 2]) expect(await rowsOf(cluster, place, 'late')).toEqual(swapped);
 });
 
-test('rows of different shards that have exchanged values are repaired, and no difference stays on record', async () => {
+test('rows of different shards that have exchanged values are repaired, and no difference remains', async () => {
   await attachTwoRows('stale');
   await cluster.query(1, swapSql('stale'));
   await cluster.edges.applied();
@@ -88,10 +88,10 @@ test('rows that have exchanged values are applied together, although different n
     signal,
   } as const;
   for (const [key, source] of Object.entries({ 1: numbered[0]!, 2: numbered[2]! })) {
-    const steps = await Array.fromAsync(
-      copying({ ...options, source }, (copy) => copy.keys('apart', [[key]])),
-    );
-    expect(steps.flatMap(({ waiting }) => waiting)).toHaveLength(1);
+    let parked = 0;
+    for await (const { waiting } of copying({ ...options, source }, (copy) => copy.keys('apart', [[key]])))
+      parked += waiting.length;
+    expect(parked).toBe(1);
   }
   await eventually(
     'n2 has both rows',
