@@ -226,8 +226,9 @@ function missingTools() {
   const named = (process.env.PGQUORUM_TEST_SKIP ?? '').split(/\s*;\s*/).filter(Boolean);
   if (named.some((name) => /,\S/.test(name)))
     refuse('separate the names in PGQUORUM_TEST_SKIP with semicolons');
+  const noJava = javaProblem();
   const found = new Map([
-    ['kafka', kafkaProblem()],
+    ['kafka', noJava],
     ['grpcurl', programProblem(['grpcurl', '-version'], 'grpcurl', 'conda-forge: grpcurl')],
     ...(isGuard
       ? []
@@ -246,6 +247,8 @@ function missingTools() {
             programProblem(['systemd-analyze', '--version'], 'systemd', 'Debian: apt-get install systemd'),
           ],
           ['chromium', chromiumProblem()],
+          ['jdbc', noJava ?? javaCompilerProblem()],
+          ['pgx', programProblem(['go', 'version'], 'Go', 'Debian: apt-get install golang-go')],
         ]),
     ...named.map((name) => [name, 'PGQUORUM_TEST_SKIP names it']),
   ]);
@@ -270,14 +273,20 @@ function chromiumProblem() {
   return 'Chromium is not installed (Debian: apt-get install chromium-headless-shell)';
 }
 
-function kafkaProblem() {
+/** Debian's JRE has the compiler too, but others do not. */
+function javaCompilerProblem() {
+  const command = ['java', '--describe-module', 'jdk.compiler'];
+  return programProblem(command, "Java's compiler", 'Debian: apt-get install openjdk-17-jdk-headless');
+}
+
+function javaProblem() {
   const java = spawnSync('java', ['-version'], { encoding: 'utf8' });
   const major = Number(/version "(\d+)/.exec(java.stderr ?? '')?.[1] ?? 0);
   if (java.status !== 0 || major < 17)
-    return 'Kafka needs Java 17 or newer (Debian: apt-get install openjdk-17-jre-headless)';
+    return 'Java 17 or newer is not installed (Debian: apt-get install openjdk-17-jre-headless)';
   return programProblem(
     ['mvn', '--version'],
-    "Maven, which downloads Kafka's jars,",
+    'Maven, which downloads the jars,',
     'Debian: apt-get install maven',
   );
 }

@@ -99,7 +99,8 @@ export async function connectAvailable(): Promise<KafkaAvailability> {
     : { kind: 'unavailable', reason: java };
 }
 
-async function mavenJars(name: string, artifacts: readonly Artifact[]): Promise<KafkaAvailability> {
+/** Returns the folder with the jars of these artifacts and of their dependencies. */
+export async function mavenJars(name: string, artifacts: readonly Artifact[]): Promise<KafkaAvailability> {
   const folder = join(machineCacheDir(), name);
   const jars = join(folder, 'libs');
   mkdirSync(folder, { recursive: true, mode: 0o755 });
