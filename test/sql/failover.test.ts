@@ -85,7 +85,7 @@ test('a writer that crashes releases no held answer, and the next one has what w
   await cluster.servers[0]!.start();
 });
 
-test('a writer that is cut off with its gateway loses its sessions, and new ones wait for the next writer', async () => {
+test('a writer that is cut off with its gateway loses its sessions, and new ones wait for the next', async () => {
   using locking = await Wire.open(portUrl(cluster));
   using writing = await Wire.open(portUrl(cluster));
   await locking.query('select pg_advisory_lock(7)').upTo('ready I');
