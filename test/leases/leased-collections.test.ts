@@ -9,13 +9,16 @@ import { readWriters, transferWriter, type WriterRequest } from '#core/shards/wr
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
+import { Writers } from './holders/writers.ts';
 import { granted, leaseCluster, storeOf } from './stores.ts';
 
 let cluster: Cluster;
+let operator: Writers;
 let leases: RenewedLeases;
 
 beforeAll(async () => {
   cluster = await leaseCluster();
+  operator = cluster.use(new Writers(cluster));
   leases = new RenewedLeases(new PostgresLeaseNetwork(cluster.name, cluster.addresses()));
 });
 afterAll(async () => {
@@ -29,11 +32,7 @@ const about = (collection: string): WriterRequest => ({
   collection,
   waitMs: 60_000,
 });
-async function handTo(collection: string, to: string, shards?: number[]): Promise<void> {
-  expect(await transferWriter({ ...about(collection), to, shards, by: 'a test' })).toMatchObject({
-    isReached: true,
-  });
-}
+const handTo = (collection: string, to: string) => operator.handTo(collection, to);
 async function create(name: string, more: object = {}): Promise<void> {
   const body = { dimension: 2, shards: 8, writes: 'leased', ...more };
   expect(await cluster.gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({
@@ -98,8 +97,13 @@ test('each shard has one writer, and SQL on another node is told which', async (
     body: { vectors: ['c', 'd', 'e', 'f'].map((id) => ({ id, embedding: [1, 2] })) },
   });
   expect(nearest.body).toMatchObject({ results: Array.from({ length: 4 }, () => ({ coordinator: 'n2' })) });
-  await handTo('named', 'n3', [1, 2]);
-  const { writers } = await readWriters(about('named'));
+});
+
+test('with a replication factor, single shards can get another writer', async () => {
+  await create('split', { replicationFactor: 3 });
+  await handTo('split', 'n2');
+  await transferWriter({ ...about('split'), to: 'n3', shards: [1, 2], by: 'a test' });
+  const { writers } = await readWriters(about('split'));
   expect(writers.map(({ writer }) => writer).join()).toBe('n2,n3,n3,n2,n2,n2,n2,n2');
 });
 
@@ -113,7 +117,7 @@ test('shards are handed over under load without a failed request or a conflict',
 });
 
 test('a hand-over waits for a transaction that has written', async () => {
-  await create('patient');
+  await create('patient', { replicationFactor: 3 });
   await handTo('patient', 'n1');
   const transfer = () => transferWriter({ ...about('patient'), to: 'n2', by: 'a test', waitMs: 0 });
   const node = cluster.nodes[0]!;
@@ -177,11 +181,8 @@ test('a collection becomes leased and free again while it is written', async () 
     await expect(insert(0, 'switched', 'refused')).rejects.toMatchObject({ code: 'PQ022' });
     await set('any');
     await insert(0, 'switched', 'taken');
-    await eventually('the leases are released', async () => {
-      return (
-        (await leases.reader.list({ prefix: 'pgquorum:shard:switched:', after: '', limit: 1 })).length === 0
-      );
-    });
+    const sql = `select from pgquorum.shard_writer where collection = 'switched'`;
+    await eventually('the shards are closed', async () => (await cluster.query(2, sql)).length === 0);
   });
   await hasCounts('switched', counts);
 });
@@ -250,12 +251,14 @@ test('operations on CRDT fields are writes too', async () => {
 });
 
 test('a leased collection that is dropped and created again has new writers', async () => {
-  for (const id of ['old', 'new']) {
-    await create('again', { replicationFactor: 2 });
-    expect(await write('again', id)).toMatchObject({ status: 200 });
+  for (const [id, replicationFactor] of [2, 2, undefined, undefined].entries()) {
+    await create('again', { replicationFactor });
+    expect(await write('again', `k${id}`)).toMatchObject({ status: 200 });
     expect((await cluster.gateway.send('GET', '/v1/collections/again')).body).toMatchObject({ rows: 1 });
     expect(await cluster.gateway.send('DELETE', '/v1/collections/again')).toMatchObject({ status: 204 });
   }
+  const page = { prefix: 'pgquorum:shard:again:', after: '', limit: 1 };
+  await eventually('the leases are released', async () => (await leases.reader.list(page)).length === 0);
 });
 
 test('a new Raft group ends all leases, and its writers come after those of the old one', async () => {

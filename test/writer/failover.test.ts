@@ -1,17 +1,18 @@
 /** The writer fails. Anti-entropy is off, so only the writers can bring a commit to a node that has missed it. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { changeLogs } from '#testing/change-logs.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
 import { stopLog } from '../harness/faults/database.ts';
 import { copyFolder } from '../identity/copies.ts';
 import { isWhole } from '../leases/holders/cluster.ts';
-import { commit, has, isOpen, moveTo, opened, prefer, waitsFor } from './writer.ts';
+import { commit, has, isOpen, moveTo, opened, patient, prefer, waitsFor } from './writer.ts';
 
 let cluster: Cluster;
 
 function withCluster(options: ClusterOptions): void {
   beforeAll(async () => {
-    cluster = await startCluster({ servers: true, env: { PGQUORUM_VERIFY_ROWS_PER_S: '0' }, ...options });
+    cluster = await startCluster({ servers: true, env: patient, ...options });
     await cluster.ready();
   });
   afterAll(() => cluster?.[Symbol.asyncDispose]());
@@ -76,7 +77,39 @@ describe('on three nodes', () => {
     await bringBack(0);
   });
 
-  test('a commit that is only a dead letter keeps the writer closed until it is applied or discarded', async () => {
+  test('a node that has parked a commit does not open, although it is preferred and furthest', async () => {
+    await moveTo(cluster, 0);
+    await commit(cluster, 0, 'parked');
+    await cluster.caughtUp();
+    await using session = await cluster.session(1);
+    await session.query(`begin; select from docs where id = 'parked' for update`);
+    await cluster.query(0, `delete from docs where id = 'parked'`);
+    await cluster.caughtUp();
+    await cutLog(0, 2);
+    await commit(cluster, 0, 'beyond');
+    await kill(0);
+    await waitsFor(cluster, /n2 has a parked change/, () => isOpen(cluster, 2));
+    expect(await isOpen(cluster, 1)).toBe(false);
+    await session.query('commit');
+    const writer = await opened(cluster, [1, 2]);
+    expect([await has(cluster, writer, 'parked'), await has(cluster, writer, 'beyond')]).toEqual([
+      false,
+      true,
+    ]);
+    await bringBack(0);
+  });
+
+  test('a move brings the successor what the writer has from a failed node', async () => {
+    await moveTo(cluster, 2);
+    await cutLog(0, 1);
+    await commit(cluster, 0, 'third');
+    await kill(0);
+    await moveTo(cluster, 1);
+    expect(await has(cluster, 1, 'third')).toBe(true);
+    await bringBack(0);
+  });
+
+  test('a commit that is only a dead letter keeps the writer closed until it is replayed', async () => {
     await moveTo(cluster, 0);
     for (const place of [1, 2]) await refuse(place, 'refused');
     await cutLog(0, 1);
@@ -136,5 +169,32 @@ describe('on five nodes', () => {
     for (const place of [3, 4]) await cluster.query(place, 'alter table docs drop constraint no_first');
     const third = await opened(cluster, [other, 3, 4]);
     expect([await has(cluster, third, 'first'), await has(cluster, third, 'second')]).toEqual([true, true]);
+    await bringBack(0, second);
+  });
+
+  test('a majority of the voters is not enough, because learners confirm commits too', async () => {
+    for (const name of ['n4', 'n5'])
+      await eventually(`${name} is a learner`, () => cluster.client().cluster.addLearner({ name }));
+    await moveTo(cluster, 0);
+    for (const to of [1, 2]) await cutLog(0, to);
+    await commit(cluster, 0, 'learned');
+    for (const place of [3, 4, 0]) await kill(place);
+    await waitsFor(cluster, /half of the 5 nodes with rows, but has only those of n[23], n[23]$/);
+    await cluster.servers[3]!.start();
+    expect(await has(cluster, await opened(cluster, [1, 2, 3]), 'learned')).toBe(true);
+  });
+});
+
+describe.each(await changeLogs(['kafka']))('with the log %s', (log) => {
+  withCluster({ log, replicators: 'each', collections: ['docs'] });
+
+  test('the next writer has the commits of a hand-over, and those of a writer whose replicator stops', async () => {
+    await moveTo(cluster, 0);
+    await cluster.query(0, `insert into docs (id) values ('handed')`);
+    await moveTo(cluster, 1);
+    expect(await has(cluster, 1, 'handed')).toBe(true);
+    await commit(cluster, 1, 'last');
+    await cluster.replicators[1]!.stop();
+    expect(await has(cluster, await opened(cluster, [0, 2]), 'last')).toBe(true);
   });
 });

@@ -2,20 +2,22 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { has, isOpen, moveTo, opened, prefer } from './writer.ts';
+import { metricsPortIn } from '../support/metric-lines.ts';
+import { attachSchema, has, isOpen, moveTo, opened, patient, prefer } from './writer.ts';
 
 let cluster: Cluster;
 
 beforeAll(async () => {
-  cluster = await startCluster({ collections: ['docs'], replicatorEnv: { PGQUORUM_METRICS_PORT: '0' } });
+  cluster = await startCluster({
+    collections: ['docs'],
+    replicatorEnv: { ...patient, PGQUORUM_METRICS_PORT: '0' },
+  });
   await cluster.ready();
 });
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
-function ask(path: string, method = 'GET'): Promise<Response> {
-  const [, port] = [...cluster.log.matchAll(/"port":(\d+).*metrics are served/g)].at(-1)!;
-  return fetch(`http://127.0.0.1:${port}${path}`, { method });
-}
+const ask = (path: string, method = 'GET') =>
+  fetch(`http://127.0.0.1:${metricsPortIn(cluster.log)}${path}`, { method });
 const statuses = (path: string, method?: string) =>
   Promise.all(cluster.nodes.map(async ({ name }) => (await ask(`${path}?node=${name}`, method)).status));
 
@@ -76,20 +78,17 @@ test('a session that only holds the lock of the port does not stop a move', asyn
 });
 
 test('a new writer draws numbers above those in use, and none that the old writer has drawn', async () => {
-  await cluster.everywhere('create table numbered (id serial primary key)');
-  const body = { table: 'public.numbered', fix: true };
-  const { job } = await cluster.call<{ job: { id: string } }>(
-    'POST',
-    '/v1/collections/numbered/attach',
-    body,
-  );
-  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  await cluster.everywhere('create schema shop; create table shop.numbered (id serial primary key)');
+  await attachSchema(cluster, 'shop');
   const numbers = async (place: number, sql: string) =>
     (await cluster.query<{ id: number }>(place, sql)).map(({ id }) => id);
-  const insertSql = 'insert into numbered select from generate_series(1, 50) returning id';
+  const insertSql = 'insert into shop.numbered select from generate_series(1, 50) returning id';
   await moveTo(cluster, 1);
   const used = await numbers(1, insertSql);
-  const drawn = await numbers(1, `select nextval('numbered_id_seq')::int as id from generate_series(1, 50)`);
+  const drawn = await numbers(
+    1,
+    `select nextval('shop.numbered_id_seq')::int as id from generate_series(1, 50)`,
+  );
   await moveTo(cluster, 2);
   const next = await numbers(2, insertSql);
   expect(Math.min(...next)).toBeGreaterThan(Math.max(...used));

@@ -46,6 +46,8 @@ export const problemCodes = [
   'no_writer',
   'shards_without_writer',
   'transaction_in_doubt',
+  'sql_commits_wait',
+  'sql_port_full',
   'no_schema_node',
   'node_closed',
   'table_changed',

@@ -25,7 +25,14 @@ import { failOver } from './failover.pg.ts';
 import { openShards, transferLease, type WriterOptions } from './handover.pg.ts';
 import { advanceSequencesSql, closePortSql, moveWriterTo } from './move.pg.ts';
 import { positionsIn, ownPositions, spreadWrites, type PositionContext } from './positions.pg.ts';
-import { withOpened, withTerm, writerSettingOf, type Positions, type WriterSetting } from './terms.ts';
+import {
+  withKnownEnd,
+  withOpened,
+  withTerm,
+  writerSettingOf,
+  type Positions,
+  type WriterSetting,
+} from './terms.ts';
 
 export const closeWriterSql = `${closePortSql}; delete from pgquorum.shard_writer o where o.resource = '${writerLease}'`;
 
@@ -167,7 +174,7 @@ export class ClusterWriter {
 
   /** Nodes queue as soon as the holder is in doubt, so that they are ready when its lease ends. */
   async #queue(): Promise<void> {
-    const { topology, lease, isAble } = this.#now;
+    const { topology, lease, isAble, position } = this.#now;
     const { name } = this.#options.node;
     const { move, last } = writerSettingOf(topology);
     const candidates = writerCandidates(topology, lease);
@@ -183,6 +190,9 @@ export class ClusterWriter {
     if (!isAble || !candidates.includes(name) || !(isAsked || isLeaving || isInDoubt)) {
       this.#wantedSinceMs = undefined;
       this.#busyUntilMs = 0;
+      const own = isAble ? nodeNamed(topology, name) : undefined;
+      const ended = own && withKnownEnd(writerSettingOf(topology), { ...own, position });
+      if (ended != null) await this.#propose(ended);
       return this.#claim?.giveUp.abort();
     }
     const nowMs = monotonicMs();

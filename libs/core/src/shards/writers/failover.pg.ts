@@ -21,6 +21,7 @@ import {
   type PositionContext,
 } from './positions.pg.ts';
 import {
+  isHalfOf,
   lacksOf,
   logEndsOf,
   neededFor,
@@ -90,7 +91,7 @@ class Failover implements Disposable {
     const { terms, order, move, last } = writerSettingOf(topology);
     const reports = [(this.#ownFirst ??= own), ...first.values()];
     const survey = { terms, nodes: countedNodes(topology), reports };
-    const isHalf = ({ length }: readonly unknown[]): boolean => length * 2 >= survey.nodes.length;
+    const isHalf = (reporters: readonly PositionReport[]): boolean => isHalfOf(survey.nodes, reporters);
     const isSilent = countedPeers(context).some(({ name }) => !latest.has(name) && context.isUp(name));
     if (isSilent && !this.#isOver('all')) return null;
 

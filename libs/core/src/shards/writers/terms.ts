@@ -6,7 +6,7 @@
  * a new writer closed, and a dead letter outside them cannot.
  */
 import { writerSetting } from '../../collections/writers.ts';
-import type { Topology } from '../../cluster/topology/index.ts';
+import type { Topology, TopologyNode } from '../../cluster/topology/index.ts';
 
 /** The part of its log that a node may have written as the writer. If it was the writer twice, one term spans both. */
 export interface Term {
@@ -85,6 +85,15 @@ export interface Survey {
   readonly reports: readonly PositionReport[];
 }
 
+/** Earlier commits have not counted a node that is joining. So the reporters must also be half without such nodes. */
+export const isHalfOf = (
+  nodes: readonly Pick<TopologyNode, 'name' | 'joining'>[],
+  reporters: readonly Pick<PositionReport, 'name'>[],
+): boolean =>
+  [nodes, nodes.filter(({ joining }) => joining === null)].every(
+    (set) => set.filter((node) => reporters.some(({ name }) => name === node.name)).length * 2 >= set.length,
+  );
+
 /** How far a node must have applied the logs, to have every commit of a writer that these reporters have confirmed. */
 export function neededFor(
   reporters: readonly PositionReport[],
@@ -143,6 +152,20 @@ export function withTerm(
   const before = setting.terms[name];
   const { from, to } = before?.number === number ? before : { from: position, to: position };
   return { ...setting, terms: { ...setting.terms, [name]: { number, from, to, epoch } } };
+}
+
+/**
+ * A term has no known end if a reporter was in a resync, or if its node has a new number. When that node is whole again,
+ * it ends the term at the end of its log. Returns null if nothing changes.
+ */
+export function withKnownEnd(
+  setting: WriterSetting,
+  { name, number, position }: Origin & { readonly position: number },
+): WriterSetting | null {
+  const term = setting.terms[name];
+  if (term?.epoch !== null || (term.number === number && term.to < endless)) return null;
+  const ended = { number, from: term.number === number ? term.from : 0, to: position, epoch: null };
+  return { ...setting, terms: { ...setting.terms, [name]: ended } };
 }
 
 /** Records that a writer has opened, and ends the earlier terms of the other nodes at these positions. */
