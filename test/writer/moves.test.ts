@@ -53,17 +53,19 @@ test('replicators, health and metrics name the writer', async () => {
   });
 });
 
-test('a move waits for a transaction that has written, and opens again if that does not end', async () => {
+test('a move is given up if a transaction that has written does not end, and the writer opens again', async () => {
   await moveTo(cluster, 1);
   await using session = await portSession(1);
   await session.query(`begin; insert into docs (id) values ('running')`);
-  const moving = moveTo(cluster, 0);
-  await eventually('the writer is open again, and names the transaction', async () => {
-    const { node, open, waitsFor } = await cluster.client().cluster.writer();
-    return node === 'n2' && open && /through the SQL port is still open/.test(waitsFor ?? '');
+  const body = { to: 'n1', timeoutMs: 120_000 };
+  expect((await cluster.gateway.send('POST', '/v1/cluster/writer/move', { body })).body).toMatchObject({
+    detail: expect.stringMatching(
+      /given up: a transaction that has written through the SQL port is still open/,
+    ),
   });
+  expect(await cluster.client().cluster.writer()).toMatchObject({ node: 'n2', open: true, movesTo: null });
   await session.query('commit');
-  await moving;
+  await moveTo(cluster, 0);
   expect(await has(cluster, 0, 'running')).toBe(true);
   await expect(session.query(`insert into docs (id) values ('late')`)).rejects.toMatchObject({
     code: '57P01',

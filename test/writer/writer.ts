@@ -1,5 +1,7 @@
 /** What the tests of the writer share. */
 import { expect } from '@jest/globals';
+import { readTopology } from '#core/cluster/control/tables.pg.ts';
+import { readOn } from '#testing/query.pg.ts';
 import { writerSettingOf } from '#core/shards/writers/terms.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
@@ -25,11 +27,11 @@ export async function opened(cluster: Cluster, places: readonly number[]): Promi
 /** Moves the writer, and waits until the cluster has recorded that. */
 export async function moveTo(cluster: Cluster, place: number): Promise<void> {
   const to = cluster.nodes[place]!.name;
-  await cluster.insist('POST', '/v1/cluster/writer/move', { to, timeoutMs: 120_000 });
+  await eventually(`the writer moves to ${to}`, () => cluster.client().cluster.moveWriter({ to }), longWait);
   expect(await isOpen(cluster, place)).toBe(true);
   await eventually(
     'the writer is recorded',
-    async () => writerSettingOf(await cluster.topology()).last?.node === to,
+    async () => writerSettingOf(await readOn(cluster.nodes[place]!, readTopology)).last?.node === to,
   );
 }
 

@@ -73,6 +73,8 @@ interface Tenure {
   mustSpread?: boolean;
   isOpen?: boolean;
   problem?: string | null;
+  /** How often the writer has closed for the move that is asked for now. */
+  closings?: number;
 }
 
 /**
@@ -82,6 +84,8 @@ interface Tenure {
 const headStartMs = { perRank: 300, atStart: 5000 };
 /** The pause after a failure is long for a hand-over, because each attempt may end the sessions of the SQL port. */
 const retryPauseMs: Readonly<Record<string, number>> = { 'hand over': 5000, 'copy the last writes': 5000 };
+/** A move is given up when it has closed the writer this often in vain. */
+const closingsMax = 2;
 const proposeAgainMs = 2000;
 /** Each opening of a group takes connections. */
 const tasksMax = 5;
@@ -289,6 +293,9 @@ export class ClusterWriter {
         tenure.mustSpread = false;
       });
     const asked = setting.move?.epoch === lease.epoch ? setting.move.node : undefined;
+    if (asked === undefined && isFit) tenure.closings = 0;
+    if ((tenure.closings ?? 0) >= closingsMax)
+      return isFit ? this.#propose({ ...setting, move: null }) : claim.giveUp.abort();
     const to = this.#waiting(tenure).find(
       (other) => (other === asked || !isFit) && setting.terms[other]?.epoch === lease.epoch,
     );
@@ -356,6 +363,7 @@ export class ClusterWriter {
         if (!this.#waiting(tenure).includes(to))
           throw new PgquorumError('not_ready', `${to} no longer waits for the writer lease`);
         tenure.isOpen = false;
+        tenure.closings = (tenure.closings ?? 0) + 1;
         for (const group of tenure.groups.values()) group.isOpen = false;
       },
       transfer: () => transferLease(tenure.claim.own!, to),

@@ -65,6 +65,7 @@ export async function moveWriterTo(context: PositionContext, move: WriterMove): 
   ]);
   await drainTo(context, target, { thirds, withinMs: catchUpMs.open });
   await onNode(context, node, async (client) => {
+    await refusePrepared(client);
     const gates = { nodes: [{ node, client }], collections: groups.map(({ name }) => name), signal };
     await whileClosed(gates, async () => {
       move.onClosing();
@@ -158,15 +159,26 @@ async function drainTo(
     throw new PgquorumError('not_ready', lacks.map(({ text }) => text).join(', '));
 }
 
+/** Any role can hold the lock of the port. Only a transaction that has also read the sequence may have written. */
+async function portWriters(client: pg.Client): Promise<{ pid: number | null }[]> {
+  const sql = writingSql('pgquorum.port_lock_key()', 'pgquorum.writer_open');
+  return (await client.query<{ pid: number | null }>(sql)).rows;
+}
+
+/** No gateway can end a prepared transaction. Closing the port would end the sessions for nothing. */
+async function refusePrepared(client: pg.Client): Promise<void> {
+  const isFree = async (): Promise<boolean> => (await portWriters(client)).every(({ pid }) => pid !== null);
+  if (!(await until(isFree, { everyMs: 20, withinMs: portDrainMs })))
+    refuseWriting([{ pid: null }], 'through the SQL port');
+}
+
 /** Afterwards no transaction of the SQL port can commit a write. */
 async function closePort(client: pg.Client): Promise<void> {
   await client.query(closePortSql);
   let writing: { pid: number | null }[] = [];
   const isDrained = async (): Promise<boolean> => {
     const locked = await client.query('select where pgquorum.take_lock(pgquorum.port_lock_key(), 50)');
-    // Any role can hold the lock. Only a transaction that has also read the sequence may have written.
-    const sql = writingSql('pgquorum.port_lock_key()', 'pgquorum.writer_open');
-    writing = locked.rows.length > 0 ? [] : (await client.query<{ pid: number | null }>(sql)).rows;
+    writing = locked.rows.length > 0 ? [] : await portWriters(client);
     return writing.length === 0;
   };
   await until(isDrained, { everyMs: 5, withinMs: portDrainMs });

@@ -137,6 +137,11 @@ export async function moveWriter(
   let view!: ClusterWriterView;
   const isMoved = async (): Promise<boolean> => {
     view = await viewOf(setting, reader, sessions);
+    if (view.open && view.waitsFor !== null && view.movesTo === to) {
+      const { move, last } = writerSettingOf(await store.read());
+      if (move === null && last?.epoch === Number(view.epoch))
+        throw new PgquorumError('not_ready', `the move to ${to} was given up: ${view.waitsFor}`);
+    }
     const wanted = view.node === to ? null : to;
     if (view.movesTo === wanted) return view.node === to && view.open;
     await setMove(() => (wanted === null ? null : { node: to, epoch: Number(view.epoch) }));
