@@ -62,7 +62,10 @@ interface Tenure {
   readonly sinceMs: number;
   readonly stop: AbortController;
   /** The running tasks, by name. */
-  readonly tasks: Map<string, { readonly done: Promise<void>; readonly check: () => void }>;
+  readonly tasks: Map<
+    string,
+    { readonly done: Promise<void>; readonly stop: AbortController; readonly needs: readonly string[] }
+  >;
   readonly failures: Map<string, { readonly reason: string; readonly retryAtMs: number }>;
   /** The groups whose acknowledged writes the node has, by their `groupText`. */
   readonly groups: Map<string, { readonly name: string; isOpen: boolean }>;
@@ -83,12 +86,14 @@ interface Tenure {
  */
 const headStartMs = { perRank: 300, atStart: 5000 };
 /** The pause after a failure is long for a hand-over, because each attempt may end the sessions of the SQL port. */
-const retryPauseMs: Readonly<Record<string, number>> = { 'hand over': 5000, 'copy the last writes': 5000 };
+const retryPauseMs = { handOver: 5000, other: 300 };
 /** A move is given up when it has closed the writer this often in vain. */
 const closingsMax = 2;
 const proposeAgainMs = 2000;
 /** Each opening of a group takes connections. */
 const tasksMax = 5;
+/** With a `groupText`, this is the name of the task that opens the group. */
+const opening = 'open ';
 
 const problemSql = `insert into pgquorum.writer_note (epoch, problem) values ($1, $2)
   on conflict (only_row) do update set epoch = excluded.epoch, problem = excluded.problem`;
@@ -270,7 +275,9 @@ export class ClusterWriter {
     const isFit = writerCandidates(topology, lease).includes(name);
     const isRecorded = setting.last?.epoch === lease.epoch;
     this.#busyUntilMs = isRecorded ? 0 : tenure.sinceMs + this.#options.ttlMs;
-    for (const { check } of tasks.values()) check();
+    // A task begins again if a node fails, because a statement on that node would wait for long.
+    for (const { needs, stop } of tasks.values())
+      if (!needs.every((other) => this.#isUp(other))) stop.abort();
     if (!isAble || nodeNamed(topology, name) === undefined || (!isFit && tenure.ends === undefined))
       return claim.giveUp.abort();
     if (tasks.has('hand over') || tasks.has('pass the lease on')) return;
@@ -374,6 +381,8 @@ export class ClusterWriter {
   async #openGroups(tenure: Tenure): Promise<boolean> {
     const { lease, claim, groups, tasks } = tenure;
     const wanted = new Map(followerGroups(this.#now.topology).map((group) => [groupText(group), group]));
+    for (const [name, { stop }] of tasks)
+      if (name.startsWith(opening) && !wanted.has(name.slice(opening.length))) stop.abort();
     for (const [text, { name }] of groups) {
       if (wanted.has(text)) continue;
       const sql = 'delete from pgquorum.shard_writer o where o.collection = $1 and o.resource = $2';
@@ -384,7 +393,7 @@ export class ClusterWriter {
     if (!isHandedOver(lease) && (claim.own === undefined || tenure.isStaying !== true)) return false;
     for (const [text, group] of wanted) {
       if (groups.get(text)?.isOpen === true || !this.#now.has(group) || tasks.size >= tasksMax) continue;
-      this.#start(tenure, `open ${group.name}`, async (context) => {
+      this.#start(tenure, opening + text, async (context) => {
         const handed = await this.#client.query(isHandedSql, [lease.generation!.epoch, revisionText(group)]);
         const sources = context.nodes.filter(
           ({ name }) => name !== context.node.name && this.#options.canServe(name, group.collections),
@@ -396,7 +405,7 @@ export class ClusterWriter {
         groups.set(text, { name: group.name, isOpen: true });
       });
     }
-    return [...tasks.keys()].some((name) => name.startsWith('open '));
+    return [...tasks.keys()].some((name) => name.startsWith(opening));
   }
 
   #start(tenure: Tenure, name: string, work: (context: PositionContext) => Promise<void>): void {
@@ -406,15 +415,16 @@ export class ClusterWriter {
     const isUp = (other: string): boolean => this.#isUp(other);
     const stop = new AbortController();
     const signal = AbortSignal.any([tenure.stop.signal, stop.signal]);
-    // The task begins again if a node fails, because a statement on that node would wait for long.
     const needs = nodes.map((node) => node.name).filter(isUp);
-    const check = (): void => void (needs.every(isUp) || stop.abort());
     const onFailure = async (err: unknown): Promise<void> => {
       if (signal.aborted) return;
       const reason = isPgquorumError(err) ? err.detail : String(err);
       const level = failures.get(name)?.reason === reason ? 'debug' : 'warn';
       logger[level]({ err }, `the writer cannot ${name} yet, and will try again`);
-      failures.set(name, { reason, retryAtMs: monotonicMs() + (retryPauseMs[name] ?? 300) });
+      // The copy compares all tables, and anti-entropy does the same in the end. So its pauses grow.
+      const grownMs = name === 'copy the last writes' ? monotonicMs() - tenure.sinceMs : 0;
+      const pauseMs = grownMs + (name === 'hand over' ? retryPauseMs.handOver : retryPauseMs.other);
+      failures.set(name, { reason, retryAtMs: monotonicMs() + pauseMs });
       if (name === 'catch up' || name === 'hand over') await this.#note(tenure, reason);
     };
     const { topology } = this.#now;
@@ -425,6 +435,6 @@ export class ClusterWriter {
         tasks.delete(name);
         this.#wake();
       });
-    tasks.set(name, { done, check });
+    tasks.set(name, { done, stop, needs });
   }
 }
