@@ -72,6 +72,17 @@ test('a move is given up if a transaction that has written does not end, and the
   });
 });
 
+test('a dead letter from the time between two terms of a node does not stop a move', async () => {
+  await moveTo(cluster, 2);
+  await moveTo(cluster, 1);
+  await cluster.query(0, `alter table docs add check (id <> 'between')`);
+  await cluster.query(2, `insert into docs (id) values ('between')`);
+  await moveTo(cluster, 2);
+  await moveTo(cluster, 0);
+  const sql = `select from pgquorum.dead_letter where key = 'between'`;
+  await eventually('the writer has the dead letter', async () => (await cluster.query(0, sql)).length);
+});
+
 test('a session that only holds the lock of the port does not stop a move', async () => {
   await moveTo(cluster, 0);
   await using session = await cluster.session(0);

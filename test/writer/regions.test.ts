@@ -100,3 +100,17 @@ test.each(faults.slice(0, isLong ? undefined : 1))(
     if (isLong) expect(times.percentile(how, 100)).toBeLessThan(failureTimeoutMs + 4000);
   },
 );
+
+test('a writer that does not learn of its successor refuses the writes of the SQL port', async () => {
+  await isWhole(cluster);
+  const old = await opened(cluster, cluster.places);
+  const { epoch } = await cluster.client().cluster.writer();
+  await using session = await cluster.session(old, { options: `-c pgquorum.port=${epoch}` });
+  const thaw = await replicatorFrozen({ replicator: cluster.replicators[old]! });
+  try {
+    await opened(cluster, cluster.places.toSpliced(old, 1));
+    await expect(session.query('delete from docs')).rejects.toMatchObject({ code: '57P01' });
+  } finally {
+    await thaw();
+  }
+});

@@ -34,7 +34,8 @@ import {
   type WriterSetting,
 } from './terms.ts';
 
-export const closeWriterSql = `${closePortSql}; delete from pgquorum.shard_writer o where o.resource = '${writerLease}'`;
+export const closeWriterSql = `${closePortSql};
+  delete from pgquorum.shard_writer o where o.resource = '${writerLease}'`;
 
 /** What the loop has read from the node. */
 export interface WriterPoll {
@@ -44,6 +45,8 @@ export interface WriterPoll {
   readonly isAble: boolean;
   /** The end of the node's log. */
   readonly position: number;
+  /** By the clock of the server. */
+  readonly nowMs: number;
   /** Whether the node has reconciled the collection of this group. */
   readonly has: (group: LeaseGroup) => boolean;
 }
@@ -76,8 +79,9 @@ interface Tenure {
   mustSpread?: boolean;
   isOpen?: boolean;
   problem?: string | null;
-  /** How often the writer has closed for the move that is asked for now. */
+  /** How often the writer has closed for the move that is asked for now, and how often it has tried. */
   closings?: number;
+  attempts?: number;
 }
 
 /**
@@ -87,8 +91,8 @@ interface Tenure {
 const headStartMs = { perRank: 300, atStart: 5000 };
 /** The pause after a failure is long for a hand-over, because each attempt may end the sessions of the SQL port. */
 const retryPauseMs = { handOver: 5000, other: 300 };
-/** A move is given up when it has closed the writer this often in vain. */
-const closingsMax = 2;
+/** A move is given up when it has closed the writer this often in vain, or has failed this often. */
+const moveMax = { closings: 2, attempts: 4 };
 const proposeAgainMs = 2000;
 /** Each opening of a group takes connections. */
 const tasksMax = 5;
@@ -124,6 +128,10 @@ export class ClusterWriter {
   /** False as soon as the lease may have ended, also if the node does not know that. */
   get isOpen(): boolean {
     return this.#tenure?.isOpen === true && this.#holds(this.#tenure);
+  }
+
+  get isHolder(): boolean {
+    return this.#tenure !== undefined;
   }
 
   /** Whether the writer may change in a moment, so that the loop should poll often. */
@@ -280,6 +288,11 @@ export class ClusterWriter {
       if (!needs.every((other) => this.#isUp(other))) stop.abort();
     if (!isAble || nodeNamed(topology, name) === undefined || (!isFit && tenure.ends === undefined))
       return claim.giveUp.abort();
+    // This begins with the time of the poll, so a statement that arrives late extends nothing.
+    const leftMs = claim.own?.remainingMs ?? tenure.sinceMs + this.#options.ttlMs - monotonicMs();
+    await this.#client.query(`select setval('pgquorum.writer_until', $1)`, [
+      Math.floor(this.#now.nowMs + leftMs),
+    ]);
     if (tasks.has('hand over') || tasks.has('pass the lease on')) return;
     if (tenure.ends === undefined)
       this.#start(tenure, 'catch up', (context) => this.#catchUp(tenure, context));
@@ -300,8 +313,8 @@ export class ClusterWriter {
         tenure.mustSpread = false;
       });
     const asked = setting.move?.epoch === lease.epoch ? setting.move.node : undefined;
-    if (asked === undefined && isFit) tenure.closings = 0;
-    if ((tenure.closings ?? 0) >= closingsMax)
+    if (asked === undefined && isFit) tenure.closings = tenure.attempts = 0;
+    if ((tenure.closings ?? 0) >= moveMax.closings || (tenure.attempts ?? 0) >= moveMax.attempts)
       return isFit ? this.#propose({ ...setting, move: null }) : claim.giveUp.abort();
     const to = this.#waiting(tenure).find(
       (other) => (other === asked || !isFit) && setting.terms[other]?.epoch === lease.epoch,
@@ -338,7 +351,16 @@ export class ClusterWriter {
           onWaiting,
         });
     if ('to' in outcome) return this.#pass(tenure, outcome.to);
-    await (await this.#connections.on(context.node.address)).query(advanceSequencesSql);
+    await (
+      await this.#connections.on(context.node.address)
+    )
+      .query(advanceSequencesSql)
+      .catch((err: unknown) =>
+        context.logger.warn(
+          { err },
+          'the sequences are not advanced: new numbers are unique, but may be lower',
+        ),
+      );
     await this.#note(tenure, null);
     tenure.ends = outcome.ends;
     tenure.mustSpread = outcome.isAnyAway;
@@ -362,6 +384,7 @@ export class ClusterWriter {
   }
 
   async #handOver(tenure: Tenure, context: PositionContext, to: string): Promise<void> {
+    tenure.attempts = (tenure.attempts ?? 0) + 1;
     await moveWriterTo(context, {
       target: context.nodes.find(({ name }) => name === to)!,
       generation: tenure.lease.generation!.epoch,
@@ -392,7 +415,8 @@ export class ClusterWriter {
     // A merge must begin after a majority knows the writer generation (handover.pg.ts).
     if (!isHandedOver(lease) && (claim.own === undefined || tenure.isStaying !== true)) return false;
     for (const [text, group] of wanted) {
-      if (groups.get(text)?.isOpen === true || !this.#now.has(group) || tasks.size >= tasksMax) continue;
+      if (groups.get(text)?.isOpen === true || !this.#now.has(group)) continue;
+      if (group.kind === 'writes' && tasks.size >= tasksMax) continue;
       this.#start(tenure, opening + text, async (context) => {
         const handed = await this.#client.query(isHandedSql, [lease.generation!.epoch, revisionText(group)]);
         const sources = context.nodes.filter(
@@ -421,8 +445,9 @@ export class ClusterWriter {
       const reason = isPgquorumError(err) ? err.detail : String(err);
       const level = failures.get(name)?.reason === reason ? 'debug' : 'warn';
       logger[level]({ err }, `the writer cannot ${name} yet, and will try again`);
-      // The copy compares all tables, and anti-entropy does the same in the end. So its pauses grow.
-      const grownMs = name === 'copy the last writes' ? monotonicMs() - tenure.sinceMs : 0;
+      // These two may compare all tables, so their pauses grow. Anti-entropy makes the copy in the end.
+      const heldMs = monotonicMs() - tenure.sinceMs;
+      const grownMs = { 'copy the last writes': heldMs, 'catch up': Math.min(heldMs / 4, 5000) }[name] ?? 0;
       const pauseMs = grownMs + (name === 'hand over' ? retryPauseMs.handOver : retryPauseMs.other);
       failures.set(name, { reason, retryAtMs: monotonicMs() + pauseMs });
       if (name === 'catch up' || name === 'hand over') await this.#note(tenure, reason);

@@ -21,11 +21,13 @@ import {
   type PositionContext,
 } from './positions.pg.ts';
 import {
+  countsFor,
   isHalfOf,
   lacksOf,
   logEndsOf,
   neededFor,
   writerSettingOf,
+  type Lack,
   type PositionReport,
   type Positions,
   type Survey,
@@ -68,11 +70,7 @@ class Failover implements Disposable {
 
   constructor(context: FailoverContext) {
     this.#context = context;
-    this.#peers = new PeerReports(context, (report) => this.#counts(report));
-  }
-
-  #counts({ leaseIndex, isWhole }: PositionReport): boolean {
-    return isWhole && leaseIndex >= this.#context.epoch;
+    this.#peers = new PeerReports(context, (report) => countsFor(report, context.epoch));
   }
 
   #isOver(patience: keyof typeof patienceMs): boolean {
@@ -95,14 +93,15 @@ class Failover implements Disposable {
     const isSilent = countedPeers(context).some(({ name }) => !latest.has(name) && context.isUp(name));
     if (isSilent && !this.#isOver('all')) return null;
 
-    const counting = reports.filter((report) => this.#counts(report));
+    const counting = reports.filter((report) => countsFor(report, context.epoch));
     const needed = neededFor(reports, survey);
     const earlier = Object.keys(needed).filter((name) => name !== node.name);
     const isAway = (name: string): boolean => latest.get(name)?.isWhole !== true;
     const lacks = lacksOf(own, needed);
     const mayArrive = lacks.every(({ kind, origin }) => kind === 'behind' && !isAway(origin));
+    const isOnItsWay = ({ kind, origin }: Lack): boolean => kind === 'behind' && origin === node.name;
     const furthest = [...latest].flatMap(([name, report]) =>
-      report?.isWhole === true && lacksOf(report, needed).length === 0 ? name : [],
+      report?.isWhole === true && lacksOf(report, needed).every(isOnItsWay) ? name : [],
     );
     const able = context.waiting().filter((name) => furthest.includes(name));
     const preferred = [move?.node, last?.node, ...order].find(

@@ -5,7 +5,7 @@
  * Invariant: the lease is transferred only when the writer is closed, and its successor has all that the writer has.
  */
 import type pg from 'pg';
-import { countedNodes } from '../../cluster/topology/index.ts';
+import { countedNodes, peersOf } from '../../cluster/topology/index.ts';
 import { whileClosed } from '../../cluster/transactions/index.pg.ts';
 import { portSessionsApplication } from '../../collections/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -125,7 +125,7 @@ async function drainTo(
   { thirds, withinMs }: { readonly thirds: readonly ClusterNode[]; readonly withinMs: number },
 ): Promise<void> {
   const { node, topology, connections, logger, signal } = context;
-  if (wholeTables(topology).length === 0) return;
+  if (!peersOf(topology, node.name).includes(target.name)) return;
   const own = await ownPositions(context);
   const origins = [node, ...thirds].filter(({ name }) => own.origins[name]?.position != null);
   const positions = positionsIn(own);

@@ -1,5 +1,6 @@
 import { expect, test } from '@jest/globals';
 import {
+  countsFor,
   endless,
   isHalfOf,
   neededFor,
@@ -60,4 +61,8 @@ test('a node ends its own term only if the end is not known', () => {
     80,
     80,
   ]);
+});
+
+test('a report counts only if its node knows the new lease', () => {
+  expect([9, 10].map((epoch) => countsFor(reportOf(70), epoch))).toEqual([true, false]);
 });

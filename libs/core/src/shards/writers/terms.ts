@@ -15,6 +15,8 @@ export interface Term {
   readonly from: number;
   /** Where the term has last ended. */
   readonly to: number;
+  /** The last parts of the term in which the node was not the writer, each without its two ends. */
+  readonly gaps?: readonly (readonly [number, number])[];
   /** The epoch of the writer lease when the node began the term. Null once the term has ended. */
   readonly epoch: number | null;
 }
@@ -85,6 +87,10 @@ export interface Survey {
   readonly reports: readonly PositionReport[];
 }
 
+/** Whether the node has lost nothing, and can confirm nothing more for the writers before this epoch. */
+export const countsFor = ({ leaseIndex, isWhole }: PositionReport, epoch: number): boolean =>
+  isWhole && leaseIndex >= epoch;
+
 /** Earlier commits have not counted a node that is joining. So the reporters must also be half without such nodes. */
 export const isHalfOf = (
   nodes: readonly Pick<TopologyNode, 'name' | 'joining'>[],
@@ -144,19 +150,23 @@ export function lacksOf({ name, origins }: PositionReport, needed: Positions): L
   });
 }
 
+const gapsMax = 16;
+
 /** Begins the term of a node whose log ends at `position`. */
 export function withTerm(
   setting: WriterSetting,
   { name, number, position, epoch }: Origin & { readonly position: number; readonly epoch: number },
 ): WriterSetting {
   const before = setting.terms[name];
-  const { from, to } = before?.number === number ? before : { from: position, to: position };
-  return { ...setting, terms: { ...setting.terms, [name]: { number, from, to, epoch } } };
+  const term: Term = before?.number === number ? before : { number, from: position, to: position, epoch };
+  const gap = term.epoch === null && term.to < position ? [[term.to, position] as const] : [];
+  const gaps = [...(term.gaps ?? []), ...gap].slice(-gapsMax);
+  return { ...setting, terms: { ...setting.terms, [name]: { ...term, gaps, epoch } } };
 }
 
 /**
- * A term has no known end if a reporter was in a resync, or if its node has a new number. When that node is whole again,
- * it ends the term at the end of its log. Returns null if nothing changes.
+ * A term has no known end if a reporter was in a resync, or if its node has a new number. When that node is whole
+ * again, it ends the term at the end of its log. Returns null if nothing changes.
  */
 export function withKnownEnd(
   setting: WriterSetting,
@@ -164,7 +174,7 @@ export function withKnownEnd(
 ): WriterSetting | null {
   const term = setting.terms[name];
   if (term?.epoch !== null || (term.number === number && term.to < endless)) return null;
-  const ended = { number, from: term.number === number ? term.from : 0, to: position, epoch: null };
+  const ended = { ...(term.number === number ? term : { number, from: 0, epoch: null }), to: position };
   return { ...setting, terms: { ...setting.terms, [name]: ended } };
 }
 
