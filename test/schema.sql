@@ -5005,7 +5005,9 @@ begin
     if not pg_try_advisory_xact_lock_shared(pgquorum.port_lock_key()) then
       perform pgquorum.share_lock(pgquorum.port_lock_key());
     end if;
-    if pg_sequence_last_value('pgquorum.writer_open') is distinct from epoch then
+    if pg_sequence_last_value('pgquorum.writer_open') is distinct from epoch
+      or pg_sequence_last_value('pgquorum.writer_until') < date_part('epoch', clock_timestamp()) * 1000
+    then
       raise exception 'this node is no longer the writer' using errcode = 'admin_shutdown',
         hint = 'Connect again, and repeat the transaction.';
     end if;
@@ -10270,6 +10272,23 @@ CREATE UNLOGGED SEQUENCE pgquorum.writer_open
 --
 
 COMMENT ON SEQUENCE pgquorum.writer_open IS 'The epoch of the writer lease under which this node takes sessions of the SQL port, or 0. It is a sequence because transactions with an old snapshot must see its newest value.';
+
+--
+-- Name: writer_until; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.writer_until
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE writer_until; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.writer_until IS 'When the writer lease may end, in ms since 1970 by the clock of this server. The replicator renews it. A server that was frozen would otherwise run its waiting statements, and they would win against those of the next writer.';
 
 --
 -- Name: archive archive_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

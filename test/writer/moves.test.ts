@@ -1,6 +1,7 @@
 /** The writer without faults: how it begins, how it moves, and who shows it. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
+import { pgBin } from '../backup/taking.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { metricsPortIn } from '../support/metric-lines.ts';
 import { attachSchema, has, isOpen, moveTo, opened, patient, prefer } from './writer.ts';
@@ -10,7 +11,7 @@ let cluster: Cluster;
 beforeAll(async () => {
   cluster = await startCluster({
     collections: ['docs'],
-    replicatorEnv: { ...patient, PGQUORUM_METRICS_PORT: '0' },
+    replicatorEnv: { ...patient, PGQUORUM_METRICS_PORT: '0', PGQUORUM_PG_BIN: pgBin },
   });
   await cluster.ready();
 });

@@ -6,6 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { isLong } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
+import { pgBin } from '../backup/taking.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { partition } from '../harness/faults/network.ts';
 import { replicatorFrozen, serverFrozen, serverKilled } from '../harness/faults/processes.ts';
@@ -20,7 +21,11 @@ const times = new Times();
 let cluster: Cluster;
 
 beforeAll(async () => {
-  const replicatorEnv = { PGQUORUM_METRICS_PORT: '0', PGQUORUM_VERIFY_ROWS_PER_S: '0' };
+  const replicatorEnv = {
+    PGQUORUM_METRICS_PORT: '0',
+    PGQUORUM_PG_BIN: pgBin,
+    PGQUORUM_VERIFY_ROWS_PER_S: '0',
+  };
   cluster = await startLeaseCluster({ regions: true, collections: ['docs'], replicatorEnv });
   if (!isLong) return;
   const tables = Array.from({ length: 100 }, (_, at) => `shop.t${at}`);
