@@ -295,6 +295,11 @@ comment on sequence pgquorum.writer_open is
   'The epoch of the writer lease under which this node takes sessions of the SQL port, or 0. It is a sequence because'
   ' transactions with an old snapshot must see its newest value.';
 
+create unlogged sequence pgquorum.writer_until;
+comment on sequence pgquorum.writer_until is
+  'When the writer lease may end, in ms since 1970 by the clock of this server. The replicator renews it. A server that'
+  ' was frozen would otherwise run its waiting statements, and they would win against those of the next writer.';
+
 create unlogged table pgquorum.writer_note (
   only_row boolean not null default true,
   epoch bigint,
@@ -372,7 +377,9 @@ begin
     if not pg_try_advisory_xact_lock_shared(pgquorum.port_lock_key()) then
       perform pgquorum.share_lock(pgquorum.port_lock_key());
     end if;
-    if pg_sequence_last_value('pgquorum.writer_open') is distinct from epoch then
+    if pg_sequence_last_value('pgquorum.writer_open') is distinct from epoch
+      or pg_sequence_last_value('pgquorum.writer_until') < date_part('epoch', clock_timestamp()) * 1000
+    then
       raise exception 'this node is no longer the writer' using errcode = 'admin_shutdown',
         hint = 'Connect again, and repeat the transaction.';
     end if;

@@ -14,6 +14,7 @@ import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem } from '../health/health-fixture.ts';
+import { isOpen, moveTo, opened } from '../writer/writer.ts';
 
 const ttlMs = 3000;
 const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '600', PGQUORUM_FAILURE_TIMEOUT_MS: String(ttlMs) };
@@ -39,7 +40,7 @@ beforeAll(async () => {
   cluster = await startCluster({ servers: true, env });
   ({ gateway } = cluster);
   await create('plain');
-  await create('orders', { writes: 'leased' });
+  await create('orders', { writes: 'leased', replicationFactor: 3 });
 });
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
@@ -66,6 +67,7 @@ beforeEach(async () => {
   await untilHealthy(gateway);
   failing = next();
   node = cluster.nodes[failing]!.name;
+  await moveTo(cluster, failing);
   await gateway.send('POST', '/v1/cluster/writers/orders/transfer', { body: { to: node } });
   await eventually('the node has all shards', async () => (await shardsHeld()) === definition.shards);
   await eventually('the node writes them', async () => (await write('orders', 'before')).join() === node);
@@ -90,6 +92,8 @@ async function othersTakeOver(round: string, { code, cause }: Pick<HealthProblem
     withinMs: 10 * ttlMs,
   });
   expect(await gateway.sql(failing, 'select from pgquorum.shard_writer')).toEqual([]);
+  await opened(cluster, cluster.places.toSpliced(failing, 1));
+  expect(await isOpen(cluster, failing)).toBe(false);
   await untilProblem(gateway, { code, node, cause });
   expect(await create(round)).toMatchObject({ status: 201 });
   for (const collection of ['orders', 'plain', round])

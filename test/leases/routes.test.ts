@@ -348,7 +348,9 @@ describe('a leased collection', () => {
   const transfer = (body: object) => gateway.send('POST', '/v1/cluster/writers/leased/transfer', { body });
 
   beforeAll(async () => {
-    await gateway.send('PUT', '/v1/collections/leased', { body: { ...plain, writes: 'leased' } });
+    await gateway.send('PUT', '/v1/collections/leased', {
+      body: { ...plain, replicationFactor: 3, writes: 'leased' },
+    });
   });
 
   test('has its writers when the request answers, unless that takes seconds', async () => {
@@ -443,7 +445,7 @@ describe('gRPC', () => {
       grpc.call(service, name, request, 250_000);
     const put = await call('Collections', 'Put', {
       name: 'by_grpc',
-      definition: { ...plain, writes: 'leased' },
+      definition: { ...plain, replicationFactor: 3, writes: 'leased' },
     });
     expect(put).toMatchObject({ collection: { definition: { writes: 'leased' } } });
     for (const writes of ['any', 'leased'])
@@ -454,5 +456,8 @@ describe('gRPC', () => {
     const moved = await call('Cluster', 'TransferWriters', { collection, to: 'n3', timeoutMs: 200_000 });
     expect(moved).toMatchObject({ items: [0, 1].map((shard) => ({ shard, writer: 'n3', open: true })) });
     expect(await call('Cluster', 'ListWriters', { collection })).toEqual(moved);
+    await call('Cluster', 'MoveWriter', { to: 'n2', timeoutMs: 200_000 });
+    await call('Cluster', 'SetWriterOrder', { order: ['n3'] });
+    expect(await call('Cluster', 'GetWriter', {})).toMatchObject({ node: 'n2', open: true, order: ['n3'] });
   });
 });

@@ -242,7 +242,7 @@ test('a leased shard is handed over after its open transaction, which does not s
   const body = { dimension: 3, shards: 1, writes: 'leased' };
   expect(await send('PUT', '/v1/collections/led', { body })).toMatchObject({ status: 201 });
   const handTo = (to: string) =>
-    send('POST', '/v1/cluster/writers/led/transfer', { body: { to, timeoutMs: 120_000 } });
+    send('POST', '/v1/cluster/writer/move', { body: { to, timeoutMs: 120_000 } });
   expect(await handTo('n1')).toMatchObject({ status: 200 });
   const id = await steps.open(lock('led', 'a'), put('led', 'a', 1));
   const handing = handTo('n2');

@@ -252,7 +252,7 @@ export class Callers implements Disposable {
       { method: 'POST', path: '/v1/conflicts/resolve', body: { collection: 'parts' } },
       { method: 'POST', path: '/v1/cluster/rebalance', body: { dryRun: true } },
       { method: 'POST', path: '/v1/cluster/leader/transfer', body: {} },
-      { method: 'POST', path: '/v1/cluster/writers/leased/transfer', body: { to: node, timeoutMs: 1000 } },
+      { method: 'POST', path: '/v1/cluster/writer/move', body: { to: node, timeoutMs: 1000 } },
       { method: 'PUT', path: '/v1/replication/throttle', body: { bytesPerSecond: 1e9 } },
     ]);
   }

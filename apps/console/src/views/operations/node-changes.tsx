@@ -16,6 +16,7 @@ import { JobReport } from './reports.tsx';
 export interface Member
   extends TopologyNode, Pick<Node, 'status'>, Partial<Pick<Node, 'shards' | 'primaryOf'>> {
   readonly leads: boolean;
+  readonly writes: boolean;
 }
 
 const roles = {
@@ -165,7 +166,7 @@ interface Change {
   readonly danger?: boolean;
 }
 
-function changesOf({ name, role, leads, votes, reachable, takesShards }: Member): (Change | false)[] {
+function changesOf({ name, role, leads, writes, votes, reachable, takesShards }: Member): (Change | false)[] {
   const hasRows = role !== 'witness';
   return [
     hasRows && {
@@ -184,6 +185,12 @@ function changesOf({ name, role, leads, votes, reachable, takesShards }: Member)
         label: 'Make leader',
         text: 'It then leads the decisions.',
         run: () => transferLeader(name),
+      },
+    hasRows &&
+      !writes && {
+        label: 'Make writer',
+        text: 'Sessions of the SQL port end, and new ones go to this node.',
+        run: () => client.cluster.moveWriter({ to: name }).then(() => toast(`${name} is the writer now.`)),
       },
     role === 'voter' && {
       label: 'Make learner',

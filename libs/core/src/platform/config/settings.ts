@@ -591,7 +591,7 @@ export const settingsTable = {
     'PGQUORUM_METRICS_PORT',
     integer(0, 65535),
     undefined,
-    'Port on which a replicator serves /healthz, /readyz and /metrics. If unset, it serves none; 0 = any free port.',
+    'Port on which a replicator serves /healthz, /readyz, /primary, /replica and /metrics; 0 = any free port.',
   ),
   dataDir: setting(
     'PGQUORUM_DATA_DIR',

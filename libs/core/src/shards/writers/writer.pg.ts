@@ -25,6 +25,7 @@ import { every, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs, pause } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { leaseJsonSql, readTopology } from '../../cluster/control/index.pg.ts';
@@ -108,6 +109,7 @@ const pollSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", 
         or l.resource = '${writerLease}') end as leases,
     (select ${hasAcknowledgedSql} and t.current_since = pg_postmaster_start_time() from pgquorum.node n) as "isWhole",
     case when not pg_is_in_recovery() then (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::float8 end as position,
+    ${msSql('clock_timestamp()')} as "nowMs",
     (select json_object_agg(g.text, case when t.current_since = pg_postmaster_start_time() then array(
         select r.shard from pgquorum.shard_role r where r.collection = g.collection and r.role = 'replica'
         union all select 0 where g.collection is null) else '{}' end)
@@ -119,6 +121,7 @@ interface PollRow {
   readonly leaseIndex: number;
   readonly isWhole: boolean | null;
   readonly position: number;
+  readonly nowMs: number;
   readonly unwritable: Unwritable | null;
   readonly leases: readonly Lease[] | null;
   /** The `groupText` of each lease group -> the shards whose leases the node could hold. */
@@ -178,7 +181,7 @@ class NodeWriter implements AsyncDisposable {
       text: pollSql,
       values: [this.#leaseIndex],
     });
-    const { index, leaseIndex, leases, held, unwritable, isWhole, position } = rows[0]!;
+    const { index, leaseIndex, leases, held, unwritable, isWhole, position, nowMs } = rows[0]!;
     if (unwritable !== null) return this.#resign(unwritable);
     if (index > this.#topology.index) this.#topology = await readTopology(this.#client);
     if (leases !== null) this.#leases = new Map(leases.map((lease) => [lease.resource, lease]));
@@ -195,6 +198,7 @@ class NodeWriter implements AsyncDisposable {
       lease: this.#leases.get(writerLease),
       isAble: isWhole === true,
       position,
+      nowMs,
       has: (group) => held?.[groupText(group)]?.length === group.shards,
     });
     const groups = all.filter((group) => !followsWriter(group));
@@ -314,7 +318,8 @@ class NodeWriter implements AsyncDisposable {
     } catch (cause) {
       // A failed claim ends the loop only if the node holds no lease, because ending the loop would also end all its
       // valid leases.
-      const holdsAny = [...this.#claims.values()].some(({ own }) => own?.isHeld === true);
+      const holdsAny =
+        this.#writer?.isHolder === true || [...this.#claims.values()].some(({ own }) => own?.isHeld === true);
       if (!signal.aborted && !holdsAny) this.#failure = cause;
     } finally {
       this.#claims.delete(resource);
