@@ -11,11 +11,14 @@ import { Choice } from './choice.ts';
  */
 export const featuresOf = {
   attached: ['counters', 'merged', 'embedder', 'triggers', 'unique', 'references', 'large', 'partitions'],
-  created: ['counters', 'embedder', 'triggers', 'large', 'factor'],
+  created: ['counters', 'embedder', 'triggers', 'large', 'factor', 'leased'],
 } as const;
 
-/** `upserts`, `patches` and `transactions` use the gateways of all zones. `reinserts` delete a row and insert it. */
-export const writerNames = ['sql', 'reinserts', 'upserts', 'patches', 'transactions'] as const;
+/**
+ * `upserts`, `patches`, `transactions` and `port`, the SQL port, use the gateways of all zones. `reinserts` delete a
+ * row and insert it.
+ */
+export const writerNames = ['sql', 'reinserts', 'upserts', 'patches', 'transactions', 'port'] as const;
 
 /**
  * A delay between the zones, a schedule of backups, a node that is busy when the embedders are switched on, and the
@@ -29,6 +32,8 @@ const faultWeights = {
   'clock back': 4,
   'gateway loses a link': 5,
   'node restored': 5,
+  'writer moved': 5,
+  'writer killed ahead': 5,
   'all regions cut off': 4,
   migration: 3,
   resize: 3,
@@ -54,6 +59,9 @@ export type ConditionName = (typeof conditionNames)[number];
 export type FaultName = keyof typeof faultWeights;
 
 export const faultNames = Object.keys(faultWeights) as readonly FaultName[];
+
+/** These faults need the writer `port`. */
+export const isWriterFault = (name: FaultName): boolean => name.startsWith('writer');
 
 export interface DrawnTable {
   readonly kind: TableKind;
@@ -83,6 +91,7 @@ export function draw(seed: number | string): Configuration {
   });
   const writers = subset(writerNames, 65);
   const faults = Array.from({ length: choice.between(1, 3) }, () => choice.weighted(faultWeights));
+  if (faults.some(isWriterFault) && !writers.includes('port')) writers.push('port');
   return {
     tables,
     writers: writers.length > 0 ? writers : ['sql'],

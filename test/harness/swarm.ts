@@ -16,14 +16,23 @@ import { isAcknowledged } from './checkers/history.ts';
 import { archiveKnowsTime, exactMoment, restoreChecker, type BusyMoment } from './checkers/restores.ts';
 import { seed as firstSeed } from './choice.ts';
 import type { Cluster } from './cluster.ts';
-import { draw, parseConfiguration, printConfiguration, shrink } from './draw.ts';
+import { draw, isWriterFault, parseConfiguration, printConfiguration, shrink } from './draw.ts';
 import type { Configuration, FaultName } from './draw.ts';
-import { columnAdded, embedderComesLate, snapshotRestored, uniqueValuesClash } from './faults/drawn.ts';
+import {
+  columnAdded,
+  embedderComesLate,
+  portGoesOn,
+  snapshotRestored,
+  uniqueValuesClash,
+  writerKilledAhead,
+  writerMoved,
+} from './faults/drawn.ts';
 import { partition } from './faults/network.ts';
 import { raisePriority } from './priority.ts';
 import { Findings, Run, surely, type Checker, type Fault } from './run.ts';
+import { createPortRole, sqlPortEnv } from './sql-port.ts';
 import { archiveHas } from './workloads/backups.ts';
-import { makeTables, type Table } from './workloads/drawn-tables.ts';
+import { hasLateEmbedder, makeTables, type Table } from './workloads/drawn-tables.ts';
 import { hasty, Writers } from './workloads/drawn.ts';
 import { searches } from './workloads/searches.ts';
 
@@ -66,6 +75,7 @@ export async function playSeed(seed: number): Promise<void> {
     const endMs = performance.now() + shrinkMs;
     const stillFails = (candidate: Configuration) =>
       performance.now() < endMs &&
+      (candidate.writers.includes('port') || !candidate.faults.some(isWriterFault)) &&
       play(seed, candidate).then(
         () => false,
         (failure: unknown) => failure instanceof Findings && failure.kinds.includes(kind),
@@ -125,7 +135,12 @@ async function startStage(
       gateways: 0,
       started: 'nodes',
       // All processes share one machine. A busy moment should not start an election.
-      env: { ...endpoint.env(), PGQUORUM_ARCHIVE_INTERVAL_MS: '500', PGQUORUM_ELECTION_TIMEOUT_MS: '3000' },
+      env: {
+        ...endpoint.env(),
+        ...sqlPortEnv,
+        PGQUORUM_ARCHIVE_INTERVAL_MS: '500',
+        PGQUORUM_ELECTION_TIMEOUT_MS: '3000',
+      },
     }),
   );
   // Each gateway reaches the next node through a link that no other program uses.
@@ -141,7 +156,7 @@ async function startStage(
     );
   }
   await Promise.all([...cluster.replicators, ...cluster.gateways].map((program) => program.start()));
-  await cluster.ready();
+  await Promise.all([cluster.ready(), createPortRole(cluster)]);
   const writers = cluster.use(new Writers(cluster, await makeTables(cluster, configuration)));
   if (configuration.conditions.includes('backups')) await startBackups(cluster);
   const workloads = [...configuration.writers, 'notes' as const].map((name) => writers.workload(name));
@@ -150,14 +165,16 @@ async function startStage(
   const faults: Partial<Record<FaultName, Fault>> = {
     'gateway loses a link': ({ place }) => partition([linksTo[place]!]),
     'node restored': snapshotRestored(writers),
+    'writer moved': writerMoved,
+    'writer killed ahead': writerKilledAhead,
     migration: columnAdded(writers.tables),
   };
   const run = await Run.start(cluster, workloads, { seed: String(seed) });
   return { configuration, run, writers, faults: { ...commonFaults, ...faults } };
 }
 
-async function startEmbeddersLate({ run, writers }: Stage): Promise<void> {
-  const embedded = writers.tables.filter((table) => table.has('embedder'));
+async function startEmbeddersLate({ configuration, run, writers }: Stage): Promise<void> {
+  const embedded = writers.tables.filter((table) => hasLateEmbedder(table, configuration));
   const place = run.choice.fork('embedder').of(places);
   for (const table of embedded) await run.under([embedderComesLate(table)], place);
 }
@@ -179,6 +196,9 @@ function actsOf(names: readonly FaultName[]): FaultName[][] {
 
 /** Returns the place of the node on which the faults can do the most harm, or else of a random one. */
 async function victimOf({ run, writers }: Stage, act: readonly FaultName[]): Promise<number> {
+  const writer = places.find((place) => place === writers.port.writer?.place);
+  const hitsWriter = act.some(isWriterFault) || run.choice.fork(`${act.join()} on the writer`).chance(70);
+  if (hitsWriter && writer !== undefined) return writer;
   const primary = places.find((place) => run.cluster.nodes[place]!.name === writers.primary);
   if (act.includes('gateway loses a link') && primary !== undefined) return primary;
   const archives = await run.cluster.everywhere('select from pgquorum.archive');
@@ -190,6 +210,7 @@ async function victimOf({ run, writers }: Stage, act: readonly FaultName[]): Pro
 async function playAct(stage: Stage, act: readonly FaultName[]): Promise<BusyMoment[]> {
   const { configuration, run, writers, faults } = stage;
   const hasSql = configuration.writers.some((name) => name === 'sql' || name === 'reinserts');
+  const hasPort = configuration.writers.includes('port');
   const hasMisdatedCommits = act.some(isClockFault) && configuration.conditions.includes('backups');
   // A step back dates commits as early as the last heartbeat, which must lie after the moments of earlier acts.
   if (hasMisdatedCommits) await archiveKnowsTime(run.cluster);
@@ -202,11 +223,14 @@ async function playAct(stage: Stage, act: readonly FaultName[]): Promise<BusyMom
     await Promise.all([
       sleep(faultLength.minMs),
       eventually('the clients have written', () => writers.acknowledged >= wanted, longWait),
+      // So a fault of the writer lasts until another node has taken over.
+      hasPort && !act.includes('all regions cut off') && portGoesOn(run),
       run.guard('healthyCanWrite', async () =>
         run.say(`  the probe: ${await healthyCanWrite(probesOf(stage, 0))}`),
       ),
     ]);
     lastMs = Date.now();
+    if (hasPort) run.say(`  the writer is ${run.cluster.nodes[writers.port.writer!.place]!.name}`);
   });
   run.say('  the faults have ended');
   await run.cluster.ready();

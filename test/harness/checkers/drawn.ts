@@ -96,10 +96,10 @@ export function historyCheckers({ tables, notes }: Writers): Checker[] {
       expect(missingWrites(notes, { rows })).toEqual([]);
   };
 
-  const patchesStayInRows: Checker = ({ cluster }) =>
+  const orderedWritesStayInRows: Checker = ({ cluster }) =>
     expectNone(tables, async (table) => {
-      const patches = table.writes.filter(({ key }) => key.startsWith('patched'));
-      return missingWrites(patches, { rows: await rowsOf(cluster, table) });
+      const ordered = table.writes.filter(({ key }) => /^(patched|ported)/.test(key));
+      return missingWrites(ordered, { rows: await rowsOf(cluster, table) });
     });
 
   /** An insert has seen the delete before it, so that delete cannot win. */
@@ -132,7 +132,7 @@ export function historyCheckers({ tables, notes }: Writers): Checker[] {
     replicasAreEqual,
     openRecordsAreEqual,
     noValueIsLost,
-    patchesStayInRows,
+    orderedWritesStayInRows,
     insertsOutliveDeletes,
     sumsAreExact,
     sumsOfTriggersAreExact,

@@ -2,9 +2,11 @@
 import { eventually, longWait } from '#testing/wait.ts';
 import { baseBackup } from '../../identity/copies.ts';
 import type { Cluster } from '../cluster.ts';
-import { isExplained, surely, type Fault } from '../run.ts';
+import { isExplained, surely, type Fault, type Run } from '../run.ts';
 import { placesWith, requestEmbedder, switchEmbedderOn, type Table } from '../workloads/drawn-tables.ts';
 import type { Writers } from '../workloads/drawn.ts';
+import { partition } from './network.ts';
+import { serverKilled } from './processes.ts';
 import { nodeRestored } from './topology.ts';
 
 interface Confirmed {
@@ -51,7 +53,7 @@ export const snapshotRestored =
     const snapshot = `${server.dataDir}-snapshot`;
     await baseBackup(server, snapshot, []);
     await run.goesOn(undefined, 2);
-    // A commit in SQL that no other node has may be lost with its node.
+    // A commit in direct SQL that no other node has may be lost with its node. The SQL port goes on.
     using _ = await writers.keptFrom(place);
     const confirmed = await confirmOnAll(cluster, place);
     // With Kafka, this replicator must send the last writes of the node.
@@ -117,3 +119,27 @@ export const uniqueValuesClash =
     await first.query('commit');
     return () => cluster.query(place, `update ${relation} set email = 'other' where id = 'idle ann'`);
   };
+
+/** Waits for more commits of the SQL port than its clients can have begun already. */
+export const portGoesOn = (run: Run): Promise<void> => run.goesOn(['port'], 12);
+
+/** Moves the writer to the next node, and at the end to the one after that. */
+export const writerMoved: Fault = async ({ run, cluster, place }) => {
+  const moveBy = (steps: number) => {
+    const to = cluster.nodes[(place + steps) % run.initialNodes.length]!.name;
+    return surely(`the writer moves to ${to}`, () => cluster.client().cluster.moveWriter({ to }));
+  };
+  await moveBy(1);
+  return () => moveBy(2);
+};
+
+/** Kills the writer when the node that ranks next lacks its last commits. Kafka still brings them to that node. */
+export const writerKilledAhead: Fault = async (target) => {
+  const { run, cluster, place, server } = target;
+  const successor = run.initialNodes.find((other) => other !== place)!;
+  const reconnect = partition([cluster.regions.link(cluster.regionOf(successor), server.name)]);
+  await portGoesOn(run);
+  const restart = await serverKilled(target);
+  reconnect();
+  return restart;
+};

@@ -1,9 +1,10 @@
 /**
- * The tables of a drawn configuration, and the history of their writes. All tables have the same keys. The first word
- * of a key says who writes the row, and so what is promised for it:
+ * The tables of a drawn configuration, and the history of their writes. All tables begin with the same keys. The first
+ * word of a key says who writes the row, and so what is promised for it:
  *
  * - `shared`: all writers, but nobody deletes it. So its counter must be exact.
  * - `patched`: only patches at `quorum`. So each patch must stay in the row.
+ * - `ported`: only the SQL port, which inserts it, and writes it in turns. So each write must stay in the row.
  * - `reborn`: SQL, which also deletes and inserts it.
  * - `idle`: only faults and checkers.
  */
@@ -150,6 +151,7 @@ async function makeCreated(cluster: Cluster, table: Table): Promise<void> {
     dimension: 4,
     shards: 4,
     ...(table.has('factor') && { replicationFactor: 2 }),
+    ...(table.has('leased') && ({ writes: 'leased' } as const)),
     ...(table.has('counters') && ({ conflicts: { strategy: 'crdt', crdt: { n: 'pn-counter' } } } as const)),
   };
   await surely(`${table.name} is created`, () => api.collections.put(table.name, definition));
@@ -192,10 +194,15 @@ export async function makeTables(cluster: Cluster, configuration: Configuration)
   for (const job of jobs) expect(await cluster.finished(job)).toMatchObject({ state: 'done' });
   await cluster.caughtUp();
   for (const table of tables) await addTriggers(cluster, table, configuration);
-  if (!configuration.conditions.includes('late embedder'))
-    for (const table of tables) if (table.has('embedder')) await switchEmbedderOn(cluster, table);
+  for (const table of tables)
+    if (table.has('embedder') && !hasLateEmbedder(table, configuration))
+      await switchEmbedderOn(cluster, table);
   return tables;
 }
+
+/** That condition writes on a random node, which a leased table would refuse. */
+export const hasLateEmbedder = (table: Table, { conditions }: Configuration): boolean =>
+  conditions.includes('late embedder') && table.has('embedder') && !table.has('leased');
 
 /** The databases that have the table. A spare one needs an attached table before it joins. */
 export const placesWith = (cluster: Cluster, { kind }: Table): readonly number[] =>

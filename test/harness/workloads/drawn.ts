@@ -3,7 +3,7 @@
  * its table before the write can commit. checkers/drawn.ts judges that history.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import pg from 'pg';
+import type pg from 'pg';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { eventually } from '#testing/wait.ts';
 import { marksIn, type Write } from '../checkers/history.ts';
@@ -13,11 +13,16 @@ import type { WriterName } from '../draw.ts';
 import { hasCode, type Client, type Load, type Workload } from '../run.ts';
 import { keyCounts, type Table } from './drawn-tables.ts';
 import { upsert } from './keys.ts';
+import { PortSessions, userPool, type Visit } from './port.ts';
 
 /** A client gives up early, so that it sends many requests during a short fault. */
 export const hasty = { consistency: 'quorum', timeoutMs: 2000, retries: 1 } as const;
 
 const usesOfPassingKey = 8;
+
+/** The SQLSTATEs with which a node may refuse a write: it does not hold the shard, or is not its open writer. */
+const refusals = { factor: ['PQ021'], leased: ['PQ022', 'PQ041', 'PQ042'] };
+const idleInTransaction = '25P03';
 
 export class Writers implements AsyncDisposable {
   readonly tables: readonly Table[];
@@ -26,21 +31,22 @@ export class Writers implements AsyncDisposable {
   acknowledged = 0;
   /** The name of the node that has taken the last patch of a `patched` row. */
   primary: string | undefined;
+  readonly port: PortSessions;
   readonly #nodes: readonly string[];
   readonly #pools: readonly pg.Pool[];
   readonly #closed = new Set<number>();
   readonly #keyUses = { shared: 0, reborn: 0 };
+  /** The `ported` rows whose last write was acknowledged. */
+  readonly #portedRows: { readonly table: Table; readonly key: string }[] = [];
   #marks = 0;
 
   constructor(cluster: Cluster, tables: readonly Table[]) {
     this.tables = tables;
     this.#nodes = cluster.members.map(({ name }) => name);
-    const ignore = (): void => undefined; // the query that fails rejects
     this.#pools = cluster.members.map(({ url }) =>
-      new pg.Pool({ connectionString: url, application_name: 'a user', options: '-c pgquorum.scope=node' })
-        .on('error', ignore)
-        .on('connect', (session) => session.on('error', ignore)),
+      userPool({ connectionString: url, options: '-c pgquorum.scope=node' }),
     );
+    this.port = new PortSessions(cluster);
   }
 
   /** Returns the workload of a writer. `notes` runs in each configuration. */
@@ -49,21 +55,24 @@ export class Writers implements AsyncDisposable {
       Object.fromEntries(
         this.#nodes.map((node, place) => [
           `${name} on ${node}`,
-          ({ choice }: Client) => this.#inSession(place, (session) => step(session, choice, place)),
+          async ({ choice }: Client) =>
+            !this.#closed.has(place) &&
+            this.#inSession(this.#pools[place]!, (session) => step(session, choice, place)),
         ]),
       );
     const loads: Record<typeof name, Load> = {
-      notes: { steps: onEachNode(this.#note.bind(this)), pauseMs: 500 },
+      notes: { steps: onEachNode((session) => this.#note(session)), pauseMs: 500 },
       sql: { steps: onEachNode(this.#update.bind(this)), pauseMs: 50 },
       reinserts: { steps: onEachNode(this.#reinsert.bind(this)), pauseMs: 60 },
       upserts: { steps: { upserts: this.#upsert.bind(this) }, clients: 3, pauseMs: 300 },
       patches: { steps: { patches: this.#patch.bind(this) }, clients: 9, pauseMs: 150 },
       transactions: { steps: { transactions: this.#transact.bind(this) }, clients: 2, pauseMs: 500 },
+      port: { steps: { port: this.#throughPort.bind(this) }, clients: 6, pauseMs: 100 },
     };
     return () => Promise.resolve(loads[name]);
   }
 
-  /** Keeps the SQL writers away from a node, until the result is disposed. */
+  /** Keeps direct SQL away from a node, until the result is disposed. */
   async keptFrom(place: number): Promise<Disposable> {
     const pool = this.#pools[place]!;
     this.#closed.add(place);
@@ -72,20 +81,21 @@ export class Writers implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await Promise.all(this.#pools.map((pool) => pool.end()));
+    await Promise.all([...this.#pools, ...this.port.pools].map((pool) => pool.end()));
   }
 
-  async #inSession(place: number, work: (session: pg.ClientBase) => Promise<boolean>): Promise<boolean> {
-    if (this.#closed.has(place)) return false;
-    const session = await this.#pools[place]!.connect();
+  async #inSession(pool: pg.Pool, work: (session: pg.ClientBase) => Promise<boolean>): Promise<boolean> {
+    const session = await pool.connect();
     try {
       const isDone = await work(session);
       session.release();
       return isDone;
     } catch (cause) {
       session.release(true);
-      const isSharded = this.tables.some((table) => table.has('factor'));
-      if (isSharded && sqlStateOf(cause) === 'PQ021') return false; // the node does not hold the shard
+      const expected = (['factor', 'leased'] as const)
+        .filter((feature) => this.tables.some((table) => table.has(feature)))
+        .flatMap((feature) => refusals[feature]);
+      if ([...expected, idleInTransaction].includes(sqlStateOf(cause) ?? '')) return false;
       throw cause;
     }
   }
@@ -118,11 +128,46 @@ export class Writers implements AsyncDisposable {
     return writes.length > 0;
   }
 
-  async #note(session: pg.ClientBase): Promise<boolean> {
+  async #note(session: pg.ClientBase, visit?: Visit): Promise<boolean> {
     const unnamed = this.#newWrite('', 'id');
     const write = { ...unnamed, key: unnamed.mark };
     this.notes.push(write);
     await session.query('insert into store.notes values ($1)', [write.key]);
+    visit?.promise('store.notes', write);
+    return this.#acknowledge(write);
+  }
+
+  /** Each client stays with its gateway, also while that is cut off with a replaced writer. */
+  #throughPort({ id, choice }: Client): Promise<boolean> {
+    const { pools } = this.port;
+    return this.#inSession(pools[id % pools.length]!, (session) =>
+      this.port.visit(session, (visit) => {
+        if (choice.chance(50)) return this.#writePorted(session, choice, visit);
+        if (choice.chance(50)) return this.#update(session, choice, visit.place);
+        return choice.chance(50) ? this.#reinsert(session, choice, visit.place) : this.#note(session, visit);
+      }),
+    );
+  }
+
+  /** A row is not used again after a failure, because a commit without an answer may arrive late, and conflict. */
+  async #writePorted(session: pg.ClientBase, choice: Choice, visit: Visit): Promise<boolean> {
+    // The next writer may not hold the shard of a table with a replication factor.
+    const whole = this.tables.filter((table) => !table.has('factor'));
+    if (whole.length === 0) return false;
+    const known = this.#portedRows.shift();
+    const { table, key } = known ?? { table: choice.of(whole), key: `ported ${this.#marks}` };
+    const amount = known && table.has('counters') ? choice.between(1, 1000) : 0;
+    const write = this.#newWrite(key, known ? choice.of(columnsOf(table, visit.place)) : 'metadata', amount);
+    table.writes.push(write);
+    if (known === undefined) await insertRow(session, table, write, choice);
+    else {
+      await session.query('begin');
+      // A replaced writer may lack the row. It must then refuse the commit.
+      await updateRow(session, table, write, choice);
+      await session.query('commit');
+    }
+    if (choice.chance(75)) this.#portedRows.push({ table, key });
+    visit.promise(table.relation, write);
     return this.#acknowledge(write);
   }
 
@@ -162,11 +207,7 @@ export class Writers implements AsyncDisposable {
     if (!isOneTransaction) await session.query('commit; begin').then(() => sleep(choice.below(100)));
     const write = this.#newWrite(key, 'metadata');
     table.writes.push(write);
-    await session.query(
-      `insert into ${table.relation} as t (id, metadata) values ($1, $2)
-       on conflict (id) do update set metadata = t.metadata || excluded.metadata`,
-      [key, { ...table.metadata(newText(choice)), [write.mark]: 1 }],
-    );
+    await insertRow(session, table, write, choice);
     await session.query('commit');
     table.deleted.splice(table.deleted.indexOf(key), 1);
     return this.#acknowledge(write);
@@ -238,6 +279,14 @@ const columnsOf = (table: Table, place: number): string[] => [
   ...(table.migrated.has(place) ? ['added'] : []),
 ];
 
+async function insertRow(session: pg.ClientBase, table: Table, write: Write, choice: Choice): Promise<void> {
+  await session.query(
+    `insert into ${table.relation} as t (id, metadata) values ($1, $2)
+       on conflict (id) do update set metadata = t.metadata || excluded.metadata`,
+    [write.key, { ...table.metadata(newText(choice)), [write.mark]: 1 }],
+  );
+}
+
 /** Returns false if the node does not have the row. */
 async function updateRow(
   session: pg.ClientBase,
@@ -265,7 +314,7 @@ async function updateRow(
     `update ${table.relation} set ${assignments.join()} where id = $1`,
     [key],
   );
-  if (isCreated && amount !== 0)
+  if (isCreated && amount !== 0 && rowCount === 1)
     await session.query(`select pgquorum.counter_add($1, $2, 'n', ${amount})`, [table.name, key]);
   return rowCount === 1;
 }

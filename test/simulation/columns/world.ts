@@ -75,6 +75,7 @@ export class MergingWorld {
     this.#nowMs += random.below(3);
     switch (kind) {
       case 'sql':
+      case 'port':
       case 'transactions': {
         const hasLock = kind === 'transactions' && random.chance(20);
         const values = this.#newValues(random, 17);

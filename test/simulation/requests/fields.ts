@@ -60,6 +60,7 @@ export class Fields implements Workload {
 
   readonly #writers: Readonly<Record<WriterName, (name: string) => unknown>> = {
     sql: (name) => this.#updateOnNode(name),
+    port: (name) => this.#updateOnNode(name),
     transactions: (name) => this.#patchInTransaction(name),
     upserts: (name) => this.#write('mixed', name, upsert(['mixed', name], name)),
     reinserts: async (name) => {
