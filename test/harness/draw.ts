@@ -78,10 +78,13 @@ export interface Configuration {
   readonly conditions: readonly ConditionName[];
 }
 
-export function draw(seed: number | string): Configuration {
+/** The simulations of drawn configurations have no writer lease. */
+export const notSimulated = ['leased', 'port', ...faultNames.filter(isWriterFault)];
+
+export function draw(seed: number | string, without: readonly string[] = []): Configuration {
   const choice = new Choice(`${seed}/draw`);
-  const subset = <Name>(names: readonly Name[], percent: number) =>
-    names.filter(() => choice.chance(percent));
+  const subset = <Name extends string>(names: readonly Name[], percent: number) =>
+    names.filter((name) => !without.includes(name) && choice.chance(percent));
   const kinds: TableKind[] = ['attached', choice.of(['attached', 'created'])];
   const tables = kinds.map((kind): DrawnTable => {
     const features = subset<Feature>(featuresOf[kind], 55);
@@ -90,7 +93,10 @@ export function draw(seed: number | string): Configuration {
     return { kind, features: features.filter((feature) => feature !== refused) };
   });
   const writers = subset(writerNames, 65);
-  const faults = Array.from({ length: choice.between(1, 3) }, () => choice.weighted(faultWeights));
+  const weights = Object.fromEntries(
+    Object.entries(faultWeights).filter(([name]) => !without.includes(name)),
+  );
+  const faults = Array.from({ length: choice.between(1, 3) }, () => choice.weighted<FaultName>(weights));
   if (faults.some(isWriterFault) && !writers.includes('port')) writers.push('port');
   return {
     tables,

@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import { hlcFromMs } from '#core/model/clocks/hlc.ts';
 import { askedDraw, askedRuns, isLong, seedOr } from '#testing/variables.ts';
-import { draw, parseConfiguration } from '../harness/draw.ts';
+import { draw, notSimulated, parseConfiguration } from '../harness/draw.ts';
 import { historyOf } from './columns/history.ts';
 import { MergingNode } from './columns/node.ts';
 import { explain, MergingWorld } from './columns/world.ts';
@@ -14,7 +14,7 @@ const runs = askedRuns ?? (isLong ? 50_000 : usualRuns);
 test('all nodes stop merging and are equal, each increment counts once, and nothing is lost in silence', async () => {
   const happened = new Map<string, number>();
   for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
-    const drawn = askedDraw ? parseConfiguration(askedDraw) : draw(seed);
+    const drawn = askedDraw ? parseConfiguration(askedDraw) : draw(seed, notSimulated);
     const history = historyOf({ ...drawn, tables: drawn.tables.slice(0, 1) }, seed);
     const world = new MergingWorld(history);
     const [violation] = world.run();

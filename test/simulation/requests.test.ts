@@ -8,7 +8,14 @@
  */
 import { expect, test } from '@jest/globals';
 import { askedDraw, askedRuns, histories, isLong, seedOr } from '#testing/variables.ts';
-import { draw, parseConfiguration, printConfiguration, shrink, type Configuration } from '../harness/draw.ts';
+import {
+  draw,
+  notSimulated,
+  parseConfiguration,
+  printConfiguration,
+  shrink,
+  type Configuration,
+} from '../harness/draw.ts';
 import { Bank } from './requests/bank.ts';
 import { Fields } from './requests/fields.ts';
 import { playHistory, type WorkloadClass } from './requests/history.ts';
@@ -70,7 +77,7 @@ async function breaksAgain(
 test('with drawn features, writers and faults, no acknowledged field is lost in silence', async () => {
   const runs = askedRuns ?? (isLong ? 10_000 : histories(200));
   for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
-    const drawn = askedDraw ? parseConfiguration(askedDraw) : draw(seed);
+    const drawn = askedDraw ? parseConfiguration(askedDraw) : draw(seed, notSimulated);
     // The other workloads take ten times as long. They use only the drawn faults.
     const longer = drawn.writers.includes('transactions') ? Bank : Rows;
     const workload = seed % 20 === 0 ? longer : Fields;
