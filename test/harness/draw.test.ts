@@ -1,5 +1,13 @@
 import { expect, test } from '@jest/globals';
-import { draw, faultNames, featuresOf, parseConfiguration, printConfiguration, shrink } from './draw.ts';
+import {
+  draw,
+  faultNames,
+  featuresOf,
+  parseConfiguration,
+  printConfiguration,
+  shrink,
+  usualSeed,
+} from './draw.ts';
 
 const drawn = Array.from({ length: 200 }, (_, seed) => draw(seed));
 
@@ -12,6 +20,10 @@ test('200 seeds have each fault, and each pair of features that pgquorum accepts
   );
   const pairs = Object.entries(featuresOf).flatMap(([kind, features]) => pairsOf(kind, features));
   expect(pairs.filter((pair) => !met.has(pair))).toEqual(['created counters factor']);
+});
+
+test('the usual seed has the SQL port, a leased table, a failover and a move of the writer', () => {
+  expect(printConfiguration(draw(usualSeed))).toMatch(/leased.*port.*writer killed ahead,writer moved/);
 });
 
 test('a seed and a printed configuration both repeat the configuration', () => {

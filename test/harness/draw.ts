@@ -78,6 +78,9 @@ export interface Configuration {
   readonly conditions: readonly ConditionName[];
 }
 
+/** CI plays this seed. draw.test.ts says what it must have. */
+export const usualSeed = 13772;
+
 /** The simulations of drawn configurations have no writer lease. */
 export const notSimulated = ['leased', 'port', ...faultNames.filter(isWriterFault)];
 

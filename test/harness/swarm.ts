@@ -57,8 +57,8 @@ interface Stage {
 }
 
 /** The seeds of a test file. They are consecutive, so each can be repeated by itself. */
-export const seedsOf = (usualCount: number): number[] =>
-  Array.from({ length: askedRuns ?? usualCount }, (_, at) => Number(firstSeed) + at);
+export const seedsOf = (usualCount: number, first = Number(firstSeed)): number[] =>
+  Array.from({ length: askedRuns ?? usualCount }, (_, at) => first + at);
 
 /** Throws if the configuration of the seed has a finding. Shrinking takes minutes, so CI and series of runs omit it. */
 export async function playSeed(seed: number): Promise<void> {
