@@ -353,7 +353,7 @@ begin
 end
 $$;
 comment on function pgquorum.advance_sequences() is
-  'For a new writer: advances each sequence beyond the numbers in its columns. The node keeps its own share of numbers.';
+  'For a new writer: advances each sequence beyond the numbers in its columns. The node keeps its own share.';
 revoke execute on function pgquorum.advance_sequences(), pgquorum.await_origins(integer[], bigint[]) from public;
 
 create function pgquorum.port_lock_key() returns bigint

@@ -104,7 +104,7 @@ $_$;
 -- Name: FUNCTION advance_sequences(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.advance_sequences() IS 'For a new writer: advances each sequence beyond the numbers in its columns. The node keeps its own share of numbers.';
+COMMENT ON FUNCTION pgquorum.advance_sequences() IS 'For a new writer: advances each sequence beyond the numbers in its columns. The node keeps its own share.';
 
 --
 -- Name: applied_position(bigint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -

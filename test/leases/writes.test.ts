@@ -17,8 +17,8 @@ const send = (method: string, path: string, body?: object, headers: Record<strin
   cluster.gateway.send(method, `/v1${path}`, { body, headers });
 const vectors = [{ id: 'a', embedding: [1, 2] }];
 
-async function create(name: string): Promise<void> {
-  const body = { dimension: 2, shards: 1, writes: 'leased' };
+async function create(name: string, more: object = {}): Promise<void> {
+  const body = { dimension: 2, shards: 1, writes: 'leased', ...more };
   expect(await send('PUT', `/collections/${name}`, body)).toMatchObject({ status: 201 });
 }
 async function handTo(name: string, to: string): Promise<void> {
@@ -49,26 +49,17 @@ test('a request that is repeated after a hand-over gets its first answer', async
   expect(versions.size).toBe(1);
 });
 
-test('a write whose foreign key reaches a shard of another writer says so', async () => {
-  for (const place of [0, 1, 2])
-    await cluster.gateway.sql(
-      place,
-      `create table parent (id text primary key);
-       create table child (id text primary key, parent text references parent on delete cascade)`,
-    );
-  for (const name of ['parent', 'child']) {
-    const attached = await send('POST', `/collections/${name}/attach`, {
-      table: `public.${name}`,
-      shards: 1,
-    });
-    const { job } = attached.body as { job: { id: string } };
-    await eventually(`${name} is attached`, async () => {
-      return ((await send('GET', `/jobs/${job.id}`)).body as { state: string }).state === 'done';
-    });
-    expect(await send('PATCH', `/collections/${name}`, { writes: 'leased' })).toMatchObject({ status: 200 });
-    await handTo(name, 'n1');
-  }
-  await cluster.gateway.sql(0, `insert into parent values ('a'); insert into child values ('b', 'a')`);
+test('a write whose trigger reaches a shard of another writer says so', async () => {
+  await create('parent');
+  await create('child', { replicationFactor: 3 });
+  await handTo('parent', 'n1');
+  await cluster.gateway.sql(
+    0,
+    `insert into parent (id) values ('a');
+     create function note() returns trigger language plpgsql
+       as $$ begin insert into public.child (id) values (old.id); return null; end $$;
+     create trigger note after delete on parent for each row execute function note()`,
+  );
   await handTo('child', 'n2');
   // The timeout may also expire in the middle of an attempt. The answer is then a plain timeout, so this retries.
   const { body } = await eventually('the delete is refused', async () => {

@@ -4,5 +4,3 @@ export { changeFactorJob, moveJob, rebalanceJob, takeShardsJob, type TakeShardsJ
 export { hotShards, ReadRates, requestsOf } from './plan/load.ts';
 export { measures, type Measure, type RebalancePlan } from './plan/plan.ts';
 export { modeOf, stored } from './plan/state.ts';
-
-export { leaseGroups } from './writers/desired.ts';

@@ -8,7 +8,8 @@
  * Usually positions prove this, for this node or for another one, which then gets the lease. Otherwise rows are merged.
  */
 import { countedNodes } from '../../cluster/topology/index.ts';
-import { monotonicMs, sleep } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { copySetAside } from '../../replication/index.pg.ts';
 import {
@@ -54,10 +55,11 @@ const patienceMs = { stored: 150, all: 700, merge: 5000 };
 
 export async function failOver(context: FailoverContext): Promise<FailoverOutcome> {
   using failover = new Failover(context);
-  for (const beganMs = monotonicMs(); ; await sleep(askEveryMs(beganMs), context.signal)) {
-    const outcome = await failover.step();
-    if (outcome !== null) return outcome;
-  }
+  const beganMs = monotonicMs();
+  return (await until(() => failover.step(), {
+    everyMs: () => askEveryMs(beganMs),
+    signal: context.signal,
+  }))!;
 }
 
 class Failover implements Disposable {

@@ -36,7 +36,10 @@ test.each([
 });
 
 test('a joining node does not stand in for a node that has confirmed earlier commits', () => {
-  const nodes = [...'abcd'].map((name) => ({ name, joining: name === 'd' ? ('preparing' as const) : null }));
+  const nodes = ['a', 'b', 'c', 'd'].map((name) => ({
+    name,
+    joining: name === 'd' ? ('preparing' as const) : null,
+  }));
   expect([nodes.slice(2), nodes.slice(1, 3)].map((reporters) => isHalfOf(nodes, reporters))).toEqual([
     false,
     true,
