@@ -1,7 +1,10 @@
 /**
- * Pauses a lane after work that took much longer than the fastest recent work. On a busy machine the lane then applies
- * fewer and larger transactions, which leaves more CPU time for users' writes. There is no pause if the work is always
- * slow (a slow machine, a distant target) or if the machine has time to spare: a pause would only delay changes.
+ * Pauses a lane, so that it applies fewer and larger transactions. That leaves more CPU time for users' writes. There
+ * are two reasons for a pause:
+ * - The work took much longer than the fastest recent work, so the machine is busy.
+ * - Small transactions have followed each other closely for some time. One of them costs nearly as much as ten together.
+ *
+ * There is no pause if the work is always slow (a slow machine, a distant target), or if changes are rare.
  */
 import { monotonicMs } from '../../../platform/runtime.ts';
 
@@ -21,9 +24,15 @@ const samples = 3;
  * the machine was faster, is slowly forgotten.
  */
 const growth = 1.001;
+/**
+ * On average, a run begins `factor` times its duration after the one before it, but at most `msMax` later. A lane can
+ * save up `savedMsMax` of this time, so a short burst is not delayed.
+ */
+const spacing = { factor: 8, msMax: 20, savedMsMax: 500 };
 
 export class LanePause {
   private untilMs = 0;
+  private spacedMs = -Infinity;
   private leastMs = Infinity;
   private readonly lastMs: number[] = Array.from({ length: samples }, () => 0);
 
@@ -31,7 +40,15 @@ export class LanePause {
     const began = monotonicMs();
     await work();
     const ended = monotonicMs();
-    this.untilMs = ended + this.pauseMs(ended - began);
+    this.untilMs = Math.max(ended + this.pauseMs(ended - began), this.nextBeginMs(began, ended - began));
+  }
+
+  /** The earliest time for the next run. */
+  nextBeginMs(beganMs: number, tookMs: number): number {
+    // A run that did not wait for its time leaves no debt.
+    const fromMs = Math.min(beganMs, Math.max(this.spacedMs, beganMs - spacing.savedMsMax));
+    this.spacedMs = fromMs + Math.min(spacing.factor * tookMs, spacing.msMax);
+    return this.spacedMs;
   }
 
   /** The pause after work that took `tookMs`. */
