@@ -66,7 +66,7 @@ comment on function pgquorum.why_unapplied(bigint) is
 create function pgquorum.pause_since(began timestamptz) returns void
   language plpgsql as $$
 begin
-  perform pg_sleep(least(0.002 + date_part('epoch', clock_timestamp() - began) / 3, 0.008));
+  perform pg_sleep(least(0.0005 + date_part('epoch', clock_timestamp() - began) / 6, 0.008));
 end
 $$;
 comment on function pgquorum.pause_since(timestamptz) is 'Sleeps between two checks of a wait that began at this time.';

@@ -1,5 +1,7 @@
 /** pgquorum.await_replicas and the tokens of SQL. Each node has its own replicator, so that a test can stop one. */
+import { getEventListeners } from 'node:events';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { ReplicaWaits, type ReplicaWaitsOptions } from '#core/cluster/edges/replica-waits.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
@@ -194,6 +196,73 @@ test('a role without any grant may wait, also with the isolation level serializa
   await session.query('call pgquorum.await_replicas(timeout_ms => 120000)');
 });
 
+const { signal } = new AbortController();
+const waitsWith = (options: Partial<ReplicaWaitsOptions> = {}): ReplicaWaits =>
+  new ReplicaWaits({
+    node: cluster.numbered[0]!,
+    nodes: () => cluster.numbered,
+    application: 'test waits',
+    ...options,
+  });
+
+test('a wait covers commits that did not wait for the disk, and leaves no listener', async () => {
+  await using waits = waitsWith();
+  await using session = await cluster.session(0);
+  await session.query('set synchronous_commit = off');
+  for (let turn = 0; turn < 10; turn++) {
+    const id = `k${++keys}`;
+    await session.query('insert into docs (id) values ($1)', [id]);
+    await Promise.all([waits.wait('quorum', signal), waits.wait('quorum', signal)]);
+    expect(await Promise.all([has(1, id), has(2, id)])).toContain(true);
+  }
+  expect(getEventListeners(signal, 'abort')).toEqual([]);
+});
+
+test('waits go on when the peer that has answered them so far falls behind', async () => {
+  await using waits = waitsWith();
+  for (const [stalled, other] of [
+    [1, 2],
+    [2, 1],
+  ] as const) {
+    await using session = await cluster.session(stalled);
+    await session.query('begin; lock pgquorum.progress in exclusive mode');
+    for (let turn = 0; turn < 10; turn++) {
+      const id = await write();
+      await waits.wait('quorum', signal);
+      expect(await has(other, id)).toBe(true);
+    }
+  }
+});
+
+test('no wait succeeds for another start of the server, another number, or an earlier writer', async () => {
+  const node = { ...cluster.numbered[0]!, number: 98 as NodeNumber };
+  for (const [options, reason] of [
+    [{ started: '1' }, 'has restarted'],
+    [{ node }, 'has taken a new number'],
+    [{ generation: 0 }, 'knows that the writer has been replaced'],
+  ] as const) {
+    await using waits = waitsWith(options);
+    await expect(waits.wait('quorum', signal)).rejects.toThrow(`node n1 ${reason}`);
+  }
+});
+
+test('nodes that have parked the clashing rows of each other count', async () => {
+  await cluster.everywhere('create table users (id int primary key, email text unique)');
+  const { collections, jobs } = cluster.client();
+  await jobs.wait(
+    await collections.attach('users', { table: 'public.users', allow: { uniqueConstraints: true } }),
+  );
+  await using first = await cluster.session(0);
+  await using second = await cluster.session(1);
+  await first.query(`begin; insert into users values (1, 'ann')`);
+  await second.query(`begin; insert into users values (2, 'ann')`);
+  for (const session of [first, second]) await session.query('commit');
+  for (const [at, session] of [first, second].entries()) {
+    await session.query(`call pgquorum.await_replicas('all', 120000)`);
+    expect(await cluster.query(1 - at, 'select id from users')).toEqual([{ id: 2 - at }]);
+  }
+});
+
 test('a node that skips a shard does not count for it', async () => {
   await cluster.create('pairs', { replicationFactor: 2 });
   const map = await cluster.map('pairs');
@@ -205,4 +274,24 @@ test('a node that skips a shard does not count for it', async () => {
   });
   await awaitReplicas('quorum');
   expect(await cluster.query(2, 'select id from pairs')).toEqual([{ id }]);
+});
+
+// This test is the last one, because it takes the place of the Raft member of n3.
+test('a peer does not count with stale leases, and ends all waits when it knows that the writer is gone', async () => {
+  const generation = 1e9;
+  await using waits = waitsWith({ generation });
+  await waits.wait('all', signal);
+  await cluster.replicators[2]!.stop();
+  await cluster.query(2, 'update pgquorum.topology set current_since = null');
+  await write();
+  const outcome = waits.wait('all', signal).then(() => 'confirmed', String);
+  await eventually('n3 is stale', () =>
+    waits.problems.join().includes('n3 has not caught up with the leases'),
+  );
+  await cluster.query(
+    2,
+    'update pgquorum.topology set current_since = pg_postmaster_start_time(), lease_index = $1',
+    [generation],
+  );
+  expect(await outcome).toContain('node n3 knows that the writer has been replaced');
 });

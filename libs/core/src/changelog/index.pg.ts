@@ -54,6 +54,7 @@ export {
   publicationOptions,
   publicationsIdSql,
   publishedFingerprintSql,
+  skipFingerprintSql,
   publishMissing,
   readPublicationsId,
   reconcilePublication,

@@ -40,6 +40,13 @@ export const mayHaveSkippedSql = `(exists (${checkSql}) or ${publicationNames.le
     and p.pubinsert and p.pubupdate and p.pubviaroot)
   or exists (select from pgquorum.source s where s.log = 'capture' and s.publication <> ${publicationsIdSql}))`;
 
+/** SQL: a text that changes when `mayHaveSkippedSql` may have become true. With many tables it is much cheaper. */
+export const skipFingerprintSql = `concat_ws(' ',
+  (select row(count(*), sum(m.oid::bigint)) from pg_publication_rel m),
+  (select array_agg(p.xmin) from pg_publication p),
+  (select row(count(*), sum(c.xmin::text::bigint)) from pgquorum.collection c),
+  (select array_agg(s.publication) from pgquorum.source s where s.log = 'capture'))`;
+
 /**
  * Returns the collections for which changes were not published. Throws if a table is locked for long, or cannot be
  * published any more.

@@ -11,7 +11,12 @@
  * applied. So a wait takes one round trip. No query is repeated: while somebody waits, further rounds begin.
  */
 import type pg from 'pg';
-import { confirmedSql, mayHaveSkippedSql, publicationsIdSql } from '../../changelog/index.pg.ts';
+import {
+  confirmedSql,
+  mayHaveSkippedSql,
+  publicationsIdSql,
+  skipFingerprintSql,
+} from '../../changelog/index.pg.ts';
 import { writerLease } from '../../collections/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
@@ -19,6 +24,7 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { isDatabaseError } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
+import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
 import { edgesIndexSql } from '../../replication/apply/reached.ts';
@@ -41,7 +47,7 @@ export interface ReplicaWaitsOptions {
   readonly started?: string;
 }
 
-/** The next round begins when a majority has answered, or after this time. So rounds overlap if the peers are far. */
+/** The next round begins when a majority has answered. If no majority is `near`, it begins after this time at most. */
 const overlapMs = 20;
 /**
  * A peer runs its queries in order, and each waits up to `waitMs`. At most `max` queries are open for each peer, so
@@ -57,6 +63,11 @@ const retryPauseMs = 200;
 const expediteEveryMs = 400;
 /** While somebody waits, a round begins at least this often. */
 const repeatMs = 250;
+/**
+ * If a majority has answered within `withinMs`, only its peers are asked for `forMs`. The edges to the other peers then
+ * apply larger batches. As soon as a caller has waited for `lateMs`, all peers are asked again.
+ */
+const near = { withinMs: 25, forMs: 10_000, lateMs: 100 };
 /** After this time without a call, the connections are closed. */
 const idleMs = 300_000;
 
@@ -68,7 +79,6 @@ const idleMs = 300_000;
 const ownProblemSql = `case
   when not ${confirmedSql} or n.former is not null
     then 'has not been confirmed since its server started'
-  when ${mayHaveSkippedSql} then 'has tables that are not fully published'
   when exists (select from pgquorum.reconciled r left join pgquorum.topology_collection c on c.name = r.collection
     where r.revision > coalesce(c.revision, 0)) then 'does not know the replicas of a new collection yet' end`;
 
@@ -84,20 +94,28 @@ const leasesSql = (generation: string): string => `case when ${generation}::bigi
 type Leases = 'agree' | 'stale' | 'differ';
 
 /**
- * Begins a round: reads the WAL position. It also writes a heartbeat, so that the peers get a commit after that
- * position. That commit flushes the WAL of this node.
+ * Begins a round: reads the WAL position. It usually writes a heartbeat too. That commit flushes the WAL of this node,
+ * and takes the peers past the position.
+ *
+ * With $2, there is no heartbeat if the WAL is on disk already. The position is then most likely the end of the caller's
+ * commit. If not, the peers get it a little later with a keepalive. Kafka carries neither of these positions.
  */
-const roundSql = `with beat as (${beatSql})
-  select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::text as position, n.number,
+const roundSql = `with wal as materialized (select pg_current_wal_insert_lsn() as lsn),
+  beat as (${beatSql} and (select pg_current_wal_flush_lsn() < w.lsn or not $2
+    or exists (select from pgquorum.source s where s.log <> 'wal') from wal w))
+  select (w.lsn - '0/0'::pg_lsn)::text as position, n.number,
     extract(epoch from pg_postmaster_start_time())::text as started, ${edgesIndexSql} as "edgesIndex", t.index::float8,
-    ${publicationsIdSql} as publication, ${ownProblemSql} as problem, ${leasesSql('$1')} as leases
-  from pgquorum.node n, pgquorum.topology t`;
+    ${skipFingerprintSql} as published, ${ownProblemSql} as problem, ${leasesSql('$1')} as leases
+  from wal w, pgquorum.node n, pgquorum.topology t`;
+
+const publishedSql = `select ${skipFingerprintSql} as fingerprint, ${publicationsIdSql} as publication,
+  ${mayHaveSkippedSql} as "mayHaveSkipped"`;
 
 /**
  * Waits on a peer for a position. It also compares the publications, because an edge takes some seconds to notice that
  * the publications of its origin were created again.
  */
-const repeatedQuerySql = `select a.stored, a.problem, exists (select from pgquorum.source s
+const storedSql = `select a.stored, a.problem, exists (select from pgquorum.source s
     where s.origin = $1 and s.log = 'wal' and s.publication <> $4) as "hasMissed"
   from pgquorum.await_stored($1::bigint, $2, $3, $5, ${queries.waitMs}) a`;
 /** Runs on the peer after the wait: flushes its WAL, and reads its topology and its leases. */
@@ -110,9 +128,21 @@ interface Begun {
   readonly started: string;
   readonly edgesIndex: number;
   readonly index: number;
-  readonly publication: number | null;
+  readonly published: string;
   readonly problem: string | null;
   readonly leases: Leases;
+}
+
+interface Published {
+  readonly fingerprint: string;
+  readonly publication: number | null;
+  readonly mayHaveSkipped: boolean;
+}
+
+interface Stored {
+  readonly stored: string | null;
+  readonly problem: string | null;
+  readonly hasMissed: boolean;
 }
 
 interface Peer {
@@ -124,6 +154,7 @@ interface Peer {
 interface Waiter {
   /** The first round that may answer. */
   readonly ticket: number;
+  readonly sinceMs: number;
   readonly end: (error?: Error) => void;
 }
 
@@ -131,6 +162,7 @@ interface Waiter {
 export class ReplicaWaits implements AsyncDisposable {
   readonly #options: ReplicaWaitsOptions;
   readonly #connections: ControlConnections;
+  readonly #configured = new WeakSet<pg.Client>();
   readonly #tickets: Tickets;
   readonly #peers = new Map<string, Peer>();
   readonly #problems = new Map<string, string>();
@@ -140,6 +172,8 @@ export class ReplicaWaits implements AsyncDisposable {
   readonly #running = new Set<Promise<void>>();
   #started: string | undefined;
   readonly #lastRound = { ticket: 0, beganMs: -Infinity };
+  #near: { readonly peers: readonly string[]; readonly untilMs: number } | null = null;
+  #published: Published | undefined;
   #wantedTicket = 0;
   #isBeginning = false;
   #timer: Timer | undefined;
@@ -163,6 +197,7 @@ export class ReplicaWaits implements AsyncDisposable {
       const onAbort = (): void => waiter.end(signal.reason as Error);
       const waiter: Waiter = {
         ticket: this.#lastRound.ticket + 1,
+        sinceMs: monotonicMs(),
         end: (error) => {
           signal.removeEventListener('abort', onAbort);
           this.#waiters[level].delete(waiter);
@@ -201,14 +236,19 @@ export class ReplicaWaits implements AsyncDisposable {
     }
     const last = this.#lastRound;
     const isWanted = this.#wantedTicket > last.ticket && !this.#problems.has(this.#options.node.name);
-    const wantedMs = this.#tickets.isAnswered('quorum', last) ? 0 : overlapMs;
-    const dueInMs = last.beganMs + (isWanted ? wantedMs : repeatMs) - monotonicMs();
+    const wantedMs = this.#tickets.isAnswered('quorum', last)
+      ? 0
+      : this.#near === null
+        ? overlapMs
+        : near.lateMs;
+    const dueInMs = Math.min(last.beganMs + (isWanted ? wantedMs : repeatMs), this.#lateAtMs) - monotonicMs();
     if (dueInMs > 0) {
       this.#timer = setTimer(() => this.#schedule(), dueInMs);
       return;
     }
     this.#isBeginning = true;
     last.beganMs = monotonicMs();
+    if (last.beganMs >= Math.min(this.#near?.untilMs ?? 0, this.#lateAtMs)) this.#near = null;
     this.#attempt(this.#options.node.name, () => this.#begin().finally(() => (this.#isBeginning = false)));
   }
 
@@ -241,44 +281,58 @@ export class ReplicaWaits implements AsyncDisposable {
     const client = await this.#on(node);
     // Callers that have come in the meantime share this round.
     const ticket = (this.#lastRound.ticket += 1);
-    const [begun] = await rowsOf<Begun>(client, 'round', roundSql, [generation]);
+    const { beganMs } = this.#lastRound;
+    const chosen = this.#waiters.all.size > 0 ? undefined : this.#near?.peers;
+    const [begun] = await rowsOf<Begun>(client, 'round', roundSql, [generation, chosen !== undefined]);
     if (begun === undefined) return 'has no topology yet';
     this.#started ??= begun.started;
     if (begun.started !== this.#started) return this.#giveUp(node, 'has restarted');
     if (begun.number !== node.number) return this.#giveUp(node, 'has taken a new number');
     const problem = this.#checkLeases(node, begun.leases) ?? begun.problem;
     if (problem !== null) return problem;
-    const round = { ticket, position: BigInt(begun.position) };
+    if (this.#published?.fingerprint !== begun.published || this.#published.mayHaveSkipped)
+      [this.#published] = await rowsOf<Published>(client, 'published', publishedSql, []);
+    const { fingerprint, mayHaveSkipped, publication } = this.#published!;
+    // If the tables were published again in between, the report of the gap may follow the position of this round.
+    if (mayHaveSkipped || fingerprint !== begun.published) return 'has tables that are not fully published';
+    const values = [node.number, begun.position, begun.edgesIndex, publication, begun.index];
+    const round = { ticket, position: BigInt(begun.position), beganMs };
     await this.#learnTopology(begun.index);
     this.#tickets.begin(round);
-    for (const name of this.#tickets.peers) {
+    for (const name of chosen ?? this.#tickets.peers) {
       const peer = this.#peer(name);
       const peerNode = nodes().find((candidate) => candidate.name === name);
       if (peerNode === undefined) this.#problems.set(name, 'has not been reached yet');
       else if (peer.queries < queries.max && monotonicMs() >= peer.pausedUntilMs) {
         peer.queries += 1;
-        this.#attempt(name, () => this.#ask(peerNode, round, begun).finally(() => (peer.queries -= 1)));
+        this.#attempt(name, () => this.#ask(peerNode, round, values).finally(() => (peer.queries -= 1)));
       }
     }
     return null;
   }
 
-  async #ask(peerNode: ClusterNode, { position }: Round, begun: Begun): Promise<string | null> {
+  /** When the near peers will have kept a caller waiting for too long. */
+  get #lateAtMs(): number {
+    const [oldest] = this.#waiters.quorum;
+    return this.#near === null || oldest === undefined ? Infinity : oldest.sinceMs + near.lateMs;
+  }
+
+  /** `values` are the parameters of `storedSql`. */
+  async #ask(peerNode: ClusterNode, { position }: Round, values: unknown[]): Promise<string | null> {
     const { node, generation = null } = this.#options;
     const peer = this.#peer(peerNode.name);
     const client = await this.#on(peerNode);
     const expedites = monotonicMs() > peer.expeditedAtMs + expediteEveryMs;
     if (expedites) peer.expeditedAtMs = monotonicMs();
-    // Three transactions, but one round trip.
-    const [, [found], [flushed]] = await awaitAll([
+    // One round trip. The notification needs a transaction of its own, because it is sent at the commit.
+    const [, [[found], [flushed]]] = await awaitAll([
       expedites ? rowsOf(client, 'expedite', expediteSql, [[node.name]]) : undefined,
-      rowsOf<{ stored: string | null; problem: string | null; hasMissed: boolean }>(
-        client,
-        'query',
-        repeatedQuerySql,
-        [node.number, String(position), begun.edgesIndex, begun.publication, begun.index],
+      inOneAnswer(client, () =>
+        awaitAll([
+          rowsOf<Stored>(client, 'query', storedSql, values),
+          rowsOf<{ index: number; leases: Leases }>(client, 'flushed', flushedSql, [generation]),
+        ]),
       ),
-      rowsOf<{ index: number; leases: Leases }>(client, 'flushed', flushedSql, [generation]),
     ]);
     const { stored, problem, hasMissed } = found!;
     if (flushed === undefined) return 'has no topology yet';
@@ -307,7 +361,13 @@ export class ReplicaWaits implements AsyncDisposable {
 
   async #on({ address }: ClusterNode): Promise<pg.Client> {
     if (this.#failure !== undefined) throw this.#failure;
-    return this.#connections.on(address);
+    const client = await this.#connections.on(address);
+    if (!this.#configured.has(client)) {
+      this.#configured.add(client);
+      // Planning these statements takes longer than running them. If this fails, the next statement fails too.
+      client.query('set plan_cache_mode = force_generic_plan').catch(() => undefined);
+    }
+    return client;
   }
 
   async #learnTopology(index: number): Promise<void> {
@@ -319,9 +379,12 @@ export class ReplicaWaits implements AsyncDisposable {
 
   #answer(): void {
     for (const level of waitLevels) {
-      const answered = this.#tickets.advance(level)?.ticket ?? 0;
+      const round = this.#tickets.advance(level);
+      if (round === undefined) continue;
+      if (level === 'quorum' && monotonicMs() < round.beganMs + near.withinMs)
+        this.#near ??= { peers: this.#tickets.peersWith(round), untilMs: monotonicMs() + near.forMs };
       for (const waiter of this.#waiters[level]) {
-        if (waiter.ticket > answered) break;
+        if (waiter.ticket > round.ticket) break;
         waiter.end();
       }
     }

@@ -4,7 +4,8 @@ import { Tickets } from './tickets.ts';
 function withRounds(sets: string[][], count = 1): Tickets {
   const tickets = new Tickets('a');
   tickets.useSets(7, sets);
-  for (let ticket = 1; ticket <= count; ticket++) tickets.begin({ ticket, position: BigInt(100 * ticket) });
+  for (let ticket = 1; ticket <= count; ticket++)
+    tickets.begin({ ticket, position: BigInt(100 * ticket), beganMs: 0 });
   return tickets;
 }
 

@@ -10,6 +10,7 @@ export type WaitLevel = (typeof waitLevels)[number];
 export interface Round {
   readonly ticket: number;
   readonly position: bigint;
+  readonly beganMs: number;
 }
 
 /**
@@ -57,6 +58,11 @@ export class Tickets {
    */
   heard(peer: string, { position, index }: { readonly position: bigint; readonly index: number }): void {
     if (index <= this.index) this.#positions.set(peer, position);
+  }
+
+  /** The peers that have the position of the round. */
+  peersWith({ position }: Round): string[] {
+    return this.peers.filter((name) => (this.#positions.get(name) ?? -1n) >= position);
   }
 
   isAnswered(level: WaitLevel, { ticket }: Pick<Round, 'ticket'>): boolean {
