@@ -63,6 +63,12 @@ const results = {
     ['updates, 500 rows at once', 'updating, collection', 'the plain rate', 'batches of 500'],
   ],
   'sql-waits': [['commits that wait, `hnsw`', '16 clients: pgquorum, with the call', 'the native rate']],
+  'sql-port': [
+    ['16 clients of pgbench', '16 clients: no waiting', 'the rate with standbys'],
+    ['the same through the SQL port', '16 clients: the port', 'that without waiting'],
+    ['reads through the port', '16 clients: reads through the port', 'the direct rate'],
+    ['a commit across regions', 'one client: a commit, 150 ms apart', 'a round trip'],
+  ],
   merging: [
     ['single updates of a counter', 'single, with its peer: counter', 'the plain rate'],
     ['the same, 500 rows at once', 'bulk, with its peer: counter', 'the plain rate'],

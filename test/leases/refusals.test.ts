@@ -8,7 +8,7 @@ import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { granted, leaseCluster, storeOf } from './stores.ts';
-import { pgbouncerPath, startPgBouncer } from '../membership/preflight/pgbouncer.ts';
+import { pgbouncerPath, startPgBouncer } from '#testing/pgbouncer.ts';
 import { PoolingProxy } from '../membership/preflight/pooling-proxy.ts';
 
 const refusal = (code: string, detail: RegExp) => ({ code, detail: expect.stringMatching(detail) });

@@ -15,7 +15,7 @@ import { startServers, type TestServer, type TestNode } from '#testing/servers.p
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
-import { pgbouncerPath, startPgBouncer } from './preflight/pgbouncer.ts';
+import { pgbouncerPath, startPgBouncer } from '#testing/pgbouncer.ts';
 import { PoolingProxy } from './preflight/pooling-proxy.ts';
 
 const look = (

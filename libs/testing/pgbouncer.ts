@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { serverAccount } from '#embedded/account.ts';
 import { freePorts, isPortFree } from '#embedded/ports.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually } from './wait.ts';
 
 export const pgbouncerPath = ['/usr/sbin/pgbouncer', '/usr/bin/pgbouncer'].find((path) => existsSync(path));
 
