@@ -47,7 +47,8 @@ const programs = (await testInstallation(18)).folder;
 const run = promisify(execFile);
 
 const password = 'bench';
-const tablesSql = `create table account (id int primary key, balance int not null default 0, filler char(84) default '');
+const tablesSql = `
+  create table account (id int primary key, balance int not null default 0, filler char(84) default '');
   create table history (id uuid primary key default gen_random_uuid(), account int, delta int)`;
 const fillSql = 'insert into account select generate_series(1, 10000)';
 const catchUpSql = `call pgquorum.await_replicas('all', 120000)`;
@@ -155,9 +156,13 @@ async function attachTables({ gateway, writer }: Port): Promise<void> {
 async function rateOf({ url, script }: Way, clients: number, folder: string): Promise<number> {
   const file = join(folder, 'script.sql');
   writeFileSync(file, script);
-  const args = ['-n', '-M', 'prepared', '-T', String(seconds), '-c', String(clients), '-f', file, url];
-  const { stdout } = await run(join(programs, 'pgbench'), args, { timeout: 1000 * (seconds + 60) });
-  return Number(/tps = ([\d.]+)/.exec(stdout)![1]);
+  const measured = script === read ? Math.ceil(seconds / 2) : seconds;
+  const args = [...`-n -M prepared -P 1 -T ${measured + 1} -c ${clients} -f`.split(' '), file, url];
+  const { stdout, stderr } = await run(join(programs, 'pgbench'), args, { timeout: 1000 * (seconds + 60) });
+  // The first second does not count: new sessions log in, and plan their statements and triggers.
+  const [, firstSeconds, firstRate] = /progress: ([\d.]+) s, ([\d.]+) tps/.exec(stderr)!.map(Number);
+  const total = Number(/actually processed: (\d+)/.exec(stdout)![1]);
+  return (total - firstSeconds! * firstRate!) / (measured + 1 - firstSeconds!);
 }
 
 async function measureNear({ nodes, folder }: Servers, { url, writer }: Port): Promise<void> {
@@ -187,7 +192,7 @@ async function measureNear({ nodes, folder }: Servers, { url, writer }: Port): P
   ];
   await settle([...nodes, primary]);
   // Node compiles the hot code only after some thousand transactions.
-  for (const clients of [16, 4]) for (const way of writes.slice(1)) await rateOf(way, clients, folder);
+  for (const way of writes.slice(1)) await rateOf(way, 8, folder);
   for (const clients of [16, 1]) {
     const rates = new Map<string, number[]>(ways.map(({ name }) => [name, []]));
     for (let round = 0; round < rounds; round += 1)

@@ -18,6 +18,15 @@ comment on sequence pgquorum.wait_all is 'All replicas have all that was committ
 create unlogged table pgquorum.wait_problem (ticket bigint not null, problem text collate "C" not null);
 comment on table pgquorum.wait_problem is 'Why a node did not count for this ticket. A call that fails reports it.';
 
+create unlogged table pgquorum.server_run (
+  only_row boolean not null default true,
+  id uuid not null default gen_random_uuid(),
+  constraint server_run_pkey primary key (only_row),
+  constraint server_run_only_row check (only_row)
+);
+comment on table pgquorum.server_run is
+  'Its one row is lost in a crash. That tells a wait that commits may be lost too.';
+
 -- What a node has of an origin
 -- -----------------------------------------------------------------------------
 

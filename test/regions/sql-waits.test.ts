@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { ReplicaWaits } from '#core/cluster/edges/replica-waits.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { isUnreachable } from '#core/postgres/classify.ts';
 import { changeLogs } from '#testing/change-logs.ts';
@@ -117,6 +118,20 @@ describe('in three regions', () => {
     );
     expect(await idsOn(cluster, 0)).toEqual(ids('alone'));
     for (const place of [1, 2]) await cluster.replicators[place]!.start();
+  });
+
+  test('no wait succeeds after the crash of a backend, which keeps the start time of the server', async () => {
+    const { numbered } = cluster;
+    const { signal } = new AbortController();
+    await using waits = new ReplicaWaits({
+      node: numbered[2]!,
+      nodes: () => numbered,
+      application: 'test waits',
+    });
+    await waits.wait('quorum', signal);
+    const ownSql = `select pid from pg_stat_activity where application_name = 'test waits'`;
+    process.kill((await cluster.query<{ pid: number }>(2, ownSql))[0]!.pid, 'SIGKILL');
+    await expect(waits.wait('quorum', signal)).rejects.toThrow('node n3 has crashed');
   });
 
   test('all servers crash under load and one disk is lost: no commit whose call has returned is lost', async () => {

@@ -246,6 +246,19 @@ test('no wait succeeds for another start of the server, another number, or an ea
   }
 });
 
+test('a node that skips a shard does not count for it', async () => {
+  await cluster.create('pairs', { replicationFactor: 2 });
+  const map = await cluster.map('pairs');
+  const ids = Array.from({ length: 50 }, (_, at) => `p${at}`);
+  const id = ids.find((candidate) => !map[shardOf(candidate, testDefinition)]!.replicas.includes('n2'))!;
+  await whileStopped(2, async () => {
+    await write(id, 'pairs');
+    await expectFailure('quorum', 'Node n3 is behind');
+  });
+  await awaitReplicas('quorum');
+  expect(await cluster.query(2, 'select id from pairs')).toEqual([{ id }]);
+});
+
 test('nodes that have parked the clashing rows of each other count', async () => {
   await cluster.everywhere('create table users (id int primary key, email text unique)');
   const { collections, jobs } = cluster.client();
@@ -261,19 +274,6 @@ test('nodes that have parked the clashing rows of each other count', async () =>
     await session.query(`call pgquorum.await_replicas('all', 120000)`);
     expect(await cluster.query(1 - at, 'select id from users')).toEqual([{ id: 2 - at }]);
   }
-});
-
-test('a node that skips a shard does not count for it', async () => {
-  await cluster.create('pairs', { replicationFactor: 2 });
-  const map = await cluster.map('pairs');
-  const ids = Array.from({ length: 50 }, (_, at) => `p${at}`);
-  const id = ids.find((candidate) => !map[shardOf(candidate, testDefinition)]!.replicas.includes('n2'))!;
-  await whileStopped(2, async () => {
-    await write(id, 'pairs');
-    await expectFailure('quorum', 'Node n3 is behind');
-  });
-  await awaitReplicas('quorum');
-  expect(await cluster.query(2, 'select id from pairs')).toEqual([{ id }]);
 });
 
 // This test is the last one, because it takes the place of the Raft member of n3.

@@ -32,7 +32,7 @@ import { beatSql, expediteSql } from '../../replication/index.pg.ts';
 import { ControlConnections } from '../control/connections.pg.ts';
 import { readTopology } from '../control/tables.pg.ts';
 import { replicaSetsOf } from '../topology/edges.ts';
-import { Tickets, waitLevels, type Round, type WaitLevel } from './tickets.ts';
+import { NearPeers, Tickets, waitLevels, type Round, type WaitLevel } from './tickets.ts';
 
 export interface ReplicaWaitsOptions {
   readonly node: ClusterNode;
@@ -47,8 +47,6 @@ export interface ReplicaWaitsOptions {
   readonly started?: string;
 }
 
-/** The next round begins when a majority has answered. If no majority is `near`, it begins after this time at most. */
-const overlapMs = 20;
 /**
  * A peer runs its queries in order, and each waits up to `waitMs`. At most `max` queries are open for each peer, so
  * that their waits together stay below the timeout of the connection.
@@ -63,11 +61,6 @@ const retryPauseMs = 200;
 const expediteEveryMs = 400;
 /** While somebody waits, a round begins at least this often. */
 const repeatMs = 250;
-/**
- * If a majority has answered within `withinMs`, only its peers are asked for `forMs`. The edges to the other peers then
- * apply larger batches. As soon as a caller has waited for `lateMs`, all peers are asked again.
- */
-const near = { withinMs: 25, forMs: 10_000, lateMs: 100 };
 /** After this time without a call, the connections are closed. */
 const idleMs = 300_000;
 
@@ -97,8 +90,8 @@ type Leases = 'agree' | 'stale' | 'differ';
  * Begins a round: reads the WAL position. It usually writes a heartbeat too. That commit flushes the WAL of this node,
  * and takes the peers past the position.
  *
- * With $2, there is no heartbeat if the WAL is on disk already. The position is then most likely the end of the caller's
- * commit. If not, the peers get it a little later with a keepalive. Kafka carries neither of these positions.
+ * With $2, there is no heartbeat if the WAL is on disk already. The position is then most likely the end of the
+ * caller's commit. If not, the peers get it a little later with a keepalive. Kafka carries neither of these positions.
  */
 const roundSql = `with wal as materialized (select pg_current_wal_insert_lsn() as lsn),
   beat as (${beatSql} and (select pg_current_wal_flush_lsn() < w.lsn or not $2
@@ -107,6 +100,10 @@ const roundSql = `with wal as materialized (select pg_current_wal_insert_lsn() a
     extract(epoch from pg_postmaster_start_time())::text as started, ${edgesIndexSql} as "edgesIndex", t.index::float8,
     ${skipFingerprintSql} as published, ${ownProblemSql} as problem, ${leasesSql('$1')} as leases
   from wal w, pgquorum.node n, pgquorum.topology t`;
+
+/** The crash of a backend may lose commits, but keeps the start time of the server. It ends all connections. */
+const runSql = `insert into pgquorum.server_run as r default values
+  on conflict (only_row) do update set id = r.id returning r.id`;
 
 const publishedSql = `select ${skipFingerprintSql} as fingerprint, ${publicationsIdSql} as publication,
   ${mayHaveSkippedSql} as "mayHaveSkipped"`;
@@ -170,9 +167,10 @@ export class ReplicaWaits implements AsyncDisposable {
   readonly #waiters = { quorum: new Set<Waiter>(), all: new Set<Waiter>() };
   /** These promises never reject. */
   readonly #running = new Set<Promise<void>>();
+  #run: string | undefined;
   #started: string | undefined;
   readonly #lastRound = { ticket: 0, beganMs: -Infinity };
-  #near: { readonly peers: readonly string[]; readonly untilMs: number } | null = null;
+  readonly #near = new NearPeers();
   #published: Published | undefined;
   #wantedTicket = 0;
   #isBeginning = false;
@@ -220,10 +218,15 @@ export class ReplicaWaits implements AsyncDisposable {
 
   /** Why waits do not end now, as sentences. */
   get problems(): string[] {
-    const counting = [this.#options.node.name, ...this.#tickets.peers];
+    const counting = [this.#options.node.name, ...(this.#chosenPeers ?? this.#tickets.peers)];
     return [...this.#problems]
       .flatMap(([name, problem]) => (counting.includes(name) ? `Node ${name} ${problem}.` : []))
       .sort();
+  }
+
+  /** Undefined: all peers. */
+  get #chosenPeers(): readonly string[] | undefined {
+    return this.#waiters.all.size > 0 ? undefined : this.#near.peers;
   }
 
   /** Begins a round if one is due, or sets the timer. */
@@ -236,19 +239,16 @@ export class ReplicaWaits implements AsyncDisposable {
     }
     const last = this.#lastRound;
     const isWanted = this.#wantedTicket > last.ticket && !this.#problems.has(this.#options.node.name);
-    const wantedMs = this.#tickets.isAnswered('quorum', last)
-      ? 0
-      : this.#near === null
-        ? overlapMs
-        : near.lateMs;
-    const dueInMs = Math.min(last.beganMs + (isWanted ? wantedMs : repeatMs), this.#lateAtMs) - monotonicMs();
+    const wantedMs = this.#tickets.isAnswered('quorum', last) ? 0 : this.#near.overlapMs;
+    const [oldest] = this.#waiters.quorum;
+    const nearForMs = this.#near.check(monotonicMs(), oldest?.sinceMs);
+    const dueInMs = Math.min(last.beganMs + (isWanted ? wantedMs : repeatMs) - monotonicMs(), nearForMs);
     if (dueInMs > 0) {
       this.#timer = setTimer(() => this.#schedule(), dueInMs);
       return;
     }
     this.#isBeginning = true;
     last.beganMs = monotonicMs();
-    if (last.beganMs >= Math.min(this.#near?.untilMs ?? 0, this.#lateAtMs)) this.#near = null;
     this.#attempt(this.#options.node.name, () => this.#begin().finally(() => (this.#isBeginning = false)));
   }
 
@@ -282,7 +282,7 @@ export class ReplicaWaits implements AsyncDisposable {
     // Callers that have come in the meantime share this round.
     const ticket = (this.#lastRound.ticket += 1);
     const { beganMs } = this.#lastRound;
-    const chosen = this.#waiters.all.size > 0 ? undefined : this.#near?.peers;
+    const chosen = this.#chosenPeers;
     const [begun] = await rowsOf<Begun>(client, 'round', roundSql, [generation, chosen !== undefined]);
     if (begun === undefined) return 'has no topology yet';
     this.#started ??= begun.started;
@@ -309,12 +309,6 @@ export class ReplicaWaits implements AsyncDisposable {
       }
     }
     return null;
-  }
-
-  /** When the near peers will have kept a caller waiting for too long. */
-  get #lateAtMs(): number {
-    const [oldest] = this.#waiters.quorum;
-    return this.#near === null || oldest === undefined ? Infinity : oldest.sinceMs + near.lateMs;
   }
 
   /** `values` are the parameters of `storedSql`. */
@@ -359,14 +353,19 @@ export class ReplicaWaits implements AsyncDisposable {
     return peer;
   }
 
-  async #on({ address }: ClusterNode): Promise<pg.Client> {
+  async #on({ name, address }: ClusterNode): Promise<pg.Client> {
     if (this.#failure !== undefined) throw this.#failure;
     const client = await this.#connections.on(address);
-    if (!this.#configured.has(client)) {
-      this.#configured.add(client);
-      // Planning these statements takes longer than running them. If this fails, the next statement fails too.
-      client.query('set plan_cache_mode = force_generic_plan').catch(() => undefined);
+    if (this.#configured.has(client)) return client;
+    // Planning the statements takes longer than running them. If this fails, the next statement fails too.
+    client.query('set plan_cache_mode = force_generic_plan').catch(() => undefined);
+    const { node } = this.#options;
+    if (name === node.name) {
+      const [run] = await rowsOf<{ id: string }>(client, 'run', runSql, []);
+      this.#run ??= run!.id;
+      if (run!.id !== this.#run) this.#giveUp(node, 'has crashed');
     }
+    this.#configured.add(client);
     return client;
   }
 
@@ -381,13 +380,14 @@ export class ReplicaWaits implements AsyncDisposable {
     for (const level of waitLevels) {
       const round = this.#tickets.advance(level);
       if (round === undefined) continue;
-      if (level === 'quorum' && monotonicMs() < round.beganMs + near.withinMs)
-        this.#near ??= { peers: this.#tickets.peersWith(round), untilMs: monotonicMs() + near.forMs };
+      if (level === 'quorum')
+        this.#near.noteAnswer(this.#tickets.peersWith(round), round.beganMs, monotonicMs());
       for (const waiter of this.#waiters[level]) {
         if (waiter.ticket > round.ticket) break;
         waiter.end();
       }
     }
+    if (this.#waiters.all.size === 0) this.#tickets.forgetAnswered('quorum');
   }
 
   #giveUp({ name }: ClusterNode, problem: string): string {

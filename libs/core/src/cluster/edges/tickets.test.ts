@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { Tickets } from './tickets.ts';
+import { NearPeers, Tickets } from './tickets.ts';
 
 function withRounds(sets: string[][], count = 1): Tickets {
   const tickets = new Tickets('a');
@@ -39,4 +39,16 @@ test('this node does not count for a shard that it has given away', () => {
   const tickets = withRounds([['b', 'c', 'd']]);
   tickets.heard('b', { position: 100n, index: 7 });
   expect(tickets.advance('quorum')).toBeUndefined();
+});
+
+test('only a near majority is asked, until it keeps a caller waiting or its time is over', () => {
+  const near = new NearPeers();
+  near.noteAnswer(['b'], 0, 70);
+  expect(near.peers).toBeUndefined();
+  near.noteAnswer(['b'], 100, 105);
+  near.noteAnswer(['b', 'c'], 110, 115);
+  expect([near.check(260, 200), near.peers]).toEqual([40, ['b']]);
+  expect([near.check(300, 200), near.peers]).toEqual([0, undefined]);
+  near.noteAnswer(['c'], 300, 305);
+  expect([near.check(20_000, 20_000), near.peers]).toEqual([0, undefined]);
 });

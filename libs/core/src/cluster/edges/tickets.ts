@@ -89,4 +89,41 @@ export class Tickets {
       this.#rounds.shift();
     return newest;
   }
+
+  /** Drops the rounds that have reached this level. Call it if nobody waits for a higher one. */
+  forgetAnswered(level: WaitLevel): void {
+    while (this.#rounds[0] !== undefined && this.isAnswered(level, this.#rounds[0])) this.#rounds.shift();
+  }
+}
+
+/**
+ * If a majority has answered within `withinMs`, only its peers are asked for `forMs`. The edges to the other peers then
+ * apply larger batches. As soon as a caller has waited for `lateMs`, all peers are asked again.
+ */
+const near = { withinMs: 25, forMs: 10_000, lateMs: 100 };
+const farOverlapMs = 20;
+
+export class NearPeers {
+  /** Undefined if no majority is known to be near. */
+  peers: readonly string[] | undefined;
+  #untilMs = 0;
+
+  /** The next round begins when a majority has answered, or after this time. So rounds overlap if the peers are far. */
+  get overlapMs(): number {
+    return this.peers === undefined ? farOverlapMs : near.lateMs;
+  }
+
+  noteAnswer(peers: readonly string[], beganMs: number, nowMs: number): void {
+    if (this.peers !== undefined || nowMs - beganMs > near.withinMs) return;
+    this.peers = peers;
+    this.#untilMs = nowMs + near.forMs;
+  }
+
+  /** Returns for how long the choice still holds. 0: it ends now, and all peers must be asked. */
+  check(nowMs: number, waitingSinceMs = Infinity): number {
+    if (this.peers === undefined) return Infinity;
+    const leftMs = Math.max(0, Math.min(this.#untilMs, waitingSinceMs + near.lateMs) - nowMs);
+    if (leftMs === 0) this.peers = undefined;
+    return leftMs;
+  }
 }

@@ -31,6 +31,6 @@ test('a burst of small runs is not delayed, but a long stream of them is', () =>
   const pause = new LanePause();
   const delays = Array.from({ length: 1000 }, (_, run) => pause.nextBeginMs(4 * run, 2) - 4 * run);
   expect(Math.max(...delays.slice(0, 30))).toBeLessThan(0);
-  expect([Math.max(...delays), delays.at(-1)]).toEqual([16, 16]);
+  expect([Math.max(...delays), delays.at(-1)]).toEqual([24, 24]);
   expect(pause.nextBeginMs(5000, 2)).toBeLessThan(5000);
 });

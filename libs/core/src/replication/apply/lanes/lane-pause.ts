@@ -2,9 +2,9 @@
  * Pauses a lane, so that it applies fewer and larger transactions. That leaves more CPU time for users' writes. There
  * are two reasons for a pause:
  * - The work took much longer than the fastest recent work, so the machine is busy.
- * - Small transactions have followed each other closely for some time. One of them costs nearly as much as ten together.
+ * - Small transactions have followed each other closely for some time. Most of the cost of such a run is fixed.
  *
- * There is no pause if the work is always slow (a slow machine, a distant target), or if changes are rare.
+ * There is no pause if the work always takes long (a distant target), or if changes are rare.
  */
 import { monotonicMs } from '../../../platform/runtime.ts';
 
@@ -28,7 +28,7 @@ const growth = 1.001;
  * On average, a run begins `factor` times its duration after the one before it, but at most `msMax` later. A lane can
  * save up `savedMsMax` of this time, so a short burst is not delayed.
  */
-const spacing = { factor: 8, msMax: 20, savedMsMax: 500 };
+const spacing = { factor: 12, msMax: 40, savedMsMax: 1000 };
 
 export class LanePause {
   private untilMs = 0;
