@@ -416,10 +416,18 @@ test('leases are listed, transferred and released through the gateway', async ()
 });
 
 test('the writers of a leased collection are transferred', async () => {
-  await text('collections create orders --dimension 3 --shards 2 --writes leased --index none');
+  await text(
+    'collections create orders --dimension 3 --shards 2 --writes leased --replication-factor 3 --index none',
+  );
   await text('writers orders transfer --to n2');
   expect(await text('writers orders')).toMatch(/^SHARD .*\n +0 +n2 .*\n +1 +n2 /);
   await client.collections.drop('orders');
+});
+
+test('the writer is moved, and gets an order', async () => {
+  expect(await text('writer move n2')).toMatch(/^n2 is the writer since \S+\n$/);
+  await text('writer order n3 n1');
+  expect(await text('writer')).toMatch(/^n2 is the writer .*\npreferred after a failure: n3, n1\n$/);
 });
 
 test('a witness is added, and it and a learner are removed', async () => {

@@ -11,11 +11,14 @@ import { Choice } from './choice.ts';
  */
 export const featuresOf = {
   attached: ['counters', 'merged', 'embedder', 'triggers', 'unique', 'references', 'large', 'partitions'],
-  created: ['counters', 'embedder', 'triggers', 'large', 'factor'],
+  created: ['counters', 'embedder', 'triggers', 'large', 'factor', 'leased'],
 } as const;
 
-/** `upserts`, `patches` and `transactions` use the gateways of all zones. `reinserts` delete a row and insert it. */
-export const writerNames = ['sql', 'reinserts', 'upserts', 'patches', 'transactions'] as const;
+/**
+ * `upserts`, `patches`, `transactions` and `port`, the SQL port, use the gateways of all zones. `reinserts` delete a
+ * row and insert it.
+ */
+export const writerNames = ['sql', 'reinserts', 'upserts', 'patches', 'transactions', 'port'] as const;
 
 /**
  * A delay between the zones, a schedule of backups, a node that is busy when the embedders are switched on, and the
@@ -29,6 +32,8 @@ const faultWeights = {
   'clock back': 4,
   'gateway loses a link': 5,
   'node restored': 5,
+  'writer moved': 5,
+  'writer killed ahead': 5,
   'all regions cut off': 4,
   migration: 3,
   resize: 3,
@@ -55,6 +60,9 @@ export type FaultName = keyof typeof faultWeights;
 
 export const faultNames = Object.keys(faultWeights) as readonly FaultName[];
 
+/** These faults need the writer `port`. */
+export const isWriterFault = (name: FaultName): boolean => name.startsWith('writer');
+
 export interface DrawnTable {
   readonly kind: TableKind;
   readonly features: readonly Feature[];
@@ -70,10 +78,16 @@ export interface Configuration {
   readonly conditions: readonly ConditionName[];
 }
 
-export function draw(seed: number | string): Configuration {
+/** CI plays this seed. draw.test.ts says what it must have. */
+export const usualSeed = 13772;
+
+/** The simulations of drawn configurations have no writer lease. */
+export const notSimulated = ['leased', 'port', ...faultNames.filter(isWriterFault)];
+
+export function draw(seed: number | string, without: readonly string[] = []): Configuration {
   const choice = new Choice(`${seed}/draw`);
-  const subset = <Name>(names: readonly Name[], percent: number) =>
-    names.filter(() => choice.chance(percent));
+  const subset = <Name extends string>(names: readonly Name[], percent: number) =>
+    names.filter((name) => !without.includes(name) && choice.chance(percent));
   const kinds: TableKind[] = ['attached', choice.of(['attached', 'created'])];
   const tables = kinds.map((kind): DrawnTable => {
     const features = subset<Feature>(featuresOf[kind], 55);
@@ -82,7 +96,11 @@ export function draw(seed: number | string): Configuration {
     return { kind, features: features.filter((feature) => feature !== refused) };
   });
   const writers = subset(writerNames, 65);
-  const faults = Array.from({ length: choice.between(1, 3) }, () => choice.weighted(faultWeights));
+  const weights = Object.fromEntries(
+    Object.entries(faultWeights).filter(([name]) => !without.includes(name)),
+  );
+  const faults = Array.from({ length: choice.between(1, 3) }, () => choice.weighted<FaultName>(weights));
+  if (faults.some(isWriterFault) && !writers.includes('port')) writers.push('port');
   return {
     tables,
     writers: writers.length > 0 ? writers : ['sql'],

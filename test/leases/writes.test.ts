@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
+import { Writers } from './holders/writers.ts';
 import { leaseCluster } from './stores.ts';
 
 let cluster: Cluster;
@@ -21,8 +22,8 @@ async function create(name: string): Promise<void> {
   expect(await send('PUT', `/collections/${name}`, body)).toMatchObject({ status: 201 });
 }
 async function handTo(name: string, to: string): Promise<void> {
-  const answer = await send('POST', `/cluster/writers/${name}/transfer`, { to, timeoutMs: 60_000 });
-  expect(answer).toMatchObject({ status: 200 });
+  await using writers = new Writers(cluster);
+  await writers.handTo(name, to);
 }
 
 test('a request that is repeated after a hand-over gets its first answer', async () => {

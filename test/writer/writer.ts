@@ -1,8 +1,13 @@
 /** What the tests of the writer share. */
 import { expect } from '@jest/globals';
+import { readTopology } from '#core/cluster/control/tables.pg.ts';
+import { readOn } from '#testing/query.pg.ts';
 import { writerSettingOf } from '#core/shards/writers/terms.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
+
+/** A busy machine does not move the writer, and anti-entropy copies nothing. */
+export const patient = { PGQUORUM_FAILURE_TIMEOUT_MS: '20000', PGQUORUM_VERIFY_ROWS_PER_S: '0' };
 
 const isOpenSql = `exists (select from pgquorum.lease l
   where l.resource = 'pgquorum:writer' and l.epoch = pg_sequence_last_value('pgquorum.writer_open'))`;
@@ -22,11 +27,11 @@ export async function opened(cluster: Cluster, places: readonly number[]): Promi
 /** Moves the writer, and waits until the cluster has recorded that. */
 export async function moveTo(cluster: Cluster, place: number): Promise<void> {
   const to = cluster.nodes[place]!.name;
-  await cluster.insist('POST', '/v1/cluster/writer/move', { to, timeoutMs: 120_000 });
+  await eventually(`the writer moves to ${to}`, () => cluster.client().cluster.moveWriter({ to }), longWait);
   expect(await isOpen(cluster, place)).toBe(true);
   await eventually(
     'the writer is recorded',
-    async () => writerSettingOf(await cluster.topology()).last?.node === to,
+    async () => writerSettingOf(await readOn(cluster.nodes[place]!, readTopology)).last?.node === to,
   );
 }
 
@@ -42,11 +47,12 @@ export async function commit(cluster: Cluster, place: number, id: string): Promi
 export const has = async (cluster: Cluster, place: number, id: string, table = 'docs'): Promise<boolean> =>
   (await cluster.query(place, `select from ${table} where id = $1`, [id])).length > 0;
 
-/** Waits until health says why the writer is not open. */
-export const waitsFor = (cluster: Cluster, why: RegExp) =>
+/** Waits until health says why the writer is not open, or until `isOver` holds. */
+export const waitsFor = (cluster: Cluster, why: RegExp, isOver?: () => Promise<boolean>) =>
   eventually(
     'health says what the writer waits for',
     async () => {
+      if (await isOver?.()) return true;
       const { problems } = await cluster.client().cluster.health();
       expect(problems).toContainEqual(
         expect.objectContaining({ code: 'no_writer', why: expect.stringMatching(why) }),
@@ -55,3 +61,8 @@ export const waitsFor = (cluster: Cluster, why: RegExp) =>
     },
     longWait,
   );
+
+export async function attachSchema(cluster: Cluster, schema: string): Promise<void> {
+  const { job } = await cluster.client().collections.attachSchemas({ schemas: [schema], fix: true });
+  expect(await cluster.finished(job!.id, longWait)).toMatchObject({ state: 'done' });
+}

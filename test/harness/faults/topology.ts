@@ -127,10 +127,11 @@ export const shardMoves =
     return startJob(run, 'move-shard', (api) => api.cluster.moveShard(collection, shard, { from, to }));
   };
 
-/** Makes this node the writer of all shards of the leased collection of which it has a replica. */
+/** Makes this node the writer of the cluster, and of all shards of the leased collection that it holds. */
 export const writersHandedOver: Fault = async ({ run, cluster, server }) => {
   const collection = await run.collection('leased');
   const transfer = { to: server.name, timeoutMs: 60_000 };
   await surely('the writers change', () => cluster.client().cluster.transferWriters(collection, transfer));
+  await surely('the writer moves', () => cluster.client().cluster.moveWriter(transfer));
   return () => undefined;
 };

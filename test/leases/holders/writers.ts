@@ -2,7 +2,12 @@
 import { expect } from '@jest/globals';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { readWriters, transferWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
+import {
+  moveWriter,
+  readWriters,
+  transferWriter,
+  type WriterRequest,
+} from '#core/shards/writers/requests.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../../harness/cluster.ts';
 
@@ -15,8 +20,12 @@ export class Writers implements AsyncDisposable {
     this.#leases = new RenewedLeases(new PostgresLeaseNetwork(cluster.name, cluster.addresses()));
   }
 
-  /** Hands over all shards that the node holds. */
+  /** Hands over all shards that the node holds. Without a replication factor, this moves the writer. */
   async handTo(collection: string, to: string): Promise<void> {
+    if ((await this.#cluster.map(collection)).length === 0) {
+      await moveWriter({ ...this.#about(collection), to, by: 'a test' });
+      return this.areOn(collection, to);
+    }
     const outcome = await transferWriter({ ...this.#about(collection), to, by: 'a test' });
     expect(outcome).toMatchObject({ isReached: true });
   }

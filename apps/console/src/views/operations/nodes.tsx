@@ -16,14 +16,21 @@ import { OperationsPage, showJob } from './common.tsx';
 import { AddNode, ManageNode, Resize, transferLeader, type Member } from './node-changes.tsx';
 
 async function loadMembers(options: CallOptions) {
-  const [{ nodes, ...leading }, measured] = await Promise.all([
+  const [{ nodes, ...leading }, measured, { writer }] = await Promise.all([
     client.cluster.topology(options),
     client.cluster.nodes(options),
+    client.cluster.health(options),
   ]);
   const members = nodes.map((node): Member => {
     const { status = node.reachable ? 'alive' : 'down', ...rest } =
       measured.find(({ id }) => id === node.name) ?? {};
-    return { ...rest, ...node, status, leads: node.name === leading.leader };
+    return {
+      ...rest,
+      ...node,
+      status,
+      leads: node.name === leading.leader,
+      writes: node.name === writer?.node,
+    };
   });
   return { ...leading, members };
 }
@@ -106,9 +113,10 @@ function Members({ members, embedded }: { members: readonly Member[]; embedded: 
         columns={[
           {
             title: 'Node',
-            cell: ({ name, leads }) => (
+            cell: ({ name, leads, writes }) => (
               <div class="row">
                 <strong>{name}</strong> {leads && <Badge tone="accent">Leader</Badge>}
+                {writes && <Badge tone="accent">Writer</Badge>}
               </div>
             ),
           },

@@ -21,7 +21,7 @@ export interface Claim {
   readonly request?: string | undefined;
 }
 
-/** A series of holders of a shard's lease, each of which handed all its writes to the next (writers/handover.pg.ts). */
+/** A series of holders of a writer's lease, each of which handed all its writes to the next (shards/writers). */
 export interface WriterGeneration {
   /** The lease epoch of the first holder in the series. */
   readonly epoch: number;

@@ -135,15 +135,29 @@ export async function moveWriter(
     setting = (await store.set(writerSetting, valueFor, by)).value;
   };
   let view!: ClusterWriterView;
+  let hasAsked = false;
   const isMoved = async (): Promise<boolean> => {
     view = await viewOf(setting, reader, sessions);
+    if (view.open && view.waitsFor !== null && view.movesTo === to) {
+      const { move, last } = writerSettingOf(await store.read());
+      if (move === null && last?.epoch === Number(view.epoch))
+        throw new PgquorumError('not_ready', `the move to ${to} was given up: ${view.waitsFor}`);
+    }
     const wanted = view.node === to ? null : to;
     if (view.movesTo === wanted) return view.node === to && view.open;
+    // While no node can open, each further request would send the lease around again.
+    if (hasAsked && !view.open) return false;
+    hasAsked = true;
     await setMove(() => (wanted === null ? null : { node: to, epoch: Number(view.epoch) }));
     return false;
   };
-  if (await until(isMoved, { everyMs: pollEveryMs, withinMs: waitMs, stop: signal })) return view;
-  await setMove(({ move }) => (move?.node === to ? null : move));
+  let isDone = false;
+  try {
+    isDone = await until(isMoved, { everyMs: pollEveryMs, withinMs: waitMs, stop: signal });
+  } finally {
+    if (!isDone && setting.move?.node === to) await setMove(({ move }) => (move?.node === to ? null : move));
+  }
+  if (isDone) return view;
   const why = view.waitsFor ?? 'check that the node and its replicator are up';
   throw new PgquorumError('timeout', `${to} has not opened as the writer in time: ${why}`);
 }
