@@ -3858,7 +3858,7 @@ CREATE FUNCTION pgquorum.pause_since(began timestamp with time zone) RETURNS voi
     LANGUAGE plpgsql
     AS $$
 begin
-  perform pg_sleep(least(0.002 + date_part('epoch', clock_timestamp() - began) / 3, 0.008));
+  perform pg_sleep(least(0.0005 + date_part('epoch', clock_timestamp() - began) / 6, 0.008));
 end
 $$;
 
@@ -9358,6 +9358,22 @@ COMMENT ON TABLE pgquorum.sequence_problem IS 'What pgquorum.correct_sequences h
 COMMENT ON COLUMN pgquorum.sequence_problem.problem IS 'Why the sequence cannot be corrected. Null if the problem is that it is near its maximum.';
 
 --
+-- Name: server_run; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.server_run (
+    only_row boolean DEFAULT true NOT NULL,
+    id uuid DEFAULT gen_random_uuid() NOT NULL,
+    CONSTRAINT server_run_only_row CHECK (only_row)
+);
+
+--
+-- Name: TABLE server_run; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.server_run IS 'Its one row is lost in a crash. That tells a wait that commits may be lost too.';
+
+--
 -- Name: shard_map; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -10723,6 +10739,13 @@ ALTER TABLE ONLY pgquorum.sent
 
 ALTER TABLE ONLY pgquorum.sequence_problem
     ADD CONSTRAINT sequence_problem_pkey PRIMARY KEY (sequence);
+
+--
+-- Name: server_run server_run_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.server_run
+    ADD CONSTRAINT server_run_pkey PRIMARY KEY (only_row);
 
 --
 -- Name: shard_map shard_map_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
