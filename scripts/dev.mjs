@@ -52,12 +52,12 @@ const commands = {
   },
   bench,
   soak,
-  /** The arguments go to Jest: `-t Airflow` chooses one application. */
+  /** The arguments go to Jest: `-t Airflow` chooses one application, and `-t 'the port'` the failovers. */
   'soak:applications': async (args) => {
     await buildIfStale();
     return runHere(
       projectNode,
-      ['node_modules/jest/bin/jest.js', 'test/soak/applications.test.ts', ...args],
+      ['node_modules/jest/bin/jest.js', '--runInBand', 'test/soak/applications', ...args],
       { env: { PGQUORUM_TEST_WAIT_MS: String(5 * 60_000), ...process.env } },
     );
   },

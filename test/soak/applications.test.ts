@@ -3,82 +3,15 @@
  * hour, so it runs with `npm run soak:applications`. The statements that once failed here are small cases in
  * test/schemas/foreign-statements.test.ts.
  */
-import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
-import { run } from '#embedded/process.ts';
-import { query } from '#testing/query.pg.ts';
-import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { runCli, type Ended } from '../cli/run.ts';
-import { startCluster, type Cluster } from '../harness/cluster.ts';
-import {
-  appUrl,
-  asApp,
-  migrationRole,
-  prepareForMigrations,
-  schemasConverged,
-} from '../schemas/application.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { asApp, schemasConverged } from '../schemas/application.ts';
 import { applications, type Application, type Version } from './applications.ts';
+import { pgBin, pgquorum, shell, startRegions } from './regions.ts';
 
-const pgBin = (await testInstallation(18)).folder;
 const testMs = 3_600_000;
-
-async function startRegions(): Promise<Cluster> {
-  const cluster = await startCluster({
-    spare: 1,
-    originPrivileges: true,
-    regions: true,
-    shape: (regions) => regions.shape({ roundTripMs: 150 }),
-    env: { PGQUORUM_PG_BIN: pgBin },
-  });
-  for (const node of cluster.nodes) await prepareForMigrations(node);
-  const { superUrl } = cluster.nodes[0]!;
-  await query(
-    { url: superUrl },
-    `grant create on database ${new URL(superUrl).pathname.slice(1)} to ${migrationRole}`,
-  );
-  await cluster.ready();
-  return cluster;
-}
-
-/** Returns the working folder and the environment for an application's command on this node. */
-function placeOf(cluster: Cluster, place: number) {
-  const cwd = join(cluster.folder, `application-${place}`);
-  mkdirSync(cwd, { recursive: true });
-  const { href, hostname, port, pathname, username, password } = new URL(appUrl(cluster, place));
-  const env = {
-    DATABASE_URL: href.replace('postgres:', 'postgresql:'),
-    PGHOST: hostname,
-    PGPORT: port,
-    PGDATABASE: pathname.slice(1),
-    PGUSER: username,
-    PGPASSWORD: password,
-  };
-  return { cwd, env };
-}
-
-async function succeeded(what: string, running: Promise<Ended>): Promise<Ended> {
-  const beganMs = performance.now();
-  const ended = await running;
-  process.stderr.write(`${what}: ${Math.round((performance.now() - beganMs) / 1000)} s\n`);
-  // Remove Ruby's stack trace, which would push the error message out of the last 3,000 characters.
-  const errors = ended.stderr.replaceAll(/^\s+from .*\n/gm, '').slice(-3000);
-  if (ended.code !== 0) throw new Error(`${what} has failed:\n${ended.stdout.slice(-3000)}\n${errors}`);
-  return ended;
-}
-
-function shell(cluster: Cluster, place: number, command: string, label = 'first'): Promise<Ended> {
-  const { cwd, env } = placeOf(cluster, place);
-  const options = { cwd, env: { ...process.env, ...env, LABEL: label } };
-  return succeeded(`the application on node ${place + 1}`, run('sh', ['-ec', command], options));
-}
-
-function pgquorum(cluster: Cluster, ...words: string[]): Promise<Ended> {
-  const { cwd, env } = placeOf(cluster, 0);
-  const own = { ...env, ...cluster.env(0), PGQUORUM_URL: cluster.gateways[0]!.url };
-  return succeeded(`pgquorum ${words[0]}`, runCli(words, { cwd, env: own }));
-}
 
 /** Runs the application's migration under `pgquorum migrate`. Then adds the keys that pgquorum proposes, if any. */
 async function migrate(cluster: Cluster, { migrate: command }: Version): Promise<void> {
@@ -117,7 +50,7 @@ describe.each(Object.entries(applications))('%s', (_name, install) => {
     'is attached when it is filled, and then upgraded',
     async () => {
       const application = await install();
-      await using cluster = await startRegions();
+      await using cluster = await startRegions({ spare: 1 });
       await shell(cluster, 0, application.older.migrate);
       await shell(cluster, 0, application.older.write);
       process.stderr.write(
@@ -133,7 +66,7 @@ describe.each(Object.entries(applications))('%s', (_name, install) => {
     'is migrated from zero',
     async () => {
       const application = await install();
-      await using cluster = await startRegions();
+      await using cluster = await startRegions({ spare: 1 });
       await pgquorum(cluster, 'schema-changes', 'on', 'public');
       await migrate(cluster, application.newer);
       await growAndWrite(cluster, application, []);

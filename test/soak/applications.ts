@@ -24,7 +24,7 @@ export interface Application {
 }
 
 /** Runs the commands once on this machine, in a folder of the cache. Returns that folder. */
-async function installed(name: string, commands: string): Promise<string> {
+export async function installed(name: string, commands: string): Promise<string> {
   const folder = join(machineCacheDir(), `application-${name}`);
   if (existsSync(join(folder, 'complete'))) return folder;
   rmSync(folder, { recursive: true, force: true });
@@ -115,16 +115,20 @@ async function keycloak(): Promise<Application> {
   return { older: await version('24.0.5'), newer: await version('26.4.7'), labels: 'select name from realm' };
 }
 
-/** Gitea is written in Go, and uses XORM. */
-async function gitea(): Promise<Application> {
+/** Gitea is written in Go, and uses XORM. Returns its command, to which the caller adds arguments. */
+export async function giteaCommand(): Promise<string> {
   const folder = await installed(
     'gitea-1.25.5',
     'micromamba create -qy -p ./env -c conda-forge gitea=1.25.5',
   );
-  const command = `printf '%s\\n' I_AM_BEING_UNSAFE_RUNNING_AS_ROOT=true RUN_USER=$(id -un) \\
-    [security] INSTALL_LOCK=true [database] DB_TYPE=postgres HOST=$PGHOST:$PGPORT NAME=$PGDATABASE USER=$PGUSER \\
-    PASSWD=$PGPASSWORD > app.ini
-    ${folder}/env/bin/gitea --work-path $PWD --config $PWD/app.ini`;
+  return `printf '%s\\n' I_AM_BEING_UNSAFE_RUNNING_AS_ROOT=true RUN_USER=$(id -un) \\
+    [server] HTTP_ADDR=127.0.0.1 DISABLE_SSH=true [security] INSTALL_LOCK=true \\
+    [database] DB_TYPE=postgres HOST=$PGHOST:$PGPORT NAME=$PGDATABASE USER=$PGUSER PASSWD=$PGPASSWORD > app.ini
+    exec ${folder}/env/bin/gitea --work-path $PWD --config $PWD/app.ini`;
+}
+
+async function gitea(): Promise<Application> {
+  const command = await giteaCommand();
   const version = {
     migrate: `${command} migrate`,
     write: `${command} admin user create --username $LABEL --email $LABEL@example.com --random-password --access-token`,
