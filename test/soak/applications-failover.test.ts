@@ -118,9 +118,6 @@ function pauseOf({ acknowledged }: Client, sinceMs: number): number {
   return Math.max(...pauses);
 }
 
-const conflictsOf = async (cluster: Cluster): Promise<unknown[]> =>
-  (await cluster.everywhere('select collection, key from pgquorum.conflict')).flat();
-
 /**
  * Moves the writer through all regions, and then plays the faults. Returns the pauses of a plain client that were too
  * long. Those of the applications are only printed: a request with many statements takes seconds on a far writer.
@@ -162,7 +159,7 @@ async function moveAndFail(
   await allWrite(clients);
   for (const place of [0, home, 2, 0]) await handOver(place);
   await cluster.caughtUp();
-  expect(await conflictsOf(cluster)).toEqual([]);
+  expect((await cluster.everywhere('table pgquorum.conflict')).flat()).toEqual([]);
 
   const limitMs = loadSettings(cluster.env()).failureTimeoutMs + limitsMs.afterFailureTimeout;
   for (const [what, fault] of Object.entries(faults)) {
@@ -172,7 +169,10 @@ async function moveAndFail(
     await cluster.ready();
     await cluster.caughtUp();
     await cluster.healthy();
-    say(`  it has returned; records of conflicts on all nodes: ${(await conflictsOf(cluster)).length}`);
+    // All conflicts come from late commits of the first node. If another node loses, such a commit was the newer one.
+    const losers = await cluster.query(home, 'select loser_origin as origin from pgquorum.conflict');
+    const replaced = losers.filter(({ origin }) => Number(origin) !== cluster.numbered[0]!.number).length;
+    say(`  it has returned; so far ${losers.length} conflicts, of which its late commits have won ${replaced}`);
     await handOver(0);
   }
   await plain[Symbol.asyncDispose]();
