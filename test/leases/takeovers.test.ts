@@ -33,6 +33,8 @@ const shards = isLong ? 64 : 40;
 const few = 8;
 /** The default of PGQUORUM_FAILURE_TIMEOUT_MS. */
 const writerTtlMs = 5000;
+/** With a replication factor, each shard has its own lease, which returns to the desired writer by itself. */
+const ownLeases = { replicationFactor: 3 };
 const times = new Times();
 let cluster: Cluster;
 let writers: Writers;
@@ -133,8 +135,11 @@ const around = (node: TestNode): FaultProxy[] => [
 describe('on three nodes', () => {
   withCluster({ regions: true });
 
-  test(`${handOvers} planned hand-overs fail no request and make no conflict`, async () => {
-    await create('handed', cluster.servers[0]!);
+  test.each([
+    ['the writer', {}],
+    ['shards', ownLeases],
+  ])(`${handOvers} hand-overs of %s fail no request and make no conflict`, async (_, more) => {
+    await create('handed', cluster.servers[0]!, more);
     await using load = new Load(cluster, 'handed');
     await load.goesOn();
     for (let round = 1; round <= handOvers; round += 1) {
@@ -159,13 +164,14 @@ describe('on three nodes', () => {
       how,
       fail,
       place: (at + turn) % 3,
+      follows: (at + turn) % 2 === 0,
       name: `failed_${at}_${turn}`,
     })),
   );
   test.each(cases)('when $how, others take over from node $place, and give back', async (fault) => {
-    const { how, fail, place, name } = fault;
+    const { how, fail, place, name, follows } = fault;
     const old = cluster.servers[place]!;
-    await create(name, old);
+    await create(name, old, follows ? {} : ownLeases);
     await using load = new Load(cluster, name);
     await load.goesOn();
     const beganMs = nowMs();
@@ -181,6 +187,7 @@ describe('on three nodes', () => {
       await mend();
     }
     const mendedMs = nowMs();
+    if (follows) await writers.handTo(name, old.name);
     await writers.areOn(name, old.name);
     times.add(`return after ${how}`, nowMs() - mendedMs);
     await load.goesOn();
@@ -195,7 +202,7 @@ describe('on three nodes', () => {
 
   test('a new writer opens with what only the third node had, and what nobody had comes back later', async () => {
     const [old, behind, third] = cluster.servers as [TestServer, TestServer, TestServer];
-    await create('merged', old);
+    await create('merged', old, ownLeases);
     const ids = Array.from({ length: 3 * shards }, (_, at) => `k${at}`);
     const toBehind = gatewayLinks[0]![placeOf(behind)]!;
     try {
@@ -256,7 +263,7 @@ describe('on three nodes', () => {
     } finally {
       await replicatorOf(old).start();
     }
-    await writers.areOn('late', old.name);
+    await writers.handTo('late', old.name);
     await convergedServers(cluster.servers, 'late');
     expect(await countsOn(old, 'late')).toEqual({ probe: 1, seen: 1, unseen: 1 });
     const losers = (await losersOn(old, 'late')).filter(({ key }) => key !== 'probe');
@@ -320,7 +327,7 @@ describe('on three nodes', () => {
       heal();
       await replicatorOf(old).start();
     }
-    await writers.areOn('repeated', old.name);
+    await writers.handTo('repeated', old.name);
     await isWhole(cluster);
     await convergedServers(cluster.servers, 'repeated');
     // These upserts supersede both the winner and the loser of a conflict. Deleting the conflict records of `buried`

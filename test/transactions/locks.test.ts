@@ -6,6 +6,7 @@ import type { PgquorumClient, Transaction } from '../../libs/client/index.ts';
 import { convergedServers, withUserSession } from '../harness/checkers/states.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { stopLog } from '../harness/faults/database.ts';
+import { moveTo } from '../writer/writer.ts';
 import { createCollection, isWhole, startLeaseCluster } from '../leases/holders/cluster.ts';
 
 let cluster: Cluster;
@@ -100,6 +101,7 @@ test('a node that returns runs no locking read before those on the other node ha
     }, patient);
     return Promise.race([first, locked.promise]);
   });
+  const moving = moveTo(cluster, 0);
   try {
     // Transactions that only write go back to n1 at once, although the hand-over of the lease still waits.
     await eventually('n1 runs a transaction that only writes', async () => {
@@ -121,7 +123,7 @@ test('a node that returns runs no locking read before those on the other node ha
   } finally {
     mayEnd.resolve();
   }
-  await first;
+  await Promise.all([first, moving]);
   await isRunBy(0);
   await deposit(name, 'a', 10);
   expect(await balances(name)).toEqual([111, 7]);
@@ -143,6 +145,7 @@ test('an unfinished part of a node that is up stops no transaction that only wri
 describe('if the node fails with a commit that no other node has', () => {
   /** Stops the change log of n1, and writes the row `a` there with a timestamp later than that of all other writes. */
   async function writeUnseen(name: string): Promise<void> {
+    await moveTo(cluster, 0);
     await deposit(name, 'a', 1);
     await isRunBy(0);
     await balances(name);

@@ -59,7 +59,11 @@ test('the next writer has the part before it opens the shard, and the node can t
   const [old, ...others] = cluster.servers;
   await using writers = new Writers(cluster);
   for (const [name, writer] of Object.entries({ led: 'n1', other: 'n2' })) {
-    await createCollection(cluster, name, { shards: 1, writes: 'leased' });
+    await createCollection(cluster, name, {
+      shards: 1,
+      writes: 'leased',
+      ...(name === 'other' && { replicationFactor: 3 }),
+    });
     await writers.handTo(name, writer);
   }
   const post = (path: string, options: object = {}) =>

@@ -2,20 +2,22 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { has, isOpen, moveTo, opened, prefer } from './writer.ts';
+import { metricsPortIn } from '../support/metric-lines.ts';
+import { attachSchema, has, isOpen, moveTo, opened, patient, prefer } from './writer.ts';
 
 let cluster: Cluster;
 
 beforeAll(async () => {
-  cluster = await startCluster({ collections: ['docs'], replicatorEnv: { PGQUORUM_METRICS_PORT: '0' } });
+  cluster = await startCluster({
+    collections: ['docs'],
+    replicatorEnv: { ...patient, PGQUORUM_METRICS_PORT: '0' },
+  });
   await cluster.ready();
 });
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
-function ask(path: string, method = 'GET'): Promise<Response> {
-  const [, port] = [...cluster.log.matchAll(/"port":(\d+).*metrics are served/g)].at(-1)!;
-  return fetch(`http://127.0.0.1:${port}${path}`, { method });
-}
+const ask = (path: string, method = 'GET') =>
+  fetch(`http://127.0.0.1:${metricsPortIn(cluster.log)}${path}`, { method });
 const statuses = (path: string, method?: string) =>
   Promise.all(cluster.nodes.map(async ({ name }) => (await ask(`${path}?node=${name}`, method)).status));
 
@@ -51,21 +53,34 @@ test('replicators, health and metrics name the writer', async () => {
   });
 });
 
-test('a move waits for a transaction that has written, and opens again if that does not end', async () => {
+test('a move is given up if a transaction that has written does not end, and the writer opens again', async () => {
   await moveTo(cluster, 1);
   await using session = await portSession(1);
   await session.query(`begin; insert into docs (id) values ('running')`);
-  const moving = moveTo(cluster, 0);
-  await eventually('the writer is open again, and names the transaction', async () => {
-    const { node, open, waitsFor } = await cluster.client().cluster.writer();
-    return node === 'n2' && open && /through the SQL port is still open/.test(waitsFor ?? '');
+  const body = { to: 'n1', timeoutMs: 120_000 };
+  expect((await cluster.gateway.send('POST', '/v1/cluster/writer/move', { body })).body).toMatchObject({
+    detail: expect.stringMatching(
+      /given up: a transaction that has written through the SQL port is still open/,
+    ),
   });
+  expect(await cluster.client().cluster.writer()).toMatchObject({ node: 'n2', open: true, movesTo: null });
   await session.query('commit');
-  await moving;
+  await moveTo(cluster, 0);
   expect(await has(cluster, 0, 'running')).toBe(true);
   await expect(session.query(`insert into docs (id) values ('late')`)).rejects.toMatchObject({
     code: '57P01',
   });
+});
+
+test('a dead letter from the time between two terms of a node does not stop a move', async () => {
+  await moveTo(cluster, 2);
+  await moveTo(cluster, 1);
+  await cluster.query(0, `alter table docs add check (id <> 'between')`);
+  await cluster.query(2, `insert into docs (id) values ('between')`);
+  await moveTo(cluster, 2);
+  await moveTo(cluster, 0);
+  const sql = `select from pgquorum.dead_letter where key = 'between'`;
+  await eventually('the writer has the dead letter', async () => (await cluster.query(0, sql)).length);
 });
 
 test('a session that only holds the lock of the port does not stop a move', async () => {
@@ -76,20 +91,17 @@ test('a session that only holds the lock of the port does not stop a move', asyn
 });
 
 test('a new writer draws numbers above those in use, and none that the old writer has drawn', async () => {
-  await cluster.everywhere('create table numbered (id serial primary key)');
-  const body = { table: 'public.numbered', fix: true };
-  const { job } = await cluster.call<{ job: { id: string } }>(
-    'POST',
-    '/v1/collections/numbered/attach',
-    body,
-  );
-  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  await cluster.everywhere('create schema shop; create table shop.numbered (id serial primary key)');
+  await attachSchema(cluster, 'shop');
   const numbers = async (place: number, sql: string) =>
     (await cluster.query<{ id: number }>(place, sql)).map(({ id }) => id);
-  const insertSql = 'insert into numbered select from generate_series(1, 50) returning id';
+  const insertSql = 'insert into shop.numbered select from generate_series(1, 50) returning id';
   await moveTo(cluster, 1);
   const used = await numbers(1, insertSql);
-  const drawn = await numbers(1, `select nextval('numbered_id_seq')::int as id from generate_series(1, 50)`);
+  const drawn = await numbers(
+    1,
+    `select nextval('shop.numbered_id_seq')::int as id from generate_series(1, 50)`,
+  );
   await moveTo(cluster, 2);
   const next = await numbers(2, insertSql);
   expect(Math.min(...next)).toBeGreaterThan(Math.max(...used));

@@ -43,8 +43,8 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: Shards of a leased collection in cluster {{ $labels.cluster }} take no writes.
-          runbook_url: docs/concepts/leased-collections.md#which-node-writes
+          summary: A writer in cluster {{ $labels.cluster }} takes no writes.
+          runbook_url: docs/concepts/leased-collections.md#when-a-writer-fails
 
       - alert: PgquorumTransactionInDoubt
         expr: cluster_code:pgquorum_problems:max{code="transaction_in_doubt"} > 0

@@ -59,6 +59,8 @@ const bodies: Readonly<Record<string, object>> = {
   renewLease: { epoch: '7' },
   releaseLease: { epoch: 7 },
   transferLease: { epoch: '7', to: 'b' },
+  moveWriter: { to: 'nobody', timeoutMs: 0 },
+  setWriterOrder: { order: ['nobody'] },
   transferWriters: { to: 'n1', shards: [0], timeoutMs: 0 },
 };
 const parameters: Readonly<Record<string, string>> = {

@@ -122,6 +122,7 @@ type Input = Readonly<Record<string, string>>;
  */
 const places: Partial<Record<OperationId, (input: Input) => string>> = {
   getLag: () => href(['overview'], { form: 'table' }),
+  getWriter: () => href(['nodes']),
   getLeader: () => href(['nodes']),
   getThrottle: () => href(['nodes']),
   getJob: ({ id }) => href(['jobs'], { job: id }),

@@ -25,9 +25,17 @@ import { failOver } from './failover.pg.ts';
 import { openShards, transferLease, type WriterOptions } from './handover.pg.ts';
 import { advanceSequencesSql, closePortSql, moveWriterTo } from './move.pg.ts';
 import { positionsIn, ownPositions, spreadWrites, type PositionContext } from './positions.pg.ts';
-import { withOpened, withTerm, writerSettingOf, type Positions, type WriterSetting } from './terms.ts';
+import {
+  withKnownEnd,
+  withOpened,
+  withTerm,
+  writerSettingOf,
+  type Positions,
+  type WriterSetting,
+} from './terms.ts';
 
-export const closeWriterSql = `${closePortSql}; delete from pgquorum.shard_writer o where o.resource = '${writerLease}'`;
+export const closeWriterSql = `${closePortSql};
+  delete from pgquorum.shard_writer o where o.resource = '${writerLease}'`;
 
 /** What the loop has read from the node. */
 export interface WriterPoll {
@@ -37,6 +45,8 @@ export interface WriterPoll {
   readonly isAble: boolean;
   /** The end of the node's log. */
   readonly position: number;
+  /** By the clock of the server. */
+  readonly nowMs: number;
   /** Whether the node has reconciled the collection of this group. */
   readonly has: (group: LeaseGroup) => boolean;
 }
@@ -55,7 +65,10 @@ interface Tenure {
   readonly sinceMs: number;
   readonly stop: AbortController;
   /** The running tasks, by name. */
-  readonly tasks: Map<string, { readonly done: Promise<void>; readonly check: () => void }>;
+  readonly tasks: Map<
+    string,
+    { readonly done: Promise<void>; readonly stop: AbortController; readonly needs: readonly string[] }
+  >;
   readonly failures: Map<string, { readonly reason: string; readonly retryAtMs: number }>;
   /** The groups whose acknowledged writes the node has, by their `groupText`. */
   readonly groups: Map<string, { readonly name: string; isOpen: boolean }>;
@@ -66,6 +79,9 @@ interface Tenure {
   mustSpread?: boolean;
   isOpen?: boolean;
   problem?: string | null;
+  /** How often the writer has closed for the move that is asked for now, and how often it has tried. */
+  closings?: number;
+  attempts?: number;
 }
 
 /**
@@ -74,10 +90,14 @@ interface Tenure {
  */
 const headStartMs = { perRank: 300, atStart: 5000 };
 /** The pause after a failure is long for a hand-over, because each attempt may end the sessions of the SQL port. */
-const retryPauseMs: Readonly<Record<string, number>> = { 'hand over': 5000, 'copy the last writes': 5000 };
+const retryPauseMs = { handOver: 5000, other: 300 };
+/** A move is given up when it has closed the writer this often in vain, or has failed this often. */
+const moveMax = { closings: 2, attempts: 4 };
 const proposeAgainMs = 2000;
 /** Each opening of a group takes connections. */
 const tasksMax = 5;
+/** With a `groupText`, this is the name of the task that opens the group. */
+const opening = 'open ';
 
 const problemSql = `insert into pgquorum.writer_note (epoch, problem) values ($1, $2)
   on conflict (only_row) do update set epoch = excluded.epoch, problem = excluded.problem`;
@@ -108,6 +128,10 @@ export class ClusterWriter {
   /** False as soon as the lease may have ended, also if the node does not know that. */
   get isOpen(): boolean {
     return this.#tenure?.isOpen === true && this.#holds(this.#tenure);
+  }
+
+  get isHolder(): boolean {
+    return this.#tenure !== undefined;
   }
 
   /** Whether the writer may change in a moment, so that the loop should poll often. */
@@ -167,7 +191,7 @@ export class ClusterWriter {
 
   /** Nodes queue as soon as the holder is in doubt, so that they are ready when its lease ends. */
   async #queue(): Promise<void> {
-    const { topology, lease, isAble } = this.#now;
+    const { topology, lease, isAble, position } = this.#now;
     const { name } = this.#options.node;
     const { move, last } = writerSettingOf(topology);
     const candidates = writerCandidates(topology, lease);
@@ -183,6 +207,9 @@ export class ClusterWriter {
     if (!isAble || !candidates.includes(name) || !(isAsked || isLeaving || isInDoubt)) {
       this.#wantedSinceMs = undefined;
       this.#busyUntilMs = 0;
+      const own = isAble ? nodeNamed(topology, name) : undefined;
+      const ended = own && withKnownEnd(writerSettingOf(topology), { ...own, position });
+      if (ended != null) await this.#propose(ended);
       return this.#claim?.giveUp.abort();
     }
     const nowMs = monotonicMs();
@@ -256,9 +283,16 @@ export class ClusterWriter {
     const isFit = writerCandidates(topology, lease).includes(name);
     const isRecorded = setting.last?.epoch === lease.epoch;
     this.#busyUntilMs = isRecorded ? 0 : tenure.sinceMs + this.#options.ttlMs;
-    for (const { check } of tasks.values()) check();
+    // A task begins again if a node fails, because a statement on that node would wait for long.
+    for (const { needs, stop } of tasks.values())
+      if (!needs.every((other) => this.#isUp(other))) stop.abort();
     if (!isAble || nodeNamed(topology, name) === undefined || (!isFit && tenure.ends === undefined))
       return claim.giveUp.abort();
+    // This begins with the time of the poll, so a statement that arrives late extends nothing.
+    const leftMs = claim.own?.remainingMs ?? tenure.sinceMs + this.#options.ttlMs - monotonicMs();
+    await this.#client.query(`select setval('pgquorum.writer_until', $1)`, [
+      Math.floor(this.#now.nowMs + leftMs),
+    ]);
     if (tasks.has('hand over') || tasks.has('pass the lease on')) return;
     if (tenure.ends === undefined)
       this.#start(tenure, 'catch up', (context) => this.#catchUp(tenure, context));
@@ -279,6 +313,9 @@ export class ClusterWriter {
         tenure.mustSpread = false;
       });
     const asked = setting.move?.epoch === lease.epoch ? setting.move.node : undefined;
+    if (asked === undefined && isFit) tenure.closings = tenure.attempts = 0;
+    if ((tenure.closings ?? 0) >= moveMax.closings || (tenure.attempts ?? 0) >= moveMax.attempts)
+      return isFit ? this.#propose({ ...setting, move: null }) : claim.giveUp.abort();
     const to = this.#waiting(tenure).find(
       (other) => (other === asked || !isFit) && setting.terms[other]?.epoch === lease.epoch,
     );
@@ -314,7 +351,16 @@ export class ClusterWriter {
           onWaiting,
         });
     if ('to' in outcome) return this.#pass(tenure, outcome.to);
-    await (await this.#connections.on(context.node.address)).query(advanceSequencesSql);
+    await (
+      await this.#connections.on(context.node.address)
+    )
+      .query(advanceSequencesSql)
+      .catch((err: unknown) =>
+        context.logger.warn(
+          { err },
+          'the sequences are not advanced: new numbers are unique, but may be lower',
+        ),
+      );
     await this.#note(tenure, null);
     tenure.ends = outcome.ends;
     tenure.mustSpread = outcome.isAnyAway;
@@ -338,6 +384,7 @@ export class ClusterWriter {
   }
 
   async #handOver(tenure: Tenure, context: PositionContext, to: string): Promise<void> {
+    tenure.attempts = (tenure.attempts ?? 0) + 1;
     await moveWriterTo(context, {
       target: context.nodes.find(({ name }) => name === to)!,
       generation: tenure.lease.generation!.epoch,
@@ -346,6 +393,7 @@ export class ClusterWriter {
         if (!this.#waiting(tenure).includes(to))
           throw new PgquorumError('not_ready', `${to} no longer waits for the writer lease`);
         tenure.isOpen = false;
+        tenure.closings = (tenure.closings ?? 0) + 1;
         for (const group of tenure.groups.values()) group.isOpen = false;
       },
       transfer: () => transferLease(tenure.claim.own!, to),
@@ -356,6 +404,8 @@ export class ClusterWriter {
   async #openGroups(tenure: Tenure): Promise<boolean> {
     const { lease, claim, groups, tasks } = tenure;
     const wanted = new Map(followerGroups(this.#now.topology).map((group) => [groupText(group), group]));
+    for (const [name, { stop }] of tasks)
+      if (name.startsWith(opening) && !wanted.has(name.slice(opening.length))) stop.abort();
     for (const [text, { name }] of groups) {
       if (wanted.has(text)) continue;
       const sql = 'delete from pgquorum.shard_writer o where o.collection = $1 and o.resource = $2';
@@ -365,8 +415,9 @@ export class ClusterWriter {
     // A merge must begin after a majority knows the writer generation (handover.pg.ts).
     if (!isHandedOver(lease) && (claim.own === undefined || tenure.isStaying !== true)) return false;
     for (const [text, group] of wanted) {
-      if (groups.get(text)?.isOpen === true || !this.#now.has(group) || tasks.size >= tasksMax) continue;
-      this.#start(tenure, `open ${group.name}`, async (context) => {
+      if (groups.get(text)?.isOpen === true || !this.#now.has(group)) continue;
+      if (group.kind === 'writes' && tasks.size >= tasksMax) continue;
+      this.#start(tenure, opening + text, async (context) => {
         const handed = await this.#client.query(isHandedSql, [lease.generation!.epoch, revisionText(group)]);
         const sources = context.nodes.filter(
           ({ name }) => name !== context.node.name && this.#options.canServe(name, group.collections),
@@ -378,7 +429,7 @@ export class ClusterWriter {
         groups.set(text, { name: group.name, isOpen: true });
       });
     }
-    return [...tasks.keys()].some((name) => name.startsWith('open '));
+    return [...tasks.keys()].some((name) => name.startsWith(opening));
   }
 
   #start(tenure: Tenure, name: string, work: (context: PositionContext) => Promise<void>): void {
@@ -388,15 +439,17 @@ export class ClusterWriter {
     const isUp = (other: string): boolean => this.#isUp(other);
     const stop = new AbortController();
     const signal = AbortSignal.any([tenure.stop.signal, stop.signal]);
-    // The task begins again if a node fails, because a statement on that node would wait for long.
     const needs = nodes.map((node) => node.name).filter(isUp);
-    const check = (): void => void (needs.every(isUp) || stop.abort());
     const onFailure = async (err: unknown): Promise<void> => {
       if (signal.aborted) return;
       const reason = isPgquorumError(err) ? err.detail : String(err);
       const level = failures.get(name)?.reason === reason ? 'debug' : 'warn';
       logger[level]({ err }, `the writer cannot ${name} yet, and will try again`);
-      failures.set(name, { reason, retryAtMs: monotonicMs() + (retryPauseMs[name] ?? 300) });
+      // These two may compare all tables, so their pauses grow. Anti-entropy makes the copy in the end.
+      const heldMs = monotonicMs() - tenure.sinceMs;
+      const grownMs = { 'copy the last writes': heldMs, 'catch up': Math.min(heldMs / 4, 5000) }[name] ?? 0;
+      const pauseMs = grownMs + (name === 'hand over' ? retryPauseMs.handOver : retryPauseMs.other);
+      failures.set(name, { reason, retryAtMs: monotonicMs() + pauseMs });
       if (name === 'catch up' || name === 'hand over') await this.#note(tenure, reason);
     };
     const { topology } = this.#now;
@@ -407,6 +460,6 @@ export class ClusterWriter {
         tasks.delete(name);
         this.#wake();
       });
-    tasks.set(name, { done, check });
+    tasks.set(name, { done, stop, needs });
   }
 }

@@ -31,6 +31,8 @@ const setAsideSql = (table: string, what: string): string =>
     from pgquorum.${table} w
     where w.origin in (select m.number from pgquorum.member m where m.name = o.name)
       and (coalesce(w.position, o.since) >= o.since or $2 and w.position is null)
+      and not exists (select from jsonb_array_elements(o.gaps) g
+        where w.position > (g -> 0)::bigint and w.position < (g -> 1)::bigint)
       and w.collection not in (select name from sharded) order by 1 limit 1)`;
 
 /** One statement, so that the positions are not older than the leases. */
@@ -45,7 +47,7 @@ const reportSql = `with sharded as (select c.name from pgquorum.collection c whe
           and u.collection not in (select name from sharded)),
         'setAside', (select to_json(a) from (${setAsideSql('parked', 'a parked change')}
           union all ${setAsideSql('dead_letter', 'a dead letter')}) a order by a.position limit 1)))
-      from jsonb_to_recordset($1) o (name text, number integer, since bigint)) as origins
+      from jsonb_to_recordset($1) o (name text, number integer, since bigint, gaps jsonb)) as origins
   from pgquorum.node n, pgquorum.topology t`;
 
 /**
@@ -60,7 +62,11 @@ export async function readPositions(
   const { terms } = writerSettingOf(topology);
   const origins = countedNodes(topology).map(({ name, number }) => {
     const term = terms[name];
-    return { name, number, since: term && (term.number === number ? term.from : 0) };
+    return {
+      name,
+      number,
+      ...(term?.number === number ? { since: term.from, gaps: term.gaps } : term && { since: 0 }),
+    };
   });
   const values = [JSON.stringify(origins), withCopies];
   const [{ rows }] = await awaitAll([

@@ -1,0 +1,68 @@
+import { expect, test } from '@jest/globals';
+import {
+  countsFor,
+  endless,
+  isHalfOf,
+  neededFor,
+  withKnownEnd,
+  withOpened,
+  type PositionReport,
+  type Term,
+} from './terms.ts';
+
+const open: Term = { number: 1, from: 10, to: 10, epoch: 5 };
+const ended: Term = { ...open, to: 50, epoch: null };
+const settingWith = (a: Term) => ({ order: [], move: { node: 'b', epoch: 5 }, last: null, terms: { a } });
+
+const reportOf = (position: number | null): PositionReport => ({
+  name: 'b',
+  leaseIndex: 9,
+  isWhole: true,
+  wentBack: false,
+  schemaNumber: 0,
+  origins: { a: { position, hasMissed: false, setAside: null } },
+});
+
+test.each([
+  ['the furthest report of a failed writer', open, 1, [70, 90], 90],
+  ['nothing beyond the end of a term', ended, 1, [70, null], 50],
+  ['a merge if a reporter is in a resync', open, 1, [70, null], endless],
+  ['a merge if the failed writer has a new number', open, 4, [70, 70], endless],
+])('a new writer needs %s', (_, a, number, positions, needed) => {
+  const reports = positions.map(reportOf);
+  expect(neededFor(reports, { terms: { a }, nodes: [{ name: 'a', number }], reports })).toEqual({
+    a: needed,
+  });
+});
+
+test('a joining node does not stand in for a node that has confirmed earlier commits', () => {
+  const nodes = [...'abcd'].map((name) => ({ name, joining: name === 'd' ? ('preparing' as const) : null }));
+  expect([nodes.slice(2), nodes.slice(1, 3)].map((reporters) => isHalfOf(nodes, reporters))).toEqual([
+    false,
+    true,
+  ]);
+});
+
+test('a new writer ends the earlier term, and the request to move', () => {
+  const last = { node: 'c', epoch: 9 };
+  expect(withOpened(settingWith(open), last, { a: 50 })).toMatchObject({
+    move: null,
+    last,
+    terms: { a: ended },
+  });
+});
+
+test('a node ends its own term only if the end is not known', () => {
+  const endOf = (term: Term) =>
+    withKnownEnd(settingWith(term), { name: 'a', number: 1, position: 80 })?.terms.a?.to;
+  expect([open, ended, { ...ended, to: endless }, { ...ended, number: 7 }].map(endOf)).toEqual([
+    undefined,
+    undefined,
+    80,
+    80,
+  ]);
+});
+
+test('a report counts only if its node knows the new lease', () => {
+  expect([9, 10].map((epoch) => countsFor(reportOf(70), epoch))).toEqual([true, false]);
+});
