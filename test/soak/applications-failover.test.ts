@@ -169,10 +169,15 @@ async function moveAndFail(
     await cluster.ready();
     await cluster.caughtUp();
     await cluster.healthy();
-    // All conflicts come from late commits of the first node. If another node loses, such a commit was the newer one.
-    const losers = await cluster.query(home, 'select loser_origin as origin from pgquorum.conflict');
-    const replaced = losers.filter(({ origin }) => Number(origin) !== cluster.numbered[0]!.number).length;
-    say(`  it has returned; so far ${losers.length} conflicts, of which its late commits have won ${replaced}`);
+    // The late commits of the first node may conflict, but must not replace what the next writer has acknowledged.
+    const conflicts = await cluster.query(
+      home,
+      'select collection, key, loser_origin::int from pgquorum.conflict',
+    );
+    say(`  it has returned; conflicts so far: ${conflicts.length}`);
+    expect(conflicts.filter((conflict) => conflict['loser_origin'] !== cluster.numbered[0]!.number)).toEqual(
+      [],
+    );
     await handOver(0);
   }
   await plain[Symbol.asyncDispose]();

@@ -214,7 +214,19 @@ export class ReplicaWaits implements AsyncDisposable {
 
   /** Opens the connections ahead of the first wait. Never throws. */
   prepare(): void {
-    for (const node of this.#options.nodes()) this.#attempt(node.name, () => this.#on(node).then(() => null));
+    const { node: own, nodes } = this.#options;
+    for (const node of nodes()) this.#attempt(node.name, () => this.#on(node).then(() => null));
+    // Each of these would cost the first wait a round trip, while applications wait for a new writer.
+    this.#attempt(own.name, async () => {
+      const client = await this.#connections.on(own.address);
+      const [[published], topology] = await awaitAll([
+        rowsOf<Published>(client, 'published', publishedSql, []),
+        readTopology(client),
+      ]);
+      this.#published ??= published;
+      this.#tickets.useSets(topology.index, replicaSetsOf(topology, own.name));
+      return null;
+    });
     this.#schedule();
   }
 
