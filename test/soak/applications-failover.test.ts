@@ -191,7 +191,7 @@ test(
     await using cluster = await startNear();
     const startGitea = await prepareGitea(cluster);
     const startQueue = await prepareQueue(cluster);
-    await asApp(cluster, 0, plainTableSql(1000));
+    await asApp(cluster, 0, plainTableSql);
     await pgquorum(cluster, 'attach', '--schema', 'public', '--schema', 'pgboss', '--fix');
     const url = await moveApart(cluster);
     const users = await startGitea(url);
@@ -216,9 +216,12 @@ test.each([1000, 1_000_000])(
   'with %i rows, writes through the port resume in time',
   async (rows) => {
     await using cluster = await startNear();
-    // Equal rows need not be copied.
-    for (const place of cluster.places) await asApp(cluster, place, plainTableSql(rows));
+    await asApp(cluster, 0, plainTableSql);
     await pgquorum(cluster, 'attach', '--schema', 'public');
+    for (let count = 1000; count < rows; count += 9000)
+      await asApp(cluster, 0, `insert into plain select ${count} + generate_series(1, 9000)`);
+    await cluster.caughtUp();
+    say(`the nodes have ${JSON.stringify((await cluster.everywhere('select count(*) from plain')).flat())}`);
     expect(await moveAndFail(cluster, await moveApart(cluster), [])).toEqual([]);
   },
   testMs,

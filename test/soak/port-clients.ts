@@ -56,9 +56,8 @@ function startProgram(cluster: Cluster, { name, url, command }: Record<'name' | 
   return cluster.use({ lines: createInterface(child.stdout), [Symbol.asyncDispose]: end });
 }
 
-export const plainTableSql = (rows: number): string =>
-  `create table plain (id text primary key, label text);
-   insert into plain select generate_series(1, ${rows});
+export const plainTableSql = `create table plain (id text primary key, label text);
+   insert into plain select generate_series(1, 1000);
    create index on plain (label) where label is not null;
    analyze plain`;
 
