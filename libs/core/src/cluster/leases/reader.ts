@@ -10,6 +10,7 @@
  * answer must also come from a node that has applied the last change of the nodes, and therefore has all earlier
  * leases.
  */
+import type { PgquorumError } from '../../platform/errors/error.ts';
 import { newestReport, type Links } from './links.ts';
 import { pauseOn, type LeaseTimers, type LeaseQuery, type Report } from './port.ts';
 import { ownPrefix, type Lease } from '../topology/lease-state.ts';
@@ -37,10 +38,12 @@ export async function readMajority(
 ): Promise<Map<string, Report>> {
   const isEnough = isEnoughOf(links);
   const untilMs = timers.now() + links.timeoutMs(answeredWithinMs);
+  let error: PgquorumError | undefined;
   for (;;) {
     const reports = await links.read(query, { withinMs: untilMs - timers.now(), isEnough });
     if (isEnough(reports)) return reports;
-    const error = links.tooFew(reports);
+    // The last read may have had so little time that it would blame healthy nodes.
+    if (error === undefined || timers.now() + againMs < untilMs) error = links.tooFew(reports);
     if (!error.entry.retry || timers.now() + 2 * againMs > untilMs) throw error;
     await pauseOn(timers, againMs);
   }
