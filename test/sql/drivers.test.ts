@@ -21,6 +21,8 @@ import { Authority } from '../security/authority.ts';
 const programs = join(import.meta.dirname, 'drivers');
 const pgBin = (await testInstallation(18)).folder;
 const jdbc = { group: 'org.postgresql', name: 'postgresql', version: '42.7.8' };
+/** The test command names what this machine lacks, and says why. */
+const available = (driver: string): boolean => !skipped.has(driver);
 const python = await pythonWith('psycopg', ['psycopg[binary]==3.3.9']);
 if (python.kind === 'unavailable') process.stderr.write(`skipped: psycopg (${python.reason})\n`);
 
@@ -156,29 +158,26 @@ test('node-postgres commits in a pool and after a savepoint, under TLS', async (
   },
 );
 
-(skipped.has('jdbc') ? test.skip : test)(
-  'JDBC prepares, batches and fetches in parts, under TLS',
-  async () => {
-    const found = await mavenJars(`jdbc-${jdbc.version}`, [jdbc]);
-    if (found.kind === 'unavailable') throw new Error(found.reason);
-    const { host, pathname, search, username, password } = new URL(secureUrl);
-    // By default, the driver gives a busy machine only seconds to connect.
-    const url = `jdbc:postgresql://${host}${pathname}${search}&connectTimeout=600&sslResponseTimeout=600000`;
-    const java = ['java', '-XX:TieredStopAtLevel=1', '-Xlog:disable', '-cp', join(found.jars, '*')];
-    const lines = await linesOf([...java, join(programs, 'Jdbc.java'), url, username, password]);
-    // Java reports the options that it finds in the environment.
-    expect(lines.filter((line) => !line.includes('Picked up'))).toEqual([
-      greeting,
-      'prepared: 6',
-      'prepared on the server: true',
-      'batch: 300',
-      'read 30',
-      'fetch: 30',
-    ]);
-  },
-);
+(available('jdbc') ? test : test.skip)('JDBC prepares, batches and fetches in parts, under TLS', async () => {
+  const found = await mavenJars(`jdbc-${jdbc.version}`, [jdbc]);
+  if (found.kind === 'unavailable') throw new Error(found.reason);
+  const { host, pathname, search, username, password } = new URL(secureUrl);
+  // By default, the driver gives a busy machine only seconds to connect.
+  const url = `jdbc:postgresql://${host}${pathname}${search}&connectTimeout=600&sslResponseTimeout=600000`;
+  const java = ['java', '-XX:TieredStopAtLevel=1', '-Xlog:disable', '-cp', join(found.jars, '*')];
+  const lines = await linesOf([...java, join(programs, 'Jdbc.java'), url, username, password]);
+  // Java reports the options that it finds in the environment.
+  expect(lines.filter((line) => !line.includes('Picked up'))).toEqual([
+    greeting,
+    'prepared: 6',
+    'prepared on the server: true',
+    'batch: 300',
+    'read 30',
+    'fetch: 30',
+  ]);
+});
 
-(skipped.has('pgx') ? test.skip : test)('pgx batches, copies and listens, under TLS', async () => {
+(available('pgx') ? test : test.skip)('pgx batches, copies and listens, under TLS', async () => {
   const program = join(cluster.folder, 'pgx');
   const options = { cwd: programs, env: { ...process.env, CGO_ENABLED: '0' } };
   const { code, stderr } = await run('go', ['build', '-buildvcs=false', '-o', program, '.'], options);

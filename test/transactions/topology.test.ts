@@ -9,6 +9,7 @@ import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { movingOptions } from '../shards/moving.ts';
+import { moveTo } from '../writer/writer.ts';
 import { keyIn, lock, me, put, Steps } from './steps.ts';
 
 let cluster: Cluster;
@@ -273,9 +274,10 @@ test('a drop leaves no prepared part, and the rows of the transaction in other c
   expect(await send('DELETE', '/v1/collections/kept')).toMatchObject({ status: 204 });
 });
 
-test('a node that leaves gives up its transaction lease only after its open transactions', async () => {
+test('a node that leaves gives up the writer lease only after its open transactions', async () => {
   const body = { dimension: 3, shards: 1 };
   expect(await send('PUT', '/v1/collections/docs', { body })).toMatchObject({ status: 201 });
+  await moveTo(cluster, 0);
   await steps.coordinator.run([put('docs', 'a', 0)], { ...me, consistency: 'all' });
   const { id } = steps.coordinator.begin({ ...me, consistency: 'quorum' });
   await steps.coordinator.execute(id, lock('docs', 'a'), me);

@@ -4,6 +4,7 @@ import { changeLogs } from '#testing/change-logs.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
 import { stopLog } from '../harness/faults/database.ts';
+import { followAdvice } from '../health/health-fixture.ts';
 import { copyFolder } from '../identity/copies.ts';
 import { isWhole } from '../leases/holders/cluster.ts';
 import { commit, has, isOpen, moveTo, opened, patient, prefer, waitsFor } from './writer.ts';
@@ -117,9 +118,12 @@ describe('on three nodes', () => {
     await kill(0);
     await waitsFor(cluster, /has a dead letter in collection docs/);
     expect([await isOpen(cluster, 1), await isOpen(cluster, 2)]).toEqual([false, false]);
-    for (const place of [1, 2]) await cluster.query(place, 'alter table docs drop constraint no_refused');
-    for (const { id } of (await cluster.call<{ items: { id: string }[] }>('GET', '/v1/dead-letters')).items)
-      await cluster.insist('POST', `/v1/dead-letters/${id}/replay`);
+    await followAdvice(cluster.gateway, { code: 'no_writer' }, async ({ says }) => {
+      says(/remove the cause and replay it/);
+      for (const place of [1, 2]) await cluster.query(place, 'alter table docs drop constraint no_refused');
+      for (const { id } of (await cluster.call<{ items: { id: string }[] }>('GET', '/v1/dead-letters')).items)
+        await cluster.insist('POST', `/v1/dead-letters/${id}/replay`);
+    });
     expect(await has(cluster, await opened(cluster, [1, 2]), 'refused')).toBe(true);
     await bringBack(0);
   });
