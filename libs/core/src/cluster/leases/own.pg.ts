@@ -23,7 +23,9 @@ export function ownLeases(options: OwnLeaseOptions): LeaseStore {
   return new LeaseStore(network, { holder: node.name, ttlMs, isOwn: true });
 }
 
-const hasWorkSql = `(exists (select from pgquorum.topology t where t.leader = t.member)
+/** After a restart of its server, a node still has the leader of before. */
+const hasWorkSql = `(exists (select from pgquorum.topology t
+    where t.leader = t.member and t.current_since = pg_postmaster_start_time())
   and exists (select from pgquorum.lease_session))`;
 
 /**
