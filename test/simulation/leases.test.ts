@@ -40,6 +40,12 @@ async function play(runs: number, setting?: Setting): Promise<Map<string, number
 
 test(`fenced: no write of an earlier holder is acknowledged, and all other laws hold: ${count} histories`, async () => {
   const counts = await play(count);
+  // A new era needs a rare pair of faults, which a few random histories may lack.
+  const outages = await play(Math.ceil(count / 20), {
+    initialNodes: [3, 0],
+    faults: ['restart during an outage'],
+  });
+  counts.set('new era', (counts.get('new era') ?? 0) + (outages.get('new era') ?? 0));
   const events = [
     ...Object.keys(faults),
     'acknowledged write',
