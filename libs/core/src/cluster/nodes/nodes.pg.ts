@@ -299,6 +299,11 @@ export class Nodes implements RoutedNodes<Node> {
     return (this.#answers.get(name)?.topology.index ?? Infinity) < this.#topology.index;
   }
 
+  get writerName(): string | undefined {
+    const leases = [...this.#answers.values()].flatMap(({ writer }) => writer ?? []);
+    return leases.toSorted((a, b) => b.epoch - a.epoch)[0]?.holder;
+  }
+
   /** Whether the recovery of transactions may have something to do. */
   get haveTransactions(): boolean {
     return [...this.#answers].some(([name, { hasTransactions }]) => hasTransactions && this.#isUp(name));

@@ -6,6 +6,7 @@
 import { monotonicMs } from '../../platform/runtime.ts';
 import { confirmedSql, createdWhileAbsent, publishedFingerprintSql } from '../../changelog/index.pg.ts';
 import { changedTablesSql, type ChangedTable } from '../../collections/changed-table.ts';
+import { writerLease } from '../../collections/writers.ts';
 import type { Prepared, Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { msSql } from '../../postgres/expressions.ts';
@@ -54,6 +55,8 @@ export interface ProbeAnswer extends NodeState, Followed {
   /** The node has a decision about a transaction, or a prepared transaction named `pgquorum:...`. */
   readonly hasTransactions: boolean;
   readonly clusterVersion: number;
+  /** The writer lease, as this node has it. */
+  readonly writer: { readonly holder: string; readonly epoch: number } | null;
 }
 
 /**
@@ -66,6 +69,8 @@ const steady = `${nodeStateSql},
   'highestNumber', (select coalesce(max(m.number), 0) from pgquorum.member m),
   'reconciled', (select coalesce(max(t.reconciled), 0) from pgquorum.topology t),
   'revisions', (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.reconciled o),
+  'writer', (select json_build_object('holder', l.holder, 'epoch', l.epoch) from pgquorum.lease l
+    where l.resource = '${writerLease}'),
   'hasTransactions', exists (select from pgquorum.transaction_decision)
     or exists (select from pg_prepared_xact() x where x.gid ^@ 'pgquorum:'),
   'whole', ${confirmedSql} and not exists (select from pgquorum.source s where s.state = 'resync')

@@ -49,6 +49,8 @@ export interface RoutedNodes<N extends RoutedNode = RoutedNode> {
   readonly hasZone: boolean;
   readonly topology: NodeTopology;
   readonly haveTransactions: boolean;
+  /** The newest writer that a probe has shown. It may have been replaced since. */
+  readonly writerName?: string | undefined;
   byName(name: string): N | undefined;
   nameOf(number: number): string;
   inOrder(names: readonly string[], choice?: 'primary' | 'nearest'): N[];

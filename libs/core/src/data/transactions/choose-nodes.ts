@@ -4,9 +4,8 @@
  * (lease-holders.ts). The holder is usually the same node, so both kinds of transactions see each other's locks, but
  * this is not guaranteed.
  *
- * The order of the nodes is the same for all collections and shards. So transactions on collections that every node
- * holds run on one node. A gateway does not skip a node that it cannot use for a moment, because other gateways may
- * still be using that node.
+ * Transactions on collections that every node holds run on one node: the writer, if the cluster has one. A gateway does
+ * not skip a node that it cannot use for a moment, because other gateways may still be using that node.
  */
 import { monotonicMs } from '../../platform/runtime.ts';
 import type { RoutedNode } from '../../cluster/nodes/index.ts';
@@ -76,7 +75,10 @@ export class NodeChooser {
     const { writers } = collection;
     const names =
       writers === undefined ? placement.replicasOf(collection, shard) : [writers.byShard[shard]?.node ?? ''];
-    return this.inOrder(nodes.inOrder(names));
+    const first = collection.definition.replicationFactor === undefined ? nodes.writerName : undefined;
+    return this.inOrder(nodes.inOrder(names)).toSorted(
+      (a, b) => Number(b.name === first) - Number(a.name === first),
+    );
   }
 
   #isUsable(node: RoutedNode, { collection }: ShardOf): boolean {
