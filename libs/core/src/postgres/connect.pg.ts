@@ -169,10 +169,17 @@ export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOpt
   };
 }
 
+type Login = { readonly role: string; readonly database: string };
+/** The SQL port asks at each login, and the driver reads the certificate files of each URL that it parses. */
+const logins = new WeakMap<Server, Login>();
+
 /** The role and the database of an address, with the defaults of the driver. Opens no connection. */
-export function loginOf({ url }: Server): { readonly role: string; readonly database: string } {
-  const { user: role = '', database = '' } = new pg.Client(url);
-  return { role, database };
+export function loginOf(server: Server): Login {
+  if (!logins.has(server)) {
+    const { user: role = '', database = '' } = new pg.Client(server.url);
+    logins.set(server, { role, database });
+  }
+  return logins.get(server)!;
 }
 
 export interface Endpoint {

@@ -14,7 +14,7 @@ import { levels, type Consistency } from '../../platform/config/choices.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import { fieldOf, FrameScanner, type Frame } from './frames.ts';
 
-/** Of a longer answer, only the end is held. */
+/** If an answer is longer, only its end is held. */
 export const tailBytesMax = 256 * 1024;
 
 /** A hold keeps back all bytes from an offset on. */

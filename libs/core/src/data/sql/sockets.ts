@@ -1,4 +1,4 @@
-/** Reads single messages during a login, and closes connections. What follows a message stays in the socket. */
+/** Reads single messages during a login, and closes connections. The bytes after a message stay in the socket. */
 import type { Socket } from 'node:net';
 import { clearTimer, setTimer } from '../../platform/runtime.ts';
 import { violation } from './frames.ts';
