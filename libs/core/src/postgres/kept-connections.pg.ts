@@ -5,6 +5,7 @@
  * A connection that is given back must have no open transaction, no lock and no changed setting.
  */
 import type pg from 'pg';
+import { PendingWork } from '../platform/pending-work.ts';
 import { clearTimer, setTimer } from '../platform/runtime.ts';
 import { closeClient, connect, type ConnectOptions, type Server } from './connect.pg.ts';
 import { destroySocket } from './driver/fields.pg.ts';
@@ -16,7 +17,7 @@ const idleMax = 3;
 
 export class KeptConnections implements AsyncDisposable {
   readonly #idle = new Map<string, pg.Client[]>();
-  readonly #closing = new Set<Promise<void>>();
+  readonly #closing = new PendingWork();
   #isClosed = false;
 
   /** Throws as `connect` does. All callers with one application name must pass the same options. */
@@ -49,16 +50,13 @@ export class KeptConnections implements AsyncDisposable {
   }
 
   #close(clients: readonly pg.Client[]): void {
-    for (const client of clients) {
-      const closing: Promise<void> = closeClient(client).finally(() => this.#closing.delete(closing));
-      this.#closing.add(closing);
-    }
+    for (const client of clients) this.#closing.add(closeClient(client));
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isClosed = true;
     for (const idle of this.#idle.values()) this.#close(idle.splice(0));
-    await Promise.all(this.#closing);
+    await this.#closing.ended();
   }
 }
 

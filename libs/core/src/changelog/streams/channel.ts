@@ -7,6 +7,7 @@
  * others for at most `slowMs`. Then it is disconnected, and may return later with its position.
  */
 import type { LogBatch, Position } from '../../model/changes/change.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import type { ChangeLogReader } from '../port.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Shares, type Claimant } from '../../platform/requests/shares.ts';
@@ -35,7 +36,7 @@ export class ChangeChannel {
   readonly source: ChangeSource;
   readonly #bufferBytesMax: number;
   readonly #slowMs: number;
-  readonly #running = new Set<Promise<void>>();
+  readonly #running = new PendingWork();
   #tail: Tail | null = null;
   readonly #own = new Shares();
 
@@ -114,8 +115,7 @@ export class ChangeChannel {
   #start({ logId, position }: OriginPosition): Tail {
     const buffer = new TailBuffer({ from: position, bytesMax: this.#bufferBytesMax });
     const tail = { logId, buffer, stop: new AbortController() };
-    const running = this.#read(tail, position).finally(() => this.#running.delete(running));
-    this.#running.add(running);
+    this.#running.add(this.#read(tail, position));
     return tail;
   }
 
@@ -198,7 +198,7 @@ export class ChangeChannel {
 
   async close(): Promise<void> {
     if (this.#tail !== null) this.#stop(this.#tail);
-    await Promise.all(this.#running);
+    await this.#running.ended();
     await this.source.close();
   }
 }

@@ -4,6 +4,7 @@
  * the stream waits for it while the others continue.
  */
 import type { LogBatch } from '../../model/changes/change.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import { FetchQueue } from '../kafka/fetch-queue.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 
@@ -70,7 +71,7 @@ export const fromWords = ['now', 'earliest'] as const;
 export class ChangeStreams {
   #channels: readonly ChangeChannel[];
   readonly #open = new Set<FetchQueue<{ origin: string; batch: LogBatch | null }>>();
-  readonly #closing = new Set<Promise<void>>();
+  readonly #closing = new PendingWork();
 
   constructor(channels: readonly ChangeChannel[]) {
     this.#channels = channels;
@@ -85,8 +86,7 @@ export class ChangeStreams {
     this.#channels = channels;
     for (const queue of this.#open)
       queue.fail(new PgquorumError('position_expired', 'nodes were added or removed since the stream began'));
-    const closing = closeAll(before).finally(() => this.#closing.delete(closing));
-    this.#closing.add(closing);
+    this.#closing.add(closeAll(before));
   }
 
   /** Throws `position_expired` if the position is known to have expired. */
@@ -192,7 +192,7 @@ export class ChangeStreams {
   }
 
   async close(): Promise<void> {
-    await Promise.all([closeAll(this.#channels), ...this.#closing]);
+    await Promise.all([closeAll(this.#channels), this.#closing.ended()]);
   }
 }
 

@@ -19,6 +19,7 @@ import {
 } from '../../changelog/index.pg.ts';
 import { writerLease } from '../../collections/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { isDatabaseError } from '../../postgres/classify.ts';
@@ -165,8 +166,7 @@ export class ReplicaWaits implements AsyncDisposable {
   readonly #problems = new Map<string, string>();
   /** Oldest first. */
   readonly #waiters = { quorum: new Set<Waiter>(), all: new Set<Waiter>() };
-  /** These promises never reject. */
-  readonly #running = new Set<Promise<void>>();
+  readonly #running = new PendingWork();
   #run: string | undefined;
   #started: string | undefined;
   readonly #lastRound = { ticket: 0, beganMs: -Infinity };
@@ -246,7 +246,7 @@ export class ReplicaWaits implements AsyncDisposable {
     if (this.#isBeginning || this.#failure !== undefined) return;
     clearTimer(this.#timer);
     if (this.#waiters.quorum.size + this.#waiters.all.size === 0) {
-      this.#timer = setTimer(() => this.#track(this.#connections[Symbol.asyncDispose]()), idleMs);
+      this.#timer = setTimer(() => this.#running.add(this.#connections[Symbol.asyncDispose]()), idleMs);
       return;
     }
     const last = this.#lastRound;
@@ -278,14 +278,12 @@ export class ReplicaWaits implements AsyncDisposable {
       this.#answer();
       this.#schedule();
     };
-    this.#track(work().catch(explain).then(finish));
-  }
-
-  #track(work: Promise<void>): void {
-    const tracked: Promise<void> = work
-      .catch((cause: unknown) => this.#fail(cause as Error))
-      .finally(() => this.#running.delete(tracked));
-    this.#running.add(tracked);
+    this.#running.add(
+      work()
+        .catch(explain)
+        .then(finish)
+        .catch((cause: unknown) => this.#fail(cause as Error)),
+    );
   }
 
   async #begin(): Promise<string | null> {
@@ -418,7 +416,7 @@ export class ReplicaWaits implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#giveUp(this.#options.node, 'is no longer watched by this process');
     await this.#connections[Symbol.asyncDispose]();
-    await Promise.all(this.#running);
+    await this.#running.ended();
   }
 }
 

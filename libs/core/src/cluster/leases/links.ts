@@ -6,6 +6,7 @@
  * node at a time, and only when a majority of them knows the previous change (control/member.pg.ts).
  */
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import {
   orAfter,
   type LeaseLink,
@@ -47,7 +48,7 @@ export class Links {
   readonly #options: LinksOptions;
   readonly #places = new Map<string, Place>();
   readonly #failures = new Map<string, { readonly cause: unknown; readonly atMs: number }>();
-  readonly #closing = new Set<Promise<void>>();
+  readonly #closing = new PendingWork();
   #topology: NonNullable<Report['topology']> = { index: 0, nodes: [], changed: 0 };
   /**
    * True if no known node has answered the last read. All of them may have been replaced, so the next read also asks
@@ -173,7 +174,7 @@ export class Links {
   async close(): Promise<void> {
     this.#isClosed = true;
     for (const [name, place] of this.#places) this.#drop(name, place);
-    await Promise.all(this.#closing);
+    await this.#closing.ended();
   }
 
   #names(): readonly string[] {
@@ -209,11 +210,8 @@ export class Links {
     if (this.#places.get(name) !== place) return;
     this.#places.delete(name);
     this.#options.onLost?.(name);
-    const closing: Promise<void> = place.link
-      .then((link) => link.close())
-      .catch(() => undefined) // ignore a link that failed to open
-      .finally(() => this.#closing.delete(closing));
-    this.#closing.add(closing);
+    // Ignore a link that failed to open.
+    this.#closing.add(place.link.then((link) => link.close()).catch(() => undefined));
   }
 }
 

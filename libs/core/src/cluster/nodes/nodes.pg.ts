@@ -6,6 +6,7 @@ import { tableChanged } from '../../collections/changed-table.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
 import { programVersions, tooOld } from '../../platform/config/versions.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import { followClock, monotonicMs } from '../../platform/runtime.ts';
 import type { ClusterNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { within, type Deadline } from '../../postgres/deadline.ts';
@@ -79,7 +80,7 @@ export class Nodes implements RoutedNodes<Node> {
   /** Node -> when it last came back, and the highest topology index that any node was reconciled with at that time. */
   readonly #returns = new Map<string, { readonly since: string; readonly reconciled: number }>();
   readonly #listeners = new Set<() => void>();
-  readonly #closing = new Set<Promise<void>>();
+  readonly #closing = new PendingWork();
   /** Nodes in the settings that could not join yet, and why. They are used as soon as the topology has them. */
   waiting: readonly WaitingNode[];
   #rotation = 0;
@@ -241,8 +242,7 @@ export class Nodes implements RoutedNodes<Node> {
       this.#catchingUp.forget(node.name);
       this.#revisions.forget(node.name);
       for (const known of [this.#answers, this.#returns]) known.delete(node.name);
-      const closing = node.close().finally(() => this.#closing.delete(closing));
-      this.#closing.add(closing);
+      this.#closing.add(node.close());
     }
     for (const listener of this.#listeners) listener();
   }
@@ -384,6 +384,6 @@ export class Nodes implements RoutedNodes<Node> {
 
   async close(): Promise<void> {
     this.#following[Symbol.dispose]();
-    await Promise.all([...this.#all.map((node) => node.close()), ...this.#closing]);
+    await Promise.all([...this.#all.map((node) => node.close()), this.#closing.ended()]);
   }
 }

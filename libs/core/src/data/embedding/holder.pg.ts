@@ -12,6 +12,7 @@ import { shardsFrom } from '../../model/placement/partitioning.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import { monotonicMs, pause } from '../../platform/runtime.ts';
 import { isDatabaseError, isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -104,7 +105,7 @@ export class Holder implements AsyncDisposable {
   #keptBytes = 0;
   readonly #contended = new ContendedRows();
   /** The offers that are being sent. These promises never reject. */
-  readonly #offering = new Set<Promise<void>>();
+  readonly #offering = new PendingWork();
   readonly #ended = new AbortController();
 
   constructor(options: HolderOptions) {
@@ -345,8 +346,7 @@ export class Holder implements AsyncDisposable {
       })
       .catch((err: unknown) =>
         this.#options.logger.warn({ err, collection, on: node }, 'embeddings could not be offered'),
-      )
-      .finally(() => this.#offering.delete(sending));
+      );
     this.#offering.add(sending);
   }
 
@@ -393,7 +393,7 @@ export class Holder implements AsyncDisposable {
     this.#ended.abort();
     await Promise.all(this.#working.values());
     await this.#sessions.close();
-    await Promise.all(this.#offering);
+    await this.#offering.ended();
   }
 }
 

@@ -15,6 +15,7 @@ import type { Settings } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { retry } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import {
   clearTimer,
   setRepeatingTimer,
@@ -53,7 +54,7 @@ export class SqlPort {
   /** The connections that do not count as sessions, oldest first. */
   readonly #strangers = new Set<Socket>();
   readonly #sessions = new Set<Session>();
-  readonly #serving = new Set<Promise<void>>();
+  readonly #serving = new PendingWork();
   readonly #ends: Counter<'outcome'>;
   readonly #waits: Histogram<'level'>;
   /** The sessions, with those that wait for a node or log in. */
@@ -106,7 +107,7 @@ export class SqlPort {
     if (roles === undefined) return undefined;
     const databases = (): string[] => nodes.all.map(({ address }) => loginOf(address).database);
     this.#server.on('connection', (socket) =>
-      this.#track(this.#serve(ignoringErrors(socket), { roles, databases, tls })),
+      this.#serving.add(this.#serve(ignoringErrors(socket), { roles, databases, tls })),
     );
     await once(this.#server.listen(sqlPort, host), 'listening').catch((cause: unknown) => {
       const detail = `PGQUORUM_SQL_PORT: cannot listen on port ${sqlPort} (${connectionProblem(cause)})`;
@@ -127,14 +128,8 @@ export class SqlPort {
     this.#stop.abort();
     for (const socket of this.#strangers) socket.destroy();
     for (const session of this.#sessions) session.end({ why: 'the gateway stops', isOrderly: true });
-    // A session that ends may add a cancel request.
-    for (const work of this.#serving) await work;
+    await this.#serving.ended();
     await this.#routes[Symbol.asyncDispose]();
-  }
-
-  #track(work: Promise<void>): void {
-    const tracked: Promise<void> = work.finally(() => this.#serving.delete(tracked));
-    this.#serving.add(tracked);
   }
 
   #lateSessions(): Session[] {
@@ -235,7 +230,7 @@ export class SqlPort {
     this.#ends.inc({ outcome });
     // A long statement would keep its locks, and so hold up a hand-over.
     if (outcome !== 'closed' && session.isRunning && session.cancelKey !== undefined)
-      this.#track(this.#cancelOn([route.node], session.cancelKey));
+      this.#serving.add(this.#cancelOn([route.node], session.cancelKey));
   }
 
   /** The session may belong to another gateway. All nodes then get the request, and only its server knows the key. */

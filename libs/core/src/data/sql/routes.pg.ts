@@ -15,6 +15,7 @@ import type { Nodes } from '../../cluster/nodes/index.pg.ts';
 import type { Lease } from '../../cluster/topology/index.ts';
 import { portSessionsApplication, writerLease } from '../../collections/writers.ts';
 import type { Settings } from '../../platform/config/settings.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
@@ -85,7 +86,7 @@ export class Routes implements AsyncDisposable {
   readonly #states = new Map<string, Polled<NodeState>>();
   readonly #lease: Polled<Lease | null>;
   readonly #request: Polled<void>;
-  readonly #closing = new Set<Promise<void>>();
+  readonly #closing = new PendingWork();
   #timer: Timer | undefined;
   #polledAtMs = -Infinity;
 
@@ -145,7 +146,7 @@ export class Routes implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     clearTimer(this.#timer);
     for (const route of this.#routes) this.#close(route);
-    await Promise.all([...this.#closing, this.#connections[Symbol.asyncDispose]()]);
+    await Promise.all([this.#closing.ended(), this.#connections[Symbol.asyncDispose]()]);
   }
 
   #pollIn(ms: number): void {
@@ -160,7 +161,7 @@ export class Routes implements AsyncDisposable {
     const routes = [...this.#routes];
     const wanted = new Set(this.#waiting.keys().map(({ kind }) => kind));
     if (routes.length === 0 && wanted.size === 0)
-      return this.#track(this.#connections[Symbol.asyncDispose]());
+      return this.#closing.add(this.#connections[Symbol.asyncDispose]());
     const hasWriter = routes.some(({ kind }) => kind === 'writer');
     if (hasWriter || wanted.has('writer'))
       this.#lease.poll({ everyMs: wanted.has('writer') ? 0 : pollMs.lease });
@@ -269,12 +270,7 @@ export class Routes implements AsyncDisposable {
 
   #close(route: OpenRoute): void {
     this.#routes.delete(route);
-    this.#track(route.waits[Symbol.asyncDispose]());
-  }
-
-  #track(work: Promise<void>): void {
-    const closing: Promise<void> = work.finally(() => this.#closing.delete(closing));
-    this.#closing.add(closing);
+    this.#closing.add(route.waits[Symbol.asyncDispose]());
   }
 }
 

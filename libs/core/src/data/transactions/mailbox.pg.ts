@@ -9,6 +9,7 @@
  */
 import type pg from 'pg';
 import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import { closeClient, connect, connectionProblem } from '../../postgres/connect.pg.ts';
 import { keepAliveSql } from '../../postgres/lock-session.pg.ts';
 import { poolerBetween } from '../../postgres/pooler.pg.ts';
@@ -65,7 +66,7 @@ export class Mailbox {
   readonly #options: MailboxOptions;
   readonly #links = new Map<Node, Link>();
   readonly #opening = new Map<Node, Promise<void>>();
-  readonly #closing = new Set<Promise<void>>();
+  readonly #closing = new PendingWork();
   /** Nodes behind a pooler in transaction mode, where `listen` does not work. */
   readonly #pooled = new WeakSet<Node>();
   #problem = 'no node is available';
@@ -128,7 +129,7 @@ export class Mailbox {
     this.#isWanted = false;
     for (const [node, link] of this.#links) this.#drop(node, link);
     await Promise.all(this.#opening.values());
-    await Promise.all(this.#closing);
+    await this.#closing.ended();
   }
 
   #openMissing(): void {
@@ -194,7 +195,6 @@ export class Mailbox {
 
   #drop(node: Node, link: Link): void {
     if (this.#links.get(node) === link) this.#links.delete(node);
-    const closing = closeClient(link.client).finally(() => this.#closing.delete(closing));
-    this.#closing.add(closing);
+    this.#closing.add(closeClient(link.client));
   }
 }

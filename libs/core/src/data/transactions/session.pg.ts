@@ -4,6 +4,7 @@
  */
 import type pg from 'pg';
 import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import { createPool } from '../../postgres/connect.pg.ts';
 import { detectLostClient } from '../../postgres/connection-budget.pg.ts';
@@ -25,7 +26,7 @@ const idleMs = 5000;
 
 export class TransactionSessions {
   readonly #pools = new Map<Node, pg.Pool>();
-  readonly #closing = new Set<Promise<void>>();
+  readonly #closing = new PendingWork();
   readonly #max: number;
 
   constructor(nodes: Nodes, max: number) {
@@ -84,17 +85,13 @@ export class TransactionSessions {
   }
 
   #end(node: Node): void {
-    const closing = this.#pools
-      .get(node)!
-      .end()
-      .finally(() => this.#closing.delete(closing));
+    this.#closing.add(this.#pools.get(node)!.end());
     this.#pools.delete(node);
-    this.#closing.add(closing);
   }
 
   /** Waits until all sessions are released. */
   async close(): Promise<void> {
     for (const node of this.#pools.keys()) this.#end(node);
-    await Promise.all(this.#closing);
+    await this.#closing.ended();
   }
 }

@@ -12,6 +12,7 @@ import type { LeaseStore, WriterLease } from '../../cluster/leases/index.ts';
 import { livenessOf, nodeNamed, type Lease, type Topology } from '../../cluster/topology/index.ts';
 import { groupText, writerLease, writerSetting } from '../../collections/writers.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { PendingWork } from '../../platform/pending-work.ts';
 import { monotonicMs, pause, randomId, wallClockText } from '../../platform/runtime.ts';
 import {
   followerGroups,
@@ -110,7 +111,7 @@ export class ClusterWriter {
   readonly #wake: () => void;
   readonly #connections = new ControlConnections([], { application: 'pgquorum writer' });
   readonly #beganMs = monotonicMs();
-  readonly #closing = new Set<Promise<void>>();
+  readonly #closing = new PendingWork();
   #now!: WriterPoll;
   #claim: Claim | undefined;
   #tenure: Tenure | undefined;
@@ -155,27 +156,22 @@ export class ClusterWriter {
     }
     await (this.#tenure === undefined ? this.#queue() : this.#work(this.#tenure));
     if (this.#tenure?.tasks.size === 0 || this.#claim === undefined)
-      this.#track(this.#connections.closeUnused(''));
+      this.#closing.add(this.#connections.closeUnused(''));
   }
 
   /** Stops all work. The caller closes the writer on the node. */
   async stop(): Promise<void> {
     this.#claim?.giveUp.abort();
     this.#stopTasks();
-    this.#track(this.#connections[Symbol.asyncDispose]());
-    await Promise.all(this.#closing);
+    this.#closing.add(this.#connections[Symbol.asyncDispose]());
+    await this.#closing.ended();
     await this.#connections[Symbol.asyncDispose]();
   }
 
   #stopTasks(): void {
     this.#tenure?.stop.abort();
-    for (const { done } of this.#tenure?.tasks.values() ?? []) this.#track(done);
+    for (const { done } of this.#tenure?.tasks.values() ?? []) this.#closing.add(done);
     this.#tenure = undefined;
-  }
-
-  #track(work: Promise<void>): void {
-    this.#closing.add(work);
-    void work.finally(() => this.#closing.delete(work));
   }
 
   /** The node has the lease some round trips before the store reports it. That time is not spent waiting. */
