@@ -78,7 +78,10 @@ comment on table pgquorum.just_made is
 create table pgquorum.quiesce (
   id uuid not null,
   state text collate "C" not null,
+  closed_for integer,
+  is_asked boolean,
   holder integer,
+  last_change bigint,
   expires_at timestamptz,
   since timestamptz not null default clock_timestamp(),
   absent text collate "C",
@@ -90,10 +93,14 @@ create table pgquorum.quiesce (
 );
 create unique index quiesce_one_permit on pgquorum.quiesce ((true)) where state <> 'closed';
 comment on table pgquorum.quiesce is
-  'The runs of "pgquorum migrate". On the schema node the state is closing, and then quiesced. On the other nodes it'
-  ' is closed.';
+  'The permit to take something away. On the schema node the state is closing, and then quiesced. On the other nodes'
+  ' it is closed.';
+comment on column pgquorum.quiesce.closed_for is 'On the other nodes: the member that has the permit.';
+comment on column pgquorum.quiesce.is_asked is
+  'On the schema node: true if statements have asked for the permit, false for "pgquorum migrate".';
+comment on column pgquorum.quiesce.last_change is 'On the schema node: the last schema change before the permit.';
 comment on column pgquorum.quiesce.holder is
-  'On the schema node: the server process of the command, which renews this row.';
+  'On the schema node: the server process that renews this row.';
 
 comment on column pgquorum.quiesce.absent is 'On the schema node: the nodes that are down, and so are not closed.';
 comment on column pgquorum.quiesce.merge is 'On the schema node: the option --merge of the command.';
@@ -107,7 +114,7 @@ create table pgquorum.keyless_table (
   constraint keyless_table_pkey primary key (permit, relation)
 );
 comment on table pgquorum.keyless_table is
-  'While "pgquorum migrate" runs: the tables that are no collections, and have rows on other nodes than this one.';
+  'While there is a permit: the tables that are no collections, and have rows on other nodes than this one.';
 comment on column pgquorum.keyless_table.filled_on is
   'The nodes that have rows of their own. Null if the table was a collection, so that they have copies.';
 
@@ -145,7 +152,7 @@ begin
     using errcode = '40001', hint = 'Run the transaction again.';
 end
 $$;
-comment on function pgquorum.wait_while_closed() is 'Makes writers wait while "pgquorum migrate" has closed this node.';
+comment on function pgquorum.wait_while_closed() is 'Makes writers wait while a schema change has closed this node.';
 revoke execute on function pgquorum.wait_while_closed() from public;
 
 create function pgquorum.place_wait_triggers() returns void
@@ -175,18 +182,50 @@ $$;
 comment on function pgquorum.place_wait_triggers() is
   'Puts wait_while_closed on the collections of replicated schemas, and on no other table.';
 
-create function pgquorum.require_quiesced(reason text) returns void
+create function pgquorum.await_permit() returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
-begin
+declare
   -- The other nodes open only after the row is deleted, which waits for this transaction.
-  perform from pgquorum.quiesce q where q.state = 'quiesced' for key share;
-  if found then return; end if;
-  raise exception 'this schema change needs "pgquorum migrate", because %', reason using errcode = 'PQ064',
-    detail = 'Other nodes may be writing rows that do not fit it.',
-    hint = 'Run your tool like this: pgquorum migrate -- <command>';
+  has_it constant text := 'select true from pgquorum.quiesce q where q.state = ''quiesced'' for key share';
+  failure text := current_setting('pgquorum_ddl.no_permit', true);
+begin
+  perform pgquorum_ddl.require_role();
+  if current_setting('transaction_isolation') not like 'read %' then
+    -- This snapshot would show neither a new permit nor the rows of its drain.
+    perform from pgquorum.quiesce q where q.state = 'quiesced' and not q.is_asked for key share;
+    return found;
+  end if;
+  if failure <> '' then raise lock_not_available using message = failure; end if;
+  lock table pgquorum_ddl.wants_permit in share mode;
+  perform pgquorum_ddl.ask(has_it, 'close the other nodes to writes', '^pgquorum (schema change|apply|parked|resync)');
+  return true;
 end
 $$;
-comment on function pgquorum.require_quiesced(text) is 'Raises an error unless the other nodes are closed and drained.';
+comment on function pgquorum.await_permit() is
+  'Asks for the permit, and keeps it until the transaction ends. False if the isolation level does not allow that.';
+
+create function pgquorum.require_quiesced(reason text) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  hint text;
+begin
+  if not pgquorum.await_permit() then
+    raise exception 'this schema change needs the isolation level read committed, because %', reason
+      using errcode = 'PQ064', detail = 'Other nodes may be writing rows that this transaction cannot see.',
+      hint = 'Run the transaction again with that level, or run your tool like this: pgquorum migrate -- <command>';
+  end if;
+  perform setval('pgquorum_ddl.asked_too_late', 1);
+exception when serialization_failure or lock_not_available then
+  get stacked diagnostics hint = pg_exception_hint;
+  perform setval('pgquorum_ddl.asked_too_late', extract(epoch from clock_timestamp())::bigint)
+    where sqlstate = '40001' or sqlerrm like '%cannot apply changes%';
+  raise exception using errcode = sqlstate, message = sqlerrm, hint = coalesce(nullif(hint, ''), 'Try again.'),
+    detail = format('The statement needs that, because %s.', reason);
+end
+$$;
+comment on function pgquorum.require_quiesced(text) is
+  'Returns when the other nodes are closed and drained. The statement may have run already: then it has locked its'
+  ' table, and the drain succeeds only if no change of that table was on its way.';
 
 -- Describing a table
 -- ---------------------------------------------------------------------------------------------------------------------
@@ -762,7 +801,6 @@ declare
   is_altered boolean := event ->> 'tag' = 'ALTER TABLE' or before is not null;
 begin
   if pgquorum.is_just_made(of_table, 0) then return null; end if;
-  if after is null then return 'drops a table'; end if;
   if is_altered and before is null or before -> 'name' <> after -> 'name' then
     return format('renames table %s', of_table::regclass);
   end if;
@@ -788,6 +826,7 @@ begin
       select k.conname, k.contype, k.conkey from pg_constraint k
       where is_altered and k.conrelid = of_table and k.contype in ('p', 'u', 'x', 'c', 'f')
         and before -> 'constraints' -> k.oid::text is distinct from to_jsonb(k.convalidated)
+        and (k.contype = 'u' and before -> 'indexes' ? k.conindid::text) is not true
       union all
       select r.relname, 'u', i.indkey::smallint[] from jsonb_array_elements(event -> 'objects') o
       join pg_index i on i.indexrelid = (o ->> 'id')::oid join pg_class r on r.oid = i.indexrelid
@@ -857,8 +896,18 @@ begin
   then
     perform pgquorum.refuse_schema_change(format('an alias stands for collection %s', here.name), 'Remove the alias.');
   end if;
-  if not pgquorum.is_just_made(here.relation, 0) then
+  if pgquorum.is_just_made(here.relation, 0) then
+    null;
+  elsif exists (select from pg_class r where r.oid = here.relation) then
     perform pgquorum.require_quiesced(reason);
+  -- Late changes of a dropped table are discarded by their epoch. That loses rows only if the table was copied before:
+  -- the transaction has then read it, and has written to another one.
+  elsif (select bool_or(l.relation = here.relation and l.mode = 'AccessShareLock')
+      and bool_or(l.relation <> here.relation and l.mode = 'RowExclusiveLock')
+    from pg_locks l join pgquorum.collection c on c.relation = l.relation where l.pid = pg_backend_pid())
+  then
+    perform pgquorum.require_quiesced(format('it drops %I.%I, whose rows it may have copied', here.table_schema,
+      here.table_name));
   end if;
   return jsonb_build_object('name', here.name, 'live', null, 'epoch', 1 + greatest(
     (select o.epoch from pgquorum.reconciled o where o.collection = here.name),
@@ -908,6 +957,22 @@ $$;
 comment on function pgquorum.lose_key(pgquorum.collection) is
   'Checks that a collection with rows may lose its key. The other nodes have the same rows then, and are closed.';
 
+create function pgquorum.require_keys() returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  keyless regclass := (select min(r.oid) from pgquorum.keyless_table k
+    join pgquorum.quiesce q on q.id = k.permit and q.is_asked join pg_class r on r.oid = k.relation
+    where k.filled_on is null and pgquorum.key_of(r.oid) is null);
+begin
+  if keyless is null then return; end if;
+  raise exception 'table % would be left without a primary key, so its rows would no longer be replicated', keyless
+    using errcode = 'PQ064',
+    hint = 'Add the new key in the same transaction, or run your tool like this: pgquorum migrate -- <command>';
+end
+$$;
+comment on function pgquorum.require_keys() is
+  'Runs at the commit. A permit that statements have asked for ends then, and the other nodes write again.';
+
 create function pgquorum.gain_key(of_table regclass) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
@@ -916,9 +981,9 @@ declare
   others text[];
   wanted text;
 begin
+  if has_rows and not pgquorum.is_just_made(of_table, 0) then perform pgquorum.require_all_nodes(of_table); end if;
   select k.filled_on, q.merge into others, wanted
     from pgquorum.keyless_table k join pgquorum.quiesce q on q.id = k.permit where k.relation = of_table;
-  if has_rows and not pgquorum.is_just_made(of_table, 0) then perform pgquorum.require_all_nodes(of_table); end if;
   -- If they are copies of each other, a new key may make several rows of each.
   if cardinality(others) + has_rows::integer > 1 and wanted is null then
     perform pgquorum.refuse_schema_change(
@@ -989,7 +1054,7 @@ begin
       or jsonb_path_query_array(key, '$[*].name') <> to_jsonb(here.key_columns) then entry end;
   end if;
   if exists_now and pgquorum.has_rows(of_table) then perform pgquorum.lose_key(here); end if;
-  return pgquorum.ended_collection(here, format('it drops %s or its key', named));
+  return pgquorum.ended_collection(here, format('it drops the primary key of %s', named));
 end
 $$;
 comment on function pgquorum.changed_collection(pgquorum.collection, jsonb) is
@@ -1074,7 +1139,7 @@ begin
       and pgquorum.key_of(k.confrelid) is null;
   if here.name is not null then entry := pgquorum.changed_collection(here, event); end if;
   -- Nothing is under way for a table that is no collection. If it is empty here, a tool is still building it.
-  if whole is not null or not exists_now or pgquorum.has_rows(of_table) then
+  if exists_now and (whole is not null or pgquorum.has_rows(of_table)) then
     reason := pgquorum.why_quiesce(of_table, event);
     if reason is not null then perform pgquorum.require_quiesced('it ' || reason); end if;
   end if;
@@ -1311,8 +1376,7 @@ begin
     change.sequences := coalesce(change.sequences, '{}') || jsonb_build_object(s.seqrelid::regclass::text, used::text);
   end loop;
   if change.sequences is null or to_regnamespace('pgquorum_ddl') is null then return; end if;
-  perform from pgquorum_ddl.replicated_schema p where p.is_here for share;
-  if found then perform pgquorum.send_schema_change(change); end if;
+  if pgquorum_ddl.keep_role() then perform pgquorum.send_schema_change(change); end if;
 end
 $$;
 comment on function pgquorum.send_sequences(oid[]) is
@@ -1328,7 +1392,7 @@ begin
     where s.seqrelid = n.relation and s.seqincrement > 1);
   moved := array(select n.relation from pgquorum.new_sequence n
     where (select pgquorum.used_number(s) >= s.seqstart from pg_sequence s where s.seqrelid = n.relation));
-  if moved = '{}' or exists (select from pgquorum.quiesce q where q.state = 'quiesced') then return; end if;
+  if moved = '{}' or exists (select from pgquorum.quiesce q where q.positions is not null) then return; end if;
   if pg_try_advisory_xact_lock(hashtextextended('pgquorum collections', 0)) and not pgquorum.is_joining() then
     perform pgquorum.send_sequences(moved);
   end if;
@@ -1339,24 +1403,36 @@ $$;
 comment on function pgquorum.send_new_sequences() is
   'For a migration that runs without "pgquorum migrate": sends each new sequence once, when it has been set or used.';
 
-create function pgquorum.end_permit(of_id uuid) returns void
+create function pgquorum.end_permit(of_id uuid) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
-  before jsonb;
+  permit pgquorum.quiesce;
 begin
-  -- A schema change takes this lock before it locks the permit.
-  perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
+  -- Sending the sequences needs this lock. A transaction may take it before or after it has locked the permit, so wait
+  -- for neither while holding the other.
+  loop
+    begin
+      select * into permit from pgquorum.quiesce q where q.id = of_id for update;
+      exit when permit.positions is null or pg_try_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
+      raise no_data_found;
+    exception when no_data_found then
+      perform pg_sleep(0.05);
+    end;
+  end loop;
   delete from pgquorum.keyless_table k where k.permit = of_id;
-  delete from pgquorum.quiesce q where q.id = of_id returning q.positions into before;
-  if before is null or to_regnamespace('pgquorum_ddl') is null then return; end if;
-  perform pgquorum.send_sequences(array(
-    select s.seqrelid from jsonb_each_text(pgquorum.sequence_positions()) p
-    join pg_sequence s on s.seqrelid = p.key::oid
-    where p.value::numeric > coalesce((before ->> p.key)::numeric, s.seqstart - 1)));
+  delete from pgquorum.quiesce q where q.id = of_id;
+  if permit.positions is not null and to_regnamespace('pgquorum_ddl') is not null then
+    perform pgquorum.send_sequences(array(
+      select s.seqrelid from jsonb_each_text(pgquorum.sequence_positions()) p
+      join pg_sequence s on s.seqrelid = p.key::oid
+      where p.value::numeric > coalesce((permit.positions ->> p.key)::numeric, s.seqstart - 1)));
+  end if;
+  return not permit.is_asked
+    or exists (select from pgquorum.schema_change c where c.number > permit.last_change and c.tag = 'SET MERGE');
 end
 $$;
 comment on function pgquorum.end_permit(uuid) is
-  'Ends a run of "pgquorum migrate" on the schema node. The other nodes open when they have its last schema change.';
+  'Ends a permit. The other nodes open when they have its last schema change. True if the caller must renew triggers.';
 
 -- On the other nodes
 -- ---------------------------------------------------------------------------------------------------------------------
@@ -1446,6 +1522,7 @@ comment on function pgquorum.run_schema_change(jsonb, text) is
   'Runs the statement of another node''s schema change as the migration role. Returns false if it has run here before.';
 
 revoke execute on function pgquorum.place_wait_triggers, pgquorum.require_quiesced, pgquorum.has_rows,
+  pgquorum.await_permit, pgquorum.require_keys,
   pgquorum.open_range, pgquorum.renew_sequence,
   pgquorum.step_sequences, pgquorum.new_sequences, pgquorum.place_moved_triggers, pgquorum.repartition,
   pgquorum.follow_rename, pgquorum.follow_collection, pgquorum.finish_schema_change, pgquorum.follow_table,

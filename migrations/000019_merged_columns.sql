@@ -222,7 +222,6 @@ begin
   if pg_has_role(caller, (select r.relowner from pg_class r where r.oid = of_table), 'usage') is not true then
     raise exception 'must be owner of table %', of_table using errcode = '42501';
   end if;
-  perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
   select * into here from pgquorum.collection c where c.relation = of_table and c.definition ? 'attached';
   rules := (here.definition -> 'conflicts') - '{counters,merge,together}'::text[] || jsonb_strip_nulls(
     jsonb_build_object('counters', (select jsonb_agg(distinct c collate "C") from unnest(counters) c),
@@ -246,8 +245,15 @@ begin
     raise exception 'the changes of schema % are not replicated', here.table_schema using errcode = '55000',
       hint = format('Use pgquorum collections change %s with --counters or --merge-columns.', here.name);
   end if;
-  -- Only the schema node has the permit. Whoever ends it renews the triggers there, before the other nodes open.
+  -- Whoever ends the permit renews the triggers here, before the other nodes open.
   perform pgquorum.require_quiesced(format('it changes how %s merges', of_table));
+  perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
+  if pgquorum.why_not_merged(of_table, rules) is not null
+    or not exists (select from pgquorum.collection c where c.relation = of_table and c.definition = here.definition)
+  then
+    raise exception 'table % was changed at the same time', of_table
+      using errcode = '40001', hint = 'Run the transaction again.';
+  end if;
   change := pgquorum.next_schema_change('SET MERGE');
   change.collections := jsonb_build_array(
     pgquorum.describe_collection(of_table, here.name, here.definition || jsonb_build_object('conflicts', rules)));

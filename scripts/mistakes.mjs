@@ -657,9 +657,9 @@ export const mistakes = [
   {
     guarantee: 'Replicated DDL',
     name: 'every-node-takes-ddl',
-    file: `${core}/schema/changes/script.ts`,
-    text: 'elsif not place.is_here then',
-    replacement: 'elsif place.is_here is null then',
+    file: `${core}/schema/changes/asking.ts`,
+    text: 'if pgquorum_ddl.keep_role() then return; end if;',
+    replacement: 'if pgquorum_ddl.keep_role() is not null then return; end if;',
     testFile: 'test/schemas/replay.test.ts',
     test: 'another node repeats statements and rows in their order',
   },

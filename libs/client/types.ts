@@ -2048,7 +2048,6 @@ export interface HealthProblem {
     | 'transaction_in_doubt'
     | 'sql_commits_wait'
     | 'sql_port_full'
-    | 'no_schema_node'
     | 'node_closed'
     | 'table_changed'
     | 'table_inherited'

@@ -32,6 +32,7 @@ import {
   serveNode,
   serveWitness,
   reconcileTopology,
+  serveSchemaChanges,
 } from './membership.ts';
 import { applyLimits } from './throttle.ts';
 import type { Replication } from './replication.ts';
@@ -105,6 +106,12 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     everyMs: 500,
     does: 'reconciles the node with the topology',
     run: reconcileTopology,
+  },
+  {
+    name: 'schema',
+    everyMs: 500,
+    does: 'fetches the role of the schema node, and closes the other nodes, for statements that wait',
+    run: serveSchemaChanges,
   },
   {
     name: 'sources',

@@ -16,7 +16,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks, shardSettings } from './job-works.ts';
 import type { Replication } from './replication.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/index.pg.ts';
-import { runNodeReconciler } from '#core/schema/index.pg.ts';
+import { runNodeReconciler, serveSchemaAsks } from '#core/schema/index.pg.ts';
 
 type ProcessLoop = (r: Replication) => (schedule: Schedule) => Promise<void>;
 type NodeLoop = (r: Replication) => (schedule: Schedule, node: ClusterNode) => Promise<void>;
@@ -87,6 +87,19 @@ export const reconcileTopology: NodeLoop =
         nodes,
         isBehind: () => view.nodes.missesDecisions(node.name),
         logger: logger.child({ node: node.name }),
+      },
+      schedule,
+    );
+
+export const serveSchemaChanges: NodeLoop =
+  ({ nodes, logger, metrics }) =>
+  (schedule, node) =>
+    serveSchemaAsks(
+      {
+        node,
+        nodes,
+        logger: logger.child({ node: node.name }),
+        onAnswered: (need, outcome) => metrics.schemaAsks.inc({ node: node.name, need, outcome }),
       },
       schedule,
     );

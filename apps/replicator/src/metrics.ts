@@ -21,6 +21,7 @@ export class ReplicationMetrics {
   readonly backups: ReturnType<typeof backupScheduleMetrics>;
   readonly merged: Counter<'origin' | 'target'>;
   readonly recovered: Counter<'outcome'>;
+  readonly schemaAsks: Counter<'node' | 'need' | 'outcome'>;
   readonly running: Gauge<'loop'>;
   readonly restarts: Counter<'loop'>;
   readonly registry: Registry;
@@ -56,6 +57,7 @@ export class ReplicationMetrics {
       registers,
     });
     this.archived = archivedCounter(registry);
+    this.schemaAsks = schemaAsksCounter(registry);
     this.recovered = recoveredCounter(registry);
     this.published = publishedCounter(registry);
     this.resolved = new Counter({
@@ -274,5 +276,13 @@ const clashesCounter = (registry: Registry): Counter<'collection'> =>
     name: 'pgquorum_clashes_resolved_total',
     help: 'Clashes of unique values that the rule of their collection has resolved.',
     labelNames: ['collection'],
+    registers: [registry],
+  });
+
+const schemaAsksCounter = (registry: Registry): ReplicationMetrics['schemaAsks'] =>
+  new Counter({
+    name: 'pgquorum_schema_asks_total',
+    help: 'How often schema changes needed the role of the schema node, or the permit that closes the other nodes.',
+    labelNames: ['node', 'need', 'outcome'],
     registers: [registry],
   });

@@ -13,23 +13,24 @@ export const doctor = command({
 
 export const migrate = command({
   use: 'migrate [command...]',
-  about: 'Run a migration that drops, renames, retypes or constrains',
+  about: 'Close the other nodes once for a long migration, or migrate while a node is down',
   details:
-    'Write -- before the command, and let it connect to the schema node. Meanwhile writers on the other nodes wait. ' +
+    'Write -- before the command, and name the node to which it connects. Meanwhile writers on the other nodes wait. ' +
     'The exit code is that of the command. This needs the databases, and no gateway. Without a command it updates ' +
     'the schema pgquorum on every node, as every start does.',
   options: {
+    node: text('name', 'The node to which the command connects (default: the present schema node)'),
     without: text('nodes', 'Go on although these nodes are down (with commas between them)'),
-    merge: text('rows', 'If a table with rows on several nodes gets a key: keep all, or only:<schema node>'),
+    merge: text('rows', 'If a table with rows on several nodes gets a key: keep all, or only:<node>'),
     waitMs: integer(
       'How long to wait for transactions and for changes that are on their way (default: a minute)',
     ),
   },
-  examples: ['pgquorum migrate -- python manage.py migrate', 'pgquorum migrate'],
-  run: async ({ command: words, without, merge, waitMs = 60_000 }, cli) => {
+  examples: ['pgquorum migrate --node eu -- python manage.py migrate', 'pgquorum migrate'],
+  run: async ({ command: words, node, without, merge, waitMs = 60_000 }, cli) => {
     const direct = await import('../direct/migrate.ts');
     if (words.length === 0) return direct.migrateNodes(cli);
-    return direct.runMigration(words, { without: without?.split(',') ?? [], merge, waitMs }, cli);
+    return direct.runMigration(words, { node, without: without?.split(',') ?? [], merge, waitMs }, cli);
   },
 });
 

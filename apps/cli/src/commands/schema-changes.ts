@@ -10,7 +10,8 @@ function show(found: SchemaChanges, cli: Cli): void {
   const headline =
     schemas.length === 0
       ? 'Schema changes are not replicated.'
-      : `Changes of schema ${schemas.join(', ')} are replicated. The schema node is ${node ?? 'being moved'}.`;
+      : `Changes of schema ${schemas.join(', ')} are replicated. ` +
+        (node === null ? 'The next change chooses the schema node.' : `The schema node is ${node}.`);
   const table = cli.table(
     nodes,
     {
@@ -49,7 +50,7 @@ const script = command({
 const on = command({
   use: 'on <schemas...>',
   about: 'Replicate the changes of these schemas',
-  options: { node: text('name', 'The node on which your migrations run (default: the first)') },
+  options: { node: text('name', 'The first schema node (default: the oldest node)') },
   examples: ['pgquorum schema-changes on public'],
   run: async ({ schemas, node }, cli) =>
     show(await cli.client.replication.replicateSchemaChanges({ schemas, node }), cli),
@@ -57,7 +58,7 @@ const on = command({
 
 const move = command({
   use: 'move <node>',
-  about: 'Make another node the schema node',
+  about: 'Make another node the schema node, for example before you stop the present one',
   examples: ['pgquorum schema-changes move us'],
   run: async ({ node }, cli) => show(await cli.client.replication.replicateSchemaChanges({ node }), cli),
 });

@@ -85,6 +85,8 @@ export const locks = {
    * mode.
    */
   joining: keyOf('joining'),
+  /** Held by the replicator that serves the schema changes that wait on this node. */
+  schemaAsks: keyOf('schema asks'),
   /** Shared by backups while they have a snapshot. `pgquorum migrate` takes it exclusively. Taken without waiting. */
   snapshots: keyOf('snapshots'),
   /** For migrating the schema. */

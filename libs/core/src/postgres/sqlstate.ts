@@ -104,7 +104,7 @@ const conditions = {
   transaction_unsettled: ['PQ060', 'retry'],
   schema_change_early: ['PQ061', 'operator'],
   schema_change_differs: ['PQ062', 'operator'],
-  schema_node_elsewhere: ['PQ063', 'operator'],
+  schema_change_during_join: ['PQ063', 'operator'],
   schema_change_needs_quiesce: ['PQ064', 'operator'],
   schema_change_refused: ['PQ065', 'operator'],
   not_on_replicas: ['PQ070', 'operator'],

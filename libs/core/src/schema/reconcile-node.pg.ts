@@ -101,7 +101,7 @@ async function reconcileOnce(
   const peers = nodes.filter(({ name }) => name !== node.name).map(({ address }) => address);
   if (schemaChangesRevision(topology) > 0) {
     await using sessions = new Sessions(peers, peerConnection);
-    await endAbandonedQuiesce({ name: node.name, node: node.address, client }, sessions);
+    await endAbandonedQuiesce({ name: node.name, node: node.address, client }, sessions, topology);
   }
   const isDone = await reconcileNode(client, topology, { peers, logger, retryAt });
   if (isDone)

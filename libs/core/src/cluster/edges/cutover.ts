@@ -34,6 +34,8 @@ export interface Cutover<T, Fenced> extends Partial<Unapplied> {
   /** How many times to drain inside the fence. Default: 1. See `drainsOfMerges`. */
   readonly drains?: number;
   readonly signal?: AbortSignal | undefined;
+  /** Called after each poll that finds targets behind. */
+  readonly onLags?: (lags: readonly Lag[]) => unknown;
   /**
    * Stops the writers, runs `inside`, and releases the temporary parts of the fence. It may run `inside` more than
    * once.
@@ -50,11 +52,18 @@ export const notCaughtUp = (lags: readonly Lag[]): PgquorumError =>
   new PgquorumError('not_ready', lags.map(lagText).join(', '));
 
 export async function cutover<T, Fenced = void>(steps: Cutover<T, Fenced>): Promise<T> {
-  const { origins, targets, collections = [], keys, away, signal, refuse = notCaughtUp } = steps;
+  const { origins, targets, collections = [], keys, away, signal, onLags, refuse = notCaughtUp } = steps;
   const drainWithin = async (withinMs: number): Promise<Barrier[]> => {
     const barriers = await barriersOf(typeof origins === 'function' ? await origins() : origins);
     if (barriers.length === 0) return barriers;
-    const lags = await awaitBarriers(barriers, targets, { collections, keys, away, withinMs, signal });
+    const lags = await awaitBarriers(barriers, targets, {
+      collections,
+      keys,
+      away,
+      withinMs,
+      signal,
+      onLags,
+    });
     if (lags.length > 0) throw refuse(lags);
     return barriers;
   };

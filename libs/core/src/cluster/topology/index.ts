@@ -74,6 +74,7 @@ export {
 } from './replica-request.ts';
 export { newReplicas, SetPlacement, shardTakers } from './replica-sets.ts';
 export {
+  lastSchemaNode,
   schemaChangesOf,
   schemaChangesRevision,
   schemaChangesSetting,

@@ -1,15 +1,19 @@
-/** The setting that says for which schemas DDL is replicated, and on which node DDL must run. Pure. */
+/** The setting that says for which schemas DDL is replicated, and which node may run DDL now. Pure. */
 import type { Topology } from './topology.ts';
 
 export const schemaChangesSetting = 'schema-changes';
 
 export interface SchemaChanges {
   readonly schemas: readonly string[];
-  /** The schema node, on which DDL must run. Null while this role moves to another node. */
+  /** The schema node, which alone may run DDL. Null while this role moves to another node. */
   readonly node: string | null;
   /** The previous schema node. Set while the role moves to another node. */
   readonly from?: string;
 }
+
+/** The node that has the role, or had it last. */
+export const lastSchemaNode = (changes: SchemaChanges | null | undefined): string | undefined =>
+  changes?.node ?? changes?.from;
 
 /** The schemas that a schema change has created (true) or dropped (false). */
 export type MadeSchemas = Readonly<Record<string, boolean>>;

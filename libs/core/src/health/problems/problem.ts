@@ -48,7 +48,6 @@ export const problemCodes = [
   'transaction_in_doubt',
   'sql_commits_wait',
   'sql_port_full',
-  'no_schema_node',
   'node_closed',
   'table_changed',
   'table_inherited',

@@ -57,9 +57,12 @@ test('collections with the same trouble share an entry', () => {
 
 test('decisions need voters that hear each other, but no replicators, and schema changes need their node', () => {
   expect(said([up('a')], [{ code: 'no_leader', cause: 'no_replicator' }])).toEqual([]);
-  expect(said([up('a')], [{ code: 'no_leader', cause: 'other' }, { code: 'no_schema_node' }])).toEqual([
+  const details = { schemas: { setting: { node: null, from: 'c' } } };
+  expect(
+    said([up('a', {}, { details }), up('b'), down('c')], [{ code: 'no_leader', cause: 'other' }]),
+  ).toEqual([
     expect.stringContaining('the voters cannot decide'),
-    'schema changes fail: no node accepts them',
+    'schema changes fail: the schema node c is down',
   ]);
 });
 

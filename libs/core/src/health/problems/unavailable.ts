@@ -10,6 +10,7 @@ import { failingEdges } from '../status/status.ts';
 import { whyNoDecisions } from './control-problems.ts';
 import type { Evidence, ExaminedNode } from './evidence.ts';
 import type { Finding, Unavailable } from './problem.ts';
+import { downSchemaNode } from './schema-node-problems.ts';
 import { closedShards } from './writer-problems.ts';
 
 const namedMax = 8;
@@ -52,11 +53,13 @@ export function findUnavailable(evidence: Evidence, findings: readonly Finding[]
   // Decisions still work if the leader is missing only because no replicators run: the process that asks for a change
   // then votes in their place.
   const noLeader = findings.some(({ code, cause }) => code === 'no_leader' && cause !== 'no_replicator');
-  const noSchemaNode = findings.some(({ code }) => code === 'no_schema_node');
+  const schemaNode = downSchemaNode(evidence.nodes);
   return [
     ...alike.map(describe),
     ...(noLeader || whyNoDecisions(evidence, findings) ? [everywhere(['decisions'], noDecisions)] : []),
-    ...(noSchemaNode ? [everywhere(['schema_changes'], 'schema changes fail: no node accepts them')] : []),
+    ...(schemaNode === undefined
+      ? []
+      : [everywhere(['schema_changes'], `schema changes fail: the schema node ${schemaNode} is down`)]),
     ...staleReads(evidence),
   ];
 }

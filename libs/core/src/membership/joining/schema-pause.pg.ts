@@ -13,6 +13,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { locks } from '../../postgres/locks.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { readSchemaNumber } from '../../replication/index.pg.ts';
+import { settleSchemaNode } from '../../schema/index.pg.ts';
 
 export interface SchemaPauseOptions {
   readonly joiner: string;
@@ -31,33 +32,28 @@ export async function withoutSchemaChanges<T>(
   { joiner, nodes, signal }: SchemaPauseOptions,
   register: () => Promise<T>,
 ): Promise<T> {
-  const changes = schemaChangesOf(await newestTopology(nodes));
-  if (changes === null) return register();
-  if (changes.node === null)
-    throw new PgquorumError(
-      'not_ready',
-      'no node is the schema node: run pgquorum schema-changes move <node>',
-    );
+  if (schemaChangesOf(await newestTopology(nodes)) === null) return register();
   const wait = async (what: string, isDone: () => Promise<boolean>): Promise<void> => {
     if (await until(isDone, { ...polling, signal })) return;
     signal.throwIfAborted();
     throw new PgquorumError('not_ready', `${what}: add the node again later`);
   };
   await using sessions = new Sessions(nodes, connection);
-  const origin = await sessions.on(changes.node);
+  let schemaNode = '';
   // Poll for the lock instead of waiting for it. A waiting lock request would make the next statement of a running
-  // migration fail.
-  const lockSql = `select where pg_try_advisory_lock(${locks.joining})`;
-  await wait(
-    'a migration or another join is running',
-    async () => (await origin.query(lockSql)).rowCount === 1,
-  );
+  // migration fail. The role does not leave a node on which the lock is held.
+  const lockSql = `select where case when pgquorum_ddl.keep_role() then pg_try_advisory_lock(${locks.joining}) end`;
+  await wait('a migration or another join is running', async () => {
+    schemaNode = await settleSchemaNode(nodes.map(({ address }) => address));
+    return (await (await sessions.on(schemaNode)).query(lockSql)).rowCount === 1;
+  });
+  const origin = await sessions.on(schemaNode);
   const last = await readSchemaNumber(origin);
   for (const { name, client } of await sessions.onAll())
     await wait(`node ${name} has not run schema change ${last}`, () => hasFollowed(client, last));
   const result = await register();
   await wait(
-    `node ${changes.node} does not know of node ${joiner}`,
+    `node ${schemaNode} does not know of node ${joiner}`,
     async () => nodeNamed(await readTopology(origin), joiner) !== undefined,
   );
   return result;

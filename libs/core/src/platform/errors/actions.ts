@@ -70,10 +70,6 @@ export const actions = {
   attach: (name: string, table: string) =>
     harmless(`Attach ${table} again`, ['attach', table, '--as', name], 'attachTable', { name, table }),
   schemaChanges: () => harmless('Show the schema changes', ['schema-changes'], 'getSchemaChanges'),
-  moveSchemaNode: (node: string) =>
-    harmless(`Make ${node} the schema node`, ['schema-changes', 'move', node], 'replicateSchemaChanges', {
-      node,
-    }),
   conflicts: (collection: string) =>
     harmless('Show the conflicts', ['conflicts', 'list', '--collection', collection], 'listConflicts', {
       collection,

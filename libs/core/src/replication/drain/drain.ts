@@ -60,6 +60,8 @@ export interface LogReplica {
 export interface DrainOptions extends Partial<Unapplied> {
   readonly withinMs: number;
   readonly signal?: AbortSignal | undefined;
+  /** Called after each poll that finds targets behind. */
+  readonly onLags?: ((lags: readonly Lag[]) => unknown) | undefined;
 }
 
 export interface Lag {
@@ -98,7 +100,7 @@ export const drain = async (
 export async function awaitBarriers(
   barriers: readonly Barrier[],
   targets: readonly LogReplica[],
-  { withinMs, signal, collections = [], ...unapplied }: DrainOptions,
+  { withinMs, signal, onLags, collections = [], ...unapplied }: DrainOptions,
 ): Promise<Lag[]> {
   let lags: Lag[] = [];
   const lagsOf = async (target: LogReplica, isUrged: boolean): Promise<Lag[]> => {
@@ -120,6 +122,7 @@ export async function awaitBarriers(
     // A target falls behind again if a resync begins, which may park earlier writes.
     if (lags.length > 0) awaited.clear();
     else if (collections.length > 0) lags = (await awaitAll(targets.map(unappliedOn))).flat();
+    if (lags.length > 0) await onLags?.(lags);
     return lags.length === 0;
   };
   signal?.throwIfAborted();

@@ -65,8 +65,20 @@ export async function whyNoSchemaChanges(client: pg.Client, node: string): Promi
 /** The lock timeout is short, because users queue behind a waiting lock request. */
 const lockWithinMs = 1000;
 
+/** Runs statements as one transaction, in one round trip. Throws `lock_not_available` if they must wait for long. */
+export const commitBriefly = (client: pg.Client, statements: string): Promise<unknown> =>
+  client.query(
+    `set transaction isolation level read committed; set local lock_timeout = ${lockWithinMs}; ${statements}`,
+  );
+
 /** Throws `lock_not_available` while a schema change or a long write is in the way. */
 export async function placeSchemaChanges(client: pg.Client, topology: Topology, node: string): Promise<void> {
+  await placeRole(client, topology, node);
+  if (schemaChangesRevision(topology) > 0) await placeWaitTriggers(client);
+}
+
+/** Like `placeSchemaChanges`, but locks no table of the application. */
+export async function placeRole(client: pg.Client, topology: Topology, node: string): Promise<void> {
   const revision = schemaChangesRevision(topology);
   if (revision === 0 || nodeNamed(topology, node)?.role === 'witness') return;
   const wanted = schemaChangesOf(topology);
@@ -102,13 +114,13 @@ export async function placeSchemaChanges(client: pg.Client, topology: Topology, 
         [schemas ?? [], wanted?.node ?? null, wanted?.node === node, revision],
       );
     });
-  await placeWaitTriggers(client);
 }
 
 /** Throws `lock_not_available` while a table is busy. */
 export async function placeWaitTriggers(client: pg.Client): Promise<void> {
-  await transactionWith(client, { settings: { lock_timeout: lockWithinMs } }, () =>
-    client.query(`select pgquorum.place_wait_triggers() where to_regnamespace('pgquorum_ddl') is not null`),
+  await commitBriefly(
+    client,
+    `select pgquorum.place_wait_triggers() where to_regnamespace('pgquorum_ddl') is not null`,
   );
 }
 

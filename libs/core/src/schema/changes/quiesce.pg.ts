@@ -1,41 +1,44 @@
 /**
- * What `pgquorum migrate` does around a command: closes all nodes but the schema node to writes, waits until their
- * writes have arrived everywhere, and then permits the schema changes that remove or restrict something.
+ * Closes all nodes but the schema node to writes, waits until their writes have arrived everywhere, and then permits
+ * the schema changes that remove or restrict something. `pgquorum migrate` does so around a command, and a replicator
+ * for the statements that ask for it (asks.pg.ts).
  *
- * The permit is a row in pgquorum.quiesce on the schema node. It is a lease: the command renews it, and any process may
- * delete it once it has expired or the command's session is gone. The permit is a row and not an entry of the Raft log,
+ * The permit is a row in pgquorum.quiesce on the schema node. It is a lease: its holder renews it, and any process may
+ * delete it once it has expired or the holder's session is gone. The permit is a row and not an entry of the Raft log,
  * because a schema change must lock it until its commit.
  *
  * Invariant: a node opens only after the permit is deleted, and after it has applied all that the schema node had
- * committed by then. If the command is killed, the node's replicator opens the node.
+ * committed by then. If the holder is killed, the node's replicator opens the node.
  */
 import type pg from 'pg';
 import { cutover } from '../../cluster/edges/index.ts';
-import { schemaChangesOf } from '../../cluster/topology/index.ts';
+import { nodeNamed, schemaChangesOf, type Topology } from '../../cluster/topology/index.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { mergesColumns } from '../../collections/conflict-rules.ts';
 import { mergesSql } from '../../model/changes/conflict-record.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { every, until } from '../../platform/loops.ts';
+import { every, retry, until } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { monotonicMs, randomId } from '../../platform/runtime.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
-import { isLockConflict, isUnreachable } from '../../postgres/classify.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import type { TableName } from '../../postgres/identifier.ts';
+import { quoteText, type TableName } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
 import type { Session, Sessions } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { hasCondition, sqlState } from '../../postgres/sqlstate.ts';
-import { logsOf, reachedOn, readSchemaNumber } from '../../replication/index.pg.ts';
-import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
-import { drain, drainsOfMerges } from '../../replication/index.ts';
-import { placeWaitTriggers } from './place.pg.ts';
-import { refused, SchemaCluster } from './switch.pg.ts';
+import { sqlState } from '../../postgres/sqlstate.ts';
+import { logsOf, reachedOn, readSchemaNumber, schemaNumberSql } from '../../replication/index.pg.ts';
+import { drain, drainsOfMerges, type Lag } from '../../replication/index.ts';
+import { commitBriefly, placeWaitTriggers } from './place.pg.ts';
+import { getsLocks, holdersSql, refused, SchemaCluster } from './cluster.pg.ts';
+import { defaultSchemaNode, ensureRole } from './role.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
 
 export interface QuiesceOptions {
+  /** The node on which the work changes the schema. Default: the present schema node. */
+  readonly node?: string | undefined;
   /** Nodes that may be down. Writes that only these nodes have may not fit the schema afterwards. */
   readonly without: readonly string[];
   /** The limit for each wait: for a backup, for writing transactions, for the drain, and for the nodes to catch up. */
@@ -72,6 +75,8 @@ const keylessSql = `select n.nspname as schema, r.relname as name, format('%I.%I
     and not exists (select from pg_partitioned_table p where p.partrelid = r.oid and p.partexprs is not null)
     and not exists (select from pg_index i where i.indrelid = r.oid and i.indisprimary) order by 1, 2`;
 
+/** A replicator waits only this long for a node to catch up before it opens. Then it tries again later. */
+const briefOpenMs = 2000;
 const leaseMs = 30_000;
 const expirySql = `clock_timestamp() + interval '${leaseMs} milliseconds'`;
 const isAbandonedSql = `(q.expires_at < clock_timestamp()
@@ -86,92 +91,137 @@ export async function whileQuiesced<T>(
   options: QuiesceOptions,
   work: (quiesced: Quiesced) => Promise<T>,
 ): Promise<{ result: T; stillClosed: string[]; keyless: KeylessTable[] }> {
-  await using cluster = await SchemaCluster.open(nodes);
-  const { origin, peers } = await takingPart(cluster, options);
-  await cluster.place([origin, ...peers]);
-  const { schemas } = schemaChangesOf(cluster.topology)!;
-  const before = new Set((await readKeyless(origin, schemas)).map(({ table }) => table));
-  const id = randomId();
-  const permitted = async (permit: Permit): Promise<T> => {
-    await noteLocalRows(id, { origin, peers, schemas });
-    const absent = cluster.names.filter(
-      (name) => ![origin, ...peers].some((session) => session.name === name),
-    );
-    const { rowCount } = await origin.client.query(
-      `update pgquorum.quiesce set state = 'quiesced', absent = nullif($2, ''), merge = $3,
-        positions = pgquorum.sequence_positions(), highest = (${highestSql('$4')}) where id = $1`,
-      [id, absent.join(', '), options.merge, JSON.stringify(await readPositions([origin, ...peers]))],
-    );
-    if (rowCount === 0) throw lost();
-    return work(Object.assign(permit, { schemaNode: origin.name, closed: peers.map(({ name }) => name) }));
-  };
+  const { without, merge, waitMs } = options;
+  await using cluster = await SchemaCluster.open(nodes, { waiting: { withinMs: waitMs } });
+  const node = options.node ?? defaultSchemaNode(cluster);
+  if (![undefined, 'all', `only:${node}`].includes(merge))
+    throw invalid(`merge: must be all, or only:${node}, because the migration runs on that node`);
+  for (const name of without)
+    if (!cluster.names.includes(name)) throw new PgquorumError('node_not_found', `node ${name}`);
+  await ensureRole(cluster, { node });
+  const run: Run = { ...(await takingPart(cluster, node, without)), isAsked: false, merge };
+  await cluster.place([run.origin, ...run.peers]);
+  const keylessOn = (origin: NodeSession) => readKeyless(origin, schemaChangesOf(cluster.topology)!.schemas);
+  const before = new Set((await keylessOn(run.origin)).map(({ table }) => table));
+  const closed = run.peers.map(({ name }) => name);
   let result: T;
-  let end: { stillClosed: string[]; keyless: KeylessTable[] };
+  let stillClosed: string[];
   try {
-    const logs = logsOf(await reachedOn([origin, ...peers]));
-    const collections = await listCollections(origin.client);
-    result = await cutover({
-      origins: logs,
-      targets: logs,
-      drainMs: options.waitMs,
-      drains: collections.some(({ definition }) => mergesColumns(definition.conflicts)) ? drainsOfMerges : 1,
-      refuse: ([lag]) =>
-        refused(
-          `changes of ${lag!.origin} have not reached ${lag!.target} in time: pgquorum status says why`,
-        ),
-      fence: (inside: (permit: Permit) => Promise<T>) =>
-        withPermit(origin, id, async (permit) => {
-          await awaitAll([origin, ...peers].map((session) => excludeBackups(session, options.waitMs)));
-          await awaitAll(peers.map((peer) => close(peer, id, options.waitMs)));
-          return inside(permit);
-        }),
-      compare: () => requireApplied([origin, ...peers], options.waitMs),
-      commit: permitted,
-    });
+    result = await quiesce(run, (permit) => work(Object.assign(permit, { schemaNode: node, closed })));
   } finally {
-    end = await endQuiesce(cluster, { id, origin, peers, ...options });
+    stillClosed = await endQuiesce(run, options);
   }
-  return { result, ...end, keyless: end.keyless.filter(({ table }) => !before.has(table)) };
+  const keyless = (await ifUp(cluster, run.origin, keylessOn)) ?? [];
+  return { result, stillClosed, keyless: keyless.filter(({ table }) => !before.has(table)) };
 }
 
 /**
- * Ends the permit and opens the nodes. Uses new connections, because a node may have been restarted while the command
- * ran. A node that is down now is opened later by its replicator.
+ * Holds the permit on `node` during `work`. A transaction there keeps the role, and may have locked any table or
+ * sequence of the application. So this touches none of them on that node.
  */
-async function endQuiesce(
-  { sessions, topology }: SchemaCluster,
-  {
-    id,
-    peers,
-    waitMs,
-    without,
-    ...options
-  }: QuiesceOptions & { id: string; origin: NodeSession; peers: NodeSession[] },
-): Promise<{ stillClosed: string[]; keyless: KeylessTable[] }> {
-  const ifUp = async <T>(
-    session: NodeSession,
-    work: (anew: NodeSession) => Promise<T>,
-  ): Promise<T | null> => {
-    await sessions.close(session.name);
-    try {
-      return await work({ ...session, client: await sessions.on(session.name) });
-    } catch (cause) {
-      if (!isUnreachable(cause)) throw cause;
-      return null;
-    }
-  };
-  const ended = await ifUp(options.origin, async (origin) => {
-    await origin.client.query('select pgquorum.end_permit($1)', [id]);
-    await renewTriggers(origin.client); // the migration may have called pgquorum.set_merge
-    return { origin, keyless: await readKeyless(origin, schemaChangesOf(topology)!.schemas) };
-  });
-  if (ended === null) return { stillClosed: peers.map(({ name }) => name), keyless: [] };
-  const stillClosed: string[] = [];
-  for (const peer of peers) {
-    const isOpen = await ifUp(peer, (anew) => open(anew, { id, origin: ended.origin, waitMs }));
-    if (!(isOpen ?? without.includes(peer.name))) stillClosed.push(peer.name);
+export async function quiesceForStatements(
+  cluster: SchemaCluster,
+  node: string,
+  work: () => Promise<void>,
+): Promise<void> {
+  const run: Run = { ...(await takingPart(cluster, node, [])), isAsked: true };
+  await cluster.place(run.peers);
+  // Close nobody while a long transaction is in the way. One that waits for the role will fail when its node closes.
+  const writersSql = `${holdersSql('pgquorum.open_gate', 'RowShareLock')}
+    except ${holdersSql('pgquorum_ddl.wants_role', 'ShareLock')}`;
+  await awaitAll(run.peers.map((peer) => cluster.outwait(peer, writersSql, longWriter(peer))));
+  try {
+    await quiesce(run, work);
+  } finally {
+    await endQuiesce(run, { without: [], waitMs: briefOpenMs });
   }
-  return { stillClosed, keyless: ended.keyless };
+}
+
+interface Run {
+  readonly cluster: SchemaCluster;
+  readonly id: string;
+  readonly origin: NodeSession;
+  readonly peers: readonly NodeSession[];
+  /** Whether statements have asked for the permit. Otherwise it belongs to a command. */
+  readonly isAsked: boolean;
+  readonly merge?: string | undefined;
+}
+
+/** The caller must call `endQuiesce` afterwards, also after an error. */
+async function quiesce<T>(run: Run, work: (permit: Permit) => Promise<T>): Promise<T> {
+  const { cluster, origin, peers, isAsked } = run;
+  const { withinMs, stop, onObstacle } = cluster.waiting;
+  const all = [origin, ...peers];
+  const logs = logsOf(await reachedOn(all));
+  const collections = await listCollections(origin.client);
+  const behind = ([lag]: readonly Lag[]): string =>
+    `changes of ${lag!.origin} have not reached ${lag!.target}: pgquorum status says why`;
+  return cutover({
+    origins: logs,
+    targets: logs,
+    ...(isAsked && { catchUpMs: withinMs }),
+    drainMs: withinMs,
+    drains: collections.some(({ definition }) => mergesColumns(definition.conflicts)) ? drainsOfMerges : 1,
+    signal: stop,
+    onLags: (lags) => onObstacle?.(behind(lags)),
+    refuse: (lags) => refused(behind(lags)),
+    fence: (inside: (permit: Permit) => Promise<T>) =>
+      withPermit(run, async (permit) => {
+        await awaitAll(all.map((session) => excludeBackups(cluster, session)));
+        await awaitAll(peers.map((peer) => close(run, peer)));
+        return inside(permit);
+      }),
+    compare: async () => void (await awaitAll(all.map((session) => requireApplied(cluster, session)))),
+    commit: (permit) => grant(run).then(() => work(permit)),
+  });
+}
+
+async function grant(run: Run): Promise<void> {
+  const { cluster, id, origin, peers, isAsked, merge } = run;
+  await noteLocalRows(run);
+  const absent = cluster.names.filter((name) => ![origin, ...peers].some((session) => session.name === name));
+  const positions = await readPositions(isAsked ? peers : [origin, ...peers]);
+  const { rowCount } = await origin.client.query(
+    `update pgquorum.quiesce set state = 'quiesced', absent = nullif($2, ''), merge = $3,
+      positions = case when not is_asked then pgquorum.sequence_positions() end, highest = (${highestSql('$4')})
+      where id = $1`,
+    [id, absent.join(', '), merge, JSON.stringify(positions)],
+  );
+  if (rowCount === 0) throw lost();
+}
+
+/** Ends the permit and opens the nodes. Returns those that are still closed. Their replicators open them later. */
+async function endQuiesce(
+  { cluster, id, peers, ...run }: Run,
+  { without, waitMs }: QuiesceOptions,
+): Promise<string[]> {
+  const origin = await ifUp(cluster, run.origin, async (session) => {
+    await endPermits(session.client, `q.id = ${quoteText(id)}`);
+    return session;
+  });
+  if (origin === null) return peers.map(({ name }) => name);
+  const opened = await awaitAll(
+    peers.map((peer) => ifUp(cluster, peer, (session) => open(session, { id, origins: [origin], waitMs }))),
+  );
+  return peers.map(({ name }) => name).filter((name, at) => !(opened[at] ?? without.includes(name)));
+}
+
+/** Returns null if the node is down. Connects again if the session has ended, because the node may have restarted. */
+async function ifUp<T>(
+  { sessions }: SchemaCluster,
+  session: NodeSession,
+  work: (session: NodeSession) => Promise<T>,
+): Promise<T | null> {
+  try {
+    return await retry(async () => work({ ...session, client: await sessions.on(session.name) }), {
+      on: isUnreachable,
+      onRetry: () => sessions.close(session.name),
+      attempts: 2,
+    });
+  } catch (cause) {
+    if (!isUnreachable(cause)) throw cause;
+    return null;
+  }
 }
 
 const readKeyless = async ({ client }: NodeSession, schemas: readonly string[]): Promise<KeylessTable[]> =>
@@ -188,10 +238,8 @@ const filledSql = `select format('%I.%I', n.nspname, r.relname) as "table"
  * Records in pgquorum.keyless_table which peers have rows in tables that are not collections. A statement that adds a
  * primary key on the schema node needs this information, and cannot query the peers itself.
  */
-async function noteLocalRows(
-  id: string,
-  { origin, peers, schemas }: { origin: NodeSession; peers: NodeSession[]; schemas: readonly string[] },
-): Promise<void> {
+async function noteLocalRows({ cluster, id, origin, peers }: Run): Promise<void> {
+  const schemas = schemaChangesOf(cluster.topology)?.schemas;
   const filled = await awaitAll(
     peers.map(async ({ name, client }) =>
       (await client.query<{ table: string }>(filledSql, [schemas])).rows.map(({ table }) => ({
@@ -230,52 +278,60 @@ const lost = (): PgquorumError => new PgquorumError('lease_lost', 'the permit of
 type NodeSession = Session<NodeAddress>;
 
 async function takingPart(
-  { topology, sessions, names }: SchemaCluster,
-  { without, merge }: QuiesceOptions,
-): Promise<{ origin: NodeSession; peers: NodeSession[] }> {
-  const node = schemaChangesOf(topology)?.node;
-  if (node === undefined)
-    throw refused('schema changes are not replicated: run pgquorum schema-changes on <schema>');
-  if (node === null) throw refused('no node is the schema node: run pgquorum schema-changes move <node>');
-  if (![undefined, 'all', `only:${node}`].includes(merge))
-    throw invalid(`merge: must be all, or only:${node}, because migrations run on that node`);
-  for (const name of without)
-    if (!names.includes(name)) throw new PgquorumError('node_not_found', `node ${name}`);
-  const live = await sessions.onLive();
+  cluster: SchemaCluster,
+  node: string,
+  without: readonly string[],
+): Promise<Omit<Run, 'isAsked'>> {
+  const live = await cluster.sessions.onLive();
   const origin = live.find(({ name }) => name === node);
-  if (origin === undefined) throw refused(`the schema node ${node} is down: start it, or move the role`);
-  const down = names.filter(
+  if (origin === undefined) throw refused(`the schema node ${node} is down: start it, or remove it as lost`);
+  const down = cluster.names.filter(
     (name) => !without.includes(name) && !live.some((session) => session.name === name),
   );
   if (down.length > 0)
     throw refused(
-      `node ${down.join(', ')} is down, and may have writes that no other node has: start it, or go on with ` +
-        `--without ${down.join(',')}; those of its writes that do not fit the new schema then become dead letters`,
+      `node ${down.join(', ')} is down, and may have writes that no other node has: start it, or use ` +
+        `pgquorum migrate --without ${down.join(',')}; its writes that do not fit the new schema then become dead letters`,
     );
-  return { origin, peers: live.filter((session) => session !== origin) };
+  return { cluster, id: randomId(), origin, peers: live.filter((session) => session !== origin) };
 }
+
+/** The role stays until the permit is committed. A move that comes later finds the permit. */
+const takePermitSql = `with role as (select pgquorum_ddl.keep_role() as is_kept), taken as (
+    insert into pgquorum.quiesce (id, state, is_asked, holder, expires_at, last_change)
+    select $1, 'closing', $2, pg_backend_pid(), ${expirySql}, ${schemaNumberSql} from role where is_kept
+    on conflict do nothing returning id)
+  select is_kept as "hasRole", exists (table taken) as "isTaken",
+    exists (select from pgquorum.quiesce q where not q.is_asked) as "isCommand" from role`;
 
 /**
  * Runs `work` with the permit. A separate session renews the permit, so that waits in other sessions cannot delay the
  * renewal.
  */
-const withPermit = <T>(origin: NodeSession, id: string, work: (permit: Permit) => Promise<T>): Promise<T> =>
+const withPermit = <T>(
+  { cluster, id, origin, isAsked }: Run,
+  work: (permit: Permit) => Promise<T>,
+): Promise<T> =>
   withConnection(origin.node, { application: 'pgquorum migration permit' }, async (client) => {
     // Keep nodes from joining. A node that joined during the migration would not be closed to writes.
     const noJoinSql = `select where pg_try_advisory_lock_shared(${locks.joining})
       and not exists (select from pgquorum.topology_node n where n.state = 'joining')`;
     if ((await client.query(noJoinSql)).rowCount === 0)
-      throw refused('a node is joining: repeat the command when it has joined');
-    let renewedMs = monotonicMs();
-    await endPermits(client);
-    await client.query(`delete from pgquorum.quiesce q where q.state = 'closed'`);
-    const taken = await client.query(
-      `insert into pgquorum.quiesce (id, state, holder, expires_at)
-        values ($1, 'closing', pg_backend_pid(), ${expirySql})
-        on conflict do nothing`,
-      [id],
-    );
-    if (taken.rowCount === 0) throw refused('another pgquorum migrate is running: wait until it has ended');
+      throw refused('a node is joining: repeat this when it has joined');
+    let renewedMs = 0;
+    await cluster.wait(`another schema change on node ${origin.name} has the permit`, async () => {
+      renewedMs = monotonicMs();
+      await endPermits(client);
+      const { rows } = await client.query<{ hasRole: boolean; isTaken: boolean; isCommand: boolean }>(
+        takePermitSql,
+        [id, isAsked],
+      );
+      const { hasRole, isTaken, isCommand } = rows[0]!;
+      if (!hasRole) throw refused(`node ${origin.name} is no longer the schema node: repeat this`);
+      if (isCommand && !isAsked)
+        throw refused('another pgquorum migrate is running: wait until it has ended');
+      return isTaken;
+    });
     const ended = new AbortController();
     const renewing = every({ everyMs: leaseMs / 10, signal: ended.signal }, async () => {
       const askedMs = monotonicMs();
@@ -303,43 +359,32 @@ const withPermit = <T>(origin: NodeSession, id: string, work: (permit: Permit) =
  * Waits for a running backup, and keeps new ones out. A node that is being dumped could not replay the schema changes,
  * and would stay closed until the backup has ended.
  */
-async function excludeBackups({ name, client }: NodeSession, withinMs: number): Promise<void> {
-  const isTaken = async (): Promise<boolean> =>
-    (await client.query(`select where pg_try_advisory_lock(${locks.snapshots})`)).rowCount === 1;
-  if (!(await until(isTaken, { everyMs: 200, withinMs })))
-    throw refused(
-      `a backup is reading node ${name}: repeat the command when it has ended, or cancel its job`,
-    );
-}
+const excludeBackups = (cluster: SchemaCluster, { name, client }: NodeSession): Promise<void> =>
+  cluster.wait(
+    `a backup is reading node ${name}: repeat this when it has ended, or cancel its job`,
+    async () => (await client.query(`select where pg_try_advisory_lock(${locks.snapshots})`)).rowCount === 1,
+  );
 
 const lockQuiesceSql = 'lock table pgquorum.quiesce in share row exclusive mode';
 
-async function close({ name, client }: NodeSession, id: string, waitMs: number): Promise<void> {
-  await client.query(`insert into pgquorum.quiesce (id, state) values ($1, 'closed')`, [id]);
+const longWriter = ({ name }: NodeSession): string =>
+  `a transaction on node ${name} has written and does not end: end it, and repeat this`;
+
+async function close({ cluster, id, origin }: Run, peer: NodeSession): Promise<void> {
+  const { client } = peer;
+  await client.query(`insert into pgquorum.quiesce (id, state, closed_for) values ($1, 'closed', $2)`, [
+    id,
+    nodeNamed(cluster.topology, origin.name)!.member,
+  ]);
   // The sequence pgquorum.closed closes the node, and a rollback does not undo `setval`. Replicators find a closed node
   // by the row above, so that row is committed first.
-  const raiseTo = async (level: 1 | 2): Promise<void> => {
-    await client.query(lockQuiesceSql);
-    await client.query(
-      `update pgquorum.quiesce set since = clock_timestamp() where id = $1
-        returning setval('pgquorum.closed', greatest(${level}, pg_sequence_last_value('pgquorum.closed')))`,
-      [id],
-    );
-  };
-  await transaction(client, () => raiseTo(1));
-  try {
-    await transactionWith(client, { settings: { lock_timeout: waitMs } }, async () => {
-      await client.query('lock table pgquorum.open_gate in exclusive mode');
-      // At level 1, pgquorum.closed still admits transactions that already hold a writer's lock on open_gate. Any role
-      // can get that lock by preparing a statement. So go on to level 2, which admits no writer at all.
-      await raiseTo(2);
-    });
-  } catch (cause) {
-    if (!hasCondition(cause, 'lock_not_available')) throw cause;
-    throw refused(
-      `a transaction on node ${name} has written and does not end: end it, and repeat the command`,
-    );
-  }
+  const raiseTo = (level: 1 | 2): string => `${lockQuiesceSql};
+    update pgquorum.quiesce set since = clock_timestamp() where id = ${quoteText(id)}
+      returning setval('pgquorum.closed', greatest(${level}, pg_sequence_last_value('pgquorum.closed')))`;
+  // At level 1, pgquorum.closed still admits transactions that already hold a writer's lock on open_gate. Any role can
+  // get that lock by preparing a statement. So go on to level 2, which admits no writer at all.
+  for (const step of [raiseTo(1), `lock table pgquorum.open_gate in exclusive mode; ${raiseTo(2)}`])
+    await cluster.wait(longWriter(peer), () => getsLocks(commitBriefly(client, step)));
 }
 
 const inReplicatedSql = `in (select c.name from pgquorum.collection c
@@ -366,88 +411,88 @@ async function unapplied({ client }: NodeSession, tables: readonly string[]): Pr
   return rows.map(({ collection }) => collection);
 }
 
-async function requireApplied(sessions: readonly NodeSession[], withinMs: number): Promise<void> {
-  for (const session of sessions) {
-    let found: string[] = [];
-    const isApplied = async (): Promise<boolean> =>
-      (found = await unapplied(session, ['parked', 'pause'])).length === 0;
-    if (!(await until(isApplied, { everyMs: 50, withinMs })))
-      throw refused(
-        `node ${session.name} cannot apply changes of ${found.join(', ')} yet: pgquorum status says why`,
-      );
-    found = await unapplied(session, ['dead_letter']);
-    if (found.length > 0)
-      throw refused(
-        `node ${session.name} has dead letters of ${found.join(', ')}, which might not fit afterwards: ` +
-          'pgquorum dead-letters list shows them; replay or discard them',
-      );
-  }
+async function requireApplied(cluster: SchemaCluster, session: NodeSession): Promise<void> {
+  let found: string[] = [];
+  await cluster.wait(
+    () => `node ${session.name} cannot apply changes of ${found.join(', ')} yet: pgquorum status says why`,
+    async () => (found = await unapplied(session, ['parked', 'pause'])).length === 0,
+  );
+  found = await unapplied(session, ['dead_letter']);
+  if (found.length > 0)
+    throw refused(
+      `node ${session.name} has dead letters of ${found.join(', ')}, which might not fit afterwards: ` +
+        'pgquorum dead-letters list shows them; replay or discard them',
+    );
 }
 
-/** Opens a node to writes. Call this when the permit is gone. Returns false if the node has not caught up in time. */
+/**
+ * Opens a node to writes when it has caught up with the origins. Call this when the permit is gone. Returns false if
+ * the node has not caught up in time.
+ */
 async function open(
   peer: NodeSession,
-  { id, origin, waitMs }: { id: string; origin: NodeSession | null; waitMs: number },
+  { id, origins, waitMs }: { id: string; origins: readonly NodeSession[]; waitMs: number },
 ): Promise<boolean> {
   const { client } = peer;
   if ((await client.query('select from pgquorum.quiesce where id = $1', [id])).rowCount === 0) return true;
-  if (origin !== null) {
-    const last = await readSchemaNumber(origin.client);
-    const [from, to] = logsOf(await reachedOn([origin, peer]));
-    if ((await drain([from!], [to!], { withinMs: waitMs })).length > 0) return false;
-    if (
-      !(await until(async () => (await readSchemaNumber(client)) >= last, { everyMs: 50, withinMs: waitMs }))
-    )
-      return false;
-  }
-  await transaction(client, async () => {
-    await client.query(lockQuiesceSql);
-    await client.query('delete from pgquorum.quiesce where id = $1', [id]);
-    await client.query(
-      `select setval('pgquorum.closed', 0) where not exists (select from pgquorum.quiesce q where q.state = 'closed')`,
-    );
-  });
+  const last = Math.max(0, ...(await awaitAll(origins.map((origin) => readSchemaNumber(origin.client)))));
+  const [to, ...from] = logsOf(await reachedOn([peer, ...origins]));
+  if ((await drain(from, [to!], { withinMs: waitMs })).length > 0) return false;
+  const openSql = `${lockQuiesceSql}; delete from pgquorum.quiesce where id = ${quoteText(id)};
+    select setval('pgquorum.closed', 0) where not exists (select from pgquorum.quiesce q where q.state = 'closed')`;
+  const isOpened = async (): Promise<boolean> =>
+    (await readSchemaNumber(client)) >= last && getsLocks(commitBriefly(client, openSql));
+  if (!(await until(isOpened, { everyMs: 50, withinMs: waitMs }))) return false;
   // A table that has lost its primary key still has the trigger that closes it to writes. If the table is busy now, the
   // next schema change removes that trigger.
-  await placeWaitTriggers(client).catch((cause: unknown) => {
-    if (!isLockConflict(cause)) throw cause;
-  });
+  await getsLocks(placeWaitTriggers(client));
   return true;
 }
 
 /** SQL: whether a migration has closed this node, or has left its permit here. */
 export const hasQuiesceSql = `exists (select from pgquorum.quiesce q where q.state = 'closed' or ${isAbandonedSql})`;
 
-/** For the replicator of a node: cleans up after a killed `pgquorum migrate`. `sessions` are those of its peers. */
-export async function endAbandonedQuiesce(self: NodeSession, sessions: Sessions<NodeAddress>): Promise<void> {
+/** For the replicator of a node: cleans up after a holder that was killed. `sessions` are those of its peers. */
+export async function endAbandonedQuiesce(
+  self: NodeSession,
+  sessions: Sessions<NodeAddress>,
+  topology: Topology,
+): Promise<void> {
   await endPermits(self.client);
-  const { rows } = await self.client.query<{ id: string }>(
-    `select q.id from pgquorum.quiesce q where state = 'closed'`,
+  // The holder has updated pgquorum_ddl.replicated_schema before it closed this node. The topology may be older.
+  const { rows } = await self.client.query<{ id: string; member: number }>(
+    `select q.id, q.closed_for as member from pgquorum.quiesce q where state = 'closed'`,
   );
-  if (rows.length === 0) return;
-  // Read the name of the schema node from pgquorum_ddl.replicated_schema, which `pgquorum migrate` has updated. The
-  // node's topology may be older.
-  const placed = await self.client.query<{ node: string | null }>(
-    'select s.schema_node as node from pgquorum_ddl.replicated_schema s limit 1',
-  );
-  const [changes] = placed.rows;
-  const origin = (await sessions.onLive()).find(({ name }) => name === changes?.node) ?? null;
-  // Stay closed while the schema node is down. If the schema node is lost, another node takes over. If this node is the
-  // schema node now, it has all schema changes and may open.
-  if (origin === null && changes !== undefined && changes.node !== self.name) return;
-  if (origin !== null) await endPermits(origin.client);
-  for (const { id } of rows) {
-    const permit = await origin?.client.query('select from pgquorum.quiesce where id = $1', [id]);
-    if (permit?.rowCount !== 1) await open(self, { id, origin, waitMs: 2000 });
+  for (const { id, member } of rows) {
+    const [placed] = (await self.client.query<{ node: string | null }>(placedSql)).rows;
+    const closer = topology.nodes.get(String(member));
+    if (closer === undefined) continue;
+    let origins: NodeSession[] = [];
+    if (placed !== undefined) {
+      const live = await sessions.onLive();
+      const origin = closer.removed ? undefined : live.find(({ name }) => name === closer.name);
+      if (origin !== undefined) {
+        await endPermits(origin.client);
+        if ((await origin.client.query('select from pgquorum.quiesce where id = $1', [id])).rowCount === 1)
+          continue;
+      }
+      // That node may have committed its change. Stay closed, unless it was removed or has passed the role on.
+      else if (!closer.removed && [null, closer.name].includes(placed.node)) continue;
+      origins = origin === undefined ? live : [origin];
+    }
+    await open(self, { id, origins, waitMs: briefOpenMs });
   }
 }
 
-/** Deletes abandoned permits, unless a schema change is still running. */
-async function endPermits(client: pg.Client): Promise<void> {
-  const { rowCount } = await client.query(
-    `select pgquorum.end_permit(q.id) from pgquorum.quiesce q where case when q.state <> 'closed' and ${isAbandonedSql}
-      then pg_try_advisory_xact_lock(${locks.collections}) end`,
+const placedSql = 'select s.schema_node as node from pgquorum_ddl.replicated_schema s limit 1';
+
+/** Deletes the permits that meet a condition. By default, those that are abandoned and that no transaction uses. */
+async function endPermits(client: pg.Client, condition?: string): Promise<void> {
+  const unusedSql = `case when ${isAbandonedSql} and (q.is_asked or pg_try_advisory_xact_lock(${locks.collections}))
+    then exists (select from pgquorum.quiesce same where same.id = q.id for update skip locked) end`;
+  const { rows } = await client.query<{ hasOldTriggers: boolean }>(
+    `select pgquorum.end_permit(q.id) as "hasOldTriggers" from pgquorum.quiesce q
+      where case when q.state <> 'closed' then ${condition ?? unusedSql} end`,
   );
-  // The migration may have called pgquorum.set_merge.
-  if (rowCount !== 0) await renewTriggers(client);
+  if (rows[0]?.hasOldTriggers === true) await renewTriggers(client);
 }

@@ -13,6 +13,7 @@
  */
 import { quoteName, quoteText, quoteTextInBody } from '../../postgres/identifier.ts';
 import { reachesSuperuserSql } from '../../postgres/expressions.ts';
+import { askingSql, pinned } from './asking.ts';
 
 export interface ScriptRoles {
   /** The role as which pgquorum logs in. */
@@ -20,8 +21,6 @@ export interface ScriptRoles {
   /** The role that owns the application's tables, and runs its migrations. */
   readonly migrationRole: string;
 }
-
-const pinned = 'set search_path = pg_catalog, pg_temp set standard_conforming_strings = on';
 
 const checks = ({ ownRole, migrationRole }: ScriptRoles): string =>
   `do ${quoteText(`declare
@@ -114,6 +113,7 @@ create or replace function pgquorum_ddl.outline(of_table oid) returns jsonb lang
         'type', array[a.atttypid::bigint, a.atttypmod, a.attcollation::bigint]))
       from pg_attribute a where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped),
     'constraints', (select jsonb_object_agg(k.oid, k.convalidated) from pg_constraint k where k.conrelid = r.oid),
+    'indexes', (select jsonb_agg(i.indexrelid) from pg_index i where i.indrelid = r.oid),
     'hasKey', exists (select from pg_constraint k where k.conrelid = r.oid and k.contype = 'p'))
   from pg_class r where r.oid = of_table
 $$;
@@ -169,20 +169,15 @@ $$;
 
 create or replace function pgquorum_ddl.require_right() returns void language plpgsql ${pinned} as $$
 declare
-  place pgquorum_ddl.replicated_schema;
   wanted name := pgquorum_ddl.role_of('as_migration_role');
 begin
-  select * into place from pgquorum_ddl.replicated_schema s order by s.name limit 1;
-  if place.schema_node is null then
-    raise exception 'schema changes are replicated, and the schema node is being moved' using errcode = 'PQ063',
-      hint = 'Try again. If the move was interrupted, repeat: pgquorum schema-changes move <node>';
-  elsif not place.is_here then
-    raise exception 'schema changes are replicated: run them on the schema node, %', place.schema_node
-      using errcode = 'PQ063', hint = 'To choose another node: pgquorum schema-changes move <node>';
-  elsif (pgquorum_ddl.noted('caller') ->> 'role' = wanted) is not true then
+  if (pgquorum_ddl.noted('caller') ->> 'role' = wanted) is not true then
     raise exception 'schema changes are replicated: run them as the migration role, %', wanted using errcode = '42501',
       hint = 'The other nodes run them as that role. Log in with it, or use SET ROLE.';
   end if;
+  perform pgquorum_ddl.require_role();
+  -- This fails if the role has left since the snapshot of the transaction was taken.
+  perform from pgquorum_ddl.replicated_schema for share;
 end
 $$;
 
@@ -221,14 +216,14 @@ const beforeCommand = String.raw`create or replace function pgquorum_ddl.before_
   ${definer} as $$
 declare
   context text;
-  part text[];
-  named text[];
   one pg_sequence;
   last bigint;
   sequences jsonb := '{}';
 begin
-  if not pgquorum_ddl.is_watching() then return; end if;
+  if not pgquorum_ddl.is_watching() or tg_tag = 'REFRESH MATERIALIZED VIEW' then return; end if;
   get diagnostics context = pg_context;
+  perform pgquorum_ddl.ask_ahead(case when context like e'%\n%' then
+    split_part(substring(context from '^[^\n]*\nSQL statement "(.*)'), e'"\nPL/pgSQL', 1) else current_query() end);
   context := lower(case when context like e'%\n%' then context else current_query() end);
   perform set_config('pgquorum_ddl.dropped', '', true), set_config('pgquorum_ddl.rewritten', '', true);
   perform set_config('pgquorum_ddl.stamp', coalesce(pgquorum_ddl.stamp(tg_tag)::text, ''), true);
@@ -259,24 +254,6 @@ begin
     raise exception 'pgquorum cannot replicate this schema change: it commits before it is complete'
       using errcode = 'PQ065', hint = 'Leave out CONCURRENTLY.';
   end if;
-  -- These statements commit on their way. A refusal at their end would leave an invalid index.
-  part := regexp_match(current_query(), '(?:create\s+(unique\s+)?index\s+concurrently\s(?:[^(]*\s)?on(?:\s+only)?'
-    '|drop\s+index\s+concurrently(?:\s+if\s+exists)?)\s+((?:"[^"]+"|\w+)(?:\.(?:"[^"]+"|\w+))?)', 'i');
-  if tg_tag not in ('CREATE INDEX', 'DROP INDEX') or part is null then return; end if;
-  named := parse_ident(substring(current_query() from '(?i)concurrently\s+if\s+not\s+exists\s+("[^"]+"|\w+)'));
-  if exists (select from pgquorum_ddl.replicated_schema s join pg_namespace n on n.nspname = s.name::name
-    join pg_class r on r.relnamespace = n.oid and r.relname = named[1]::name) then return; end if;
-  named := parse_ident(part[2]);
-  if (select n.nspname from jsonb_array_elements_text(case cardinality(named) when 2 then to_jsonb(named[1:1])
-        else pgquorum_ddl.noted('caller') -> 'path' end) with ordinality p (name, place)
-      join pg_namespace n on n.nspname = p.name::name
-      join pg_class r on r.relnamespace = n.oid and r.relname = named[cardinality(named)]::name
-      order by p.place limit 1) in (select s.name::name from pgquorum_ddl.replicated_schema s) then
-    perform pgquorum_ddl.require_right();
-    if part[1] is not null then
-      perform pgquorum_ddl.call_pgquorum('select pgquorum.require_quiesced(''it creates a unique index'')');
-    end if;
-  end if;
 end
 $$;`;
 
@@ -285,9 +262,6 @@ const duringCommand = `create or replace function pgquorum_ddl.call_pgquorum(sta
 declare
   temporary text := pgquorum_ddl.temporary_objects();
 begin
-  -- The role cannot move to another node before this transaction has ended.
-  perform from pgquorum_ddl.replicated_schema for share;
-  perform pgquorum_ddl.require_right();
   -- This waits for the transaction of any other schema change.
   insert into pgquorum_ddl.pending values ('as_pgquorum', '{"pgquorum_ddl.following": true}', statement);
   refresh materialized view pgquorum_ddl.as_pgquorum;
@@ -299,6 +273,20 @@ begin
   delete from pgquorum_ddl.pending p where p.view = 'as_pgquorum';
 end
 $$;
+
+-- A statement that takes the primary key from a table puts a row here, so that the commit checks the table.
+create unlogged table if not exists pgquorum_ddl.lost_key ();
+create or replace function pgquorum_ddl.check_keys() returns trigger language plpgsql security definer ${pinned} as $$
+begin
+  delete from pgquorum_ddl.lost_key;
+  perform pgquorum_ddl.call_pgquorum('select pgquorum.require_keys()');
+  return null;
+end
+$$;
+drop trigger if exists check_keys on pgquorum_ddl.lost_key;
+create constraint trigger check_keys after insert on pgquorum_ddl.lost_key deferrable initially deferred
+  for each row execute function pgquorum_ddl.check_keys();
+alter table pgquorum_ddl.lost_key enable always trigger check_keys;
 
 create or replace function pgquorum_ddl.note_dropped()
   ${definer} as $$
@@ -364,6 +352,7 @@ begin
         where r.oid = pg_partition_root((o ->> 'id')::oid) and n.nspname = any (schemas)))
   end;
   if inside is not true then return; end if;
+  perform pgquorum_ddl.require_right();
   perform pgquorum_ddl.call_pgquorum(format('select pgquorum.record_schema_change(%L)', jsonb_build_object(
     'tag', tg_tag, 'query', current_query(), 'context', context, 'ordinal', ordinal, 'objects', objects,
     'before', pgquorum_ddl.noted('before'), 'rewritten', pgquorum_ddl.noted('rewritten'),
@@ -373,6 +362,14 @@ begin
       'bytea_output']) s) || jsonb_build_object('standard_conforming_strings', caller -> 'strings', 'search_path', (
         select coalesce(string_agg(quote_ident(p), ', '), '') from jsonb_array_elements_text(caller -> 'path') p
         where p not like 'pg\_temp%')))));
+  -- SET CONSTRAINTS ALL IMMEDIATE must not bring the check forward.
+  if exists (select from jsonb_array_elements(objects) o where o ->> 'type' = 'table constraint' and o ? 'names'
+    and pgquorum_ddl.outline((select r.oid from pg_class r join pg_namespace n on n.oid = r.relnamespace
+      where n.nspname = (o #>> '{names,0}')::name and r.relname = (o #>> '{names,1}')::name)) -> 'hasKey' = 'false')
+  then
+    set constraints pgquorum_ddl.check_keys deferred;
+    insert into pgquorum_ddl.lost_key default values;
+  end if;
 end
 $$;`;
 
@@ -393,10 +390,15 @@ end
 $$;
 -- pg_dump reads every table and sequence.
 grant usage on schema pgquorum_ddl to public;
-grant select on pgquorum_ddl.replicated_schema, pgquorum_ddl.pending, pgquorum_ddl.outer_count,
-  pgquorum_ddl.inner_count to public;
+grant select on pgquorum_ddl.replicated_schema, pgquorum_ddl.pending, pgquorum_ddl.wants_role,
+  pgquorum_ddl.wants_permit, pgquorum_ddl.answer, pgquorum_ddl.lost_key to public;
+grant select on all sequences in schema pgquorum_ddl to public;
 grant execute on function pgquorum_ddl.run_pending, pgquorum_ddl.role_of, pgquorum_ddl.outline to public;
 grant insert, update, delete on pgquorum_ddl.replicated_schema, pgquorum_ddl.pending to ${quoteName(ownRole)};
+grant update on pgquorum_ddl.wants_role, pgquorum_ddl.wants_permit, pgquorum_ddl.answer, pgquorum_ddl.asked,
+  pgquorum_ddl.answered, pgquorum_ddl.asked_too_late to ${quoteName(ownRole)};
+grant execute on function pgquorum_ddl.incarnation, pgquorum_ddl.has_role, pgquorum_ddl.keep_role, pgquorum_ddl.blocks,
+  pgquorum_ddl.ask, pgquorum_ddl.require_role to ${quoteName(ownRole)};
 -- Without a superuser, a new owner needs this right for a moment. Nobody else sees it before the commit.
 grant create on schema pgquorum_ddl to public;
 alter materialized view pgquorum_ddl.as_pgquorum owner to ${quoteName(ownRole)};
@@ -433,6 +435,7 @@ set local client_min_messages = warning;`,
     tables,
     sandbox(roles),
     helpers,
+    askingSql,
     noteCaller,
     beforeCommand,
     duringCommand,

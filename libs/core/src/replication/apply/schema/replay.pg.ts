@@ -152,7 +152,11 @@ export class SchemaReplay {
 
   async #run(row: SchemaChangeRow): Promise<void> {
     const open = await this.#transaction();
-    const values = [this.#options.origin.number, Object.keys(row.fingerprint)];
+    // The parked changes of a dropped table are discarded.
+    const tables = Object.keys(row.fingerprint).filter(
+      (table) => !row.tag.startsWith('DROP ') || row.fingerprint[table] !== null,
+    );
+    const values = [this.#options.origin.number, tables];
     const [parked] = (await open.session.client.query<{ name: string }>(parkedSql, values)).rows;
     if (parked !== undefined) throw awaited(row, `earlier changes of ${parked.name}, which are parked`);
     if ((await runSchemaChange(open.session, row)) && row.tag === 'ALTER TABLE') open.hasAltered = true;
