@@ -277,6 +277,38 @@ $$;
 COMMENT ON FUNCTION pgquorum.await_origins(origins integer[], positions bigint[]) IS 'For a hand-over: waits up to half a second until this node has read these logs up to these positions.';
 
 --
+-- Name: await_permit(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.await_permit() RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  -- The other nodes open only after the row is deleted, which waits for this transaction.
+  has_it constant text := 'select true from pgquorum.quiesce q where q.state = ''quiesced'' for key share';
+  failure text := current_setting('pgquorum_ddl.no_permit', true);
+begin
+  perform pgquorum_ddl.require_role();
+  if current_setting('transaction_isolation') not like 'read %' then
+    -- This snapshot would show neither a new permit nor the rows of its drain.
+    perform from pgquorum.quiesce q where q.state = 'quiesced' and not q.is_asked for key share;
+    return found;
+  end if;
+  if failure <> '' then raise lock_not_available using message = failure; end if;
+  lock table pgquorum_ddl.wants_permit in share mode;
+  perform pgquorum_ddl.ask(has_it, 'close the other nodes to writes', '^pgquorum (schema change|apply|parked|resync)');
+  return true;
+end
+$$;
+
+--
+-- Name: FUNCTION await_permit(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.await_permit() IS 'Asks for the permit, and keeps it until the transaction ends. False if the isolation level does not allow that.';
+
+--
 -- Name: await_position(bigint, bigint, bigint, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -587,7 +619,7 @@ begin
       or jsonb_path_query_array(key, '$[*].name') <> to_jsonb(here.key_columns) then entry end;
   end if;
   if exists_now and pgquorum.has_rows(of_table) then perform pgquorum.lose_key(here); end if;
-  return pgquorum.ended_collection(here, format('it drops %s or its key', named));
+  return pgquorum.ended_collection(here, format('it drops the primary key of %s', named));
 end
 $_$;
 
@@ -2316,22 +2348,34 @@ COMMENT ON FUNCTION pgquorum.empty_number_cache() IS 'Runs when the node gets an
 -- Name: end_permit(uuid); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.end_permit(of_id uuid) RETURNS void
+CREATE FUNCTION pgquorum.end_permit(of_id uuid) RETURNS boolean
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
-  before jsonb;
+  permit pgquorum.quiesce;
 begin
-  -- A schema change takes this lock before it locks the permit.
-  perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
+  -- Sending the sequences needs this lock. A transaction may take it before or after it has locked the permit, so wait
+  -- for neither while holding the other.
+  loop
+    begin
+      select * into permit from pgquorum.quiesce q where q.id = of_id for update;
+      exit when permit.positions is null or pg_try_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
+      raise no_data_found;
+    exception when no_data_found then
+      perform pg_sleep(0.05);
+    end;
+  end loop;
   delete from pgquorum.keyless_table k where k.permit = of_id;
-  delete from pgquorum.quiesce q where q.id = of_id returning q.positions into before;
-  if before is null or to_regnamespace('pgquorum_ddl') is null then return; end if;
-  perform pgquorum.send_sequences(array(
-    select s.seqrelid from jsonb_each_text(pgquorum.sequence_positions()) p
-    join pg_sequence s on s.seqrelid = p.key::oid
-    where p.value::numeric > coalesce((before ->> p.key)::numeric, s.seqstart - 1)));
+  delete from pgquorum.quiesce q where q.id = of_id;
+  if permit.positions is not null and to_regnamespace('pgquorum_ddl') is not null then
+    perform pgquorum.send_sequences(array(
+      select s.seqrelid from jsonb_each_text(pgquorum.sequence_positions()) p
+      join pg_sequence s on s.seqrelid = p.key::oid
+      where p.value::numeric > coalesce((permit.positions ->> p.key)::numeric, s.seqstart - 1)));
+  end if;
+  return not permit.is_asked
+    or exists (select from pgquorum.schema_change c where c.number > permit.last_change and c.tag = 'SET MERGE');
 end
 $$;
 
@@ -2339,7 +2383,7 @@ $$;
 -- Name: FUNCTION end_permit(of_id uuid); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.end_permit(of_id uuid) IS 'Ends a run of "pgquorum migrate" on the schema node. The other nodes open when they have its last schema change.';
+COMMENT ON FUNCTION pgquorum.end_permit(of_id uuid) IS 'Ends a permit. The other nodes open when they have its last schema change. True if the caller must renew triggers.';
 
 --
 -- Name: ended_collection(pgquorum.collection, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2354,8 +2398,18 @@ begin
   then
     perform pgquorum.refuse_schema_change(format('an alias stands for collection %s', here.name), 'Remove the alias.');
   end if;
-  if not pgquorum.is_just_made(here.relation, 0) then
+  if pgquorum.is_just_made(here.relation, 0) then
+    null;
+  elsif exists (select from pg_class r where r.oid = here.relation) then
     perform pgquorum.require_quiesced(reason);
+  -- Late changes of a dropped table are discarded by their epoch. That loses rows only if the table was copied before:
+  -- the transaction has then read it, and has written to another one.
+  elsif (select bool_or(l.relation = here.relation and l.mode = 'AccessShareLock')
+      and bool_or(l.relation <> here.relation and l.mode = 'RowExclusiveLock')
+    from pg_locks l join pgquorum.collection c on c.relation = l.relation where l.pid = pg_backend_pid())
+  then
+    perform pgquorum.require_quiesced(format('it drops %I.%I, whose rows it may have copied', here.table_schema,
+      here.table_name));
   end if;
   return jsonb_build_object('name', here.name, 'live', null, 'epoch', 1 + greatest(
     (select o.epoch from pgquorum.reconciled o where o.collection = here.name),
@@ -2790,7 +2844,7 @@ begin
       and pgquorum.key_of(k.confrelid) is null;
   if here.name is not null then entry := pgquorum.changed_collection(here, event); end if;
   -- Nothing is under way for a table that is no collection. If it is empty here, a tool is still building it.
-  if whole is not null or not exists_now or pgquorum.has_rows(of_table) then
+  if exists_now and (whole is not null or pgquorum.has_rows(of_table)) then
     reason := pgquorum.why_quiesce(of_table, event);
     if reason is not null then perform pgquorum.require_quiesced('it ' || reason); end if;
   end if;
@@ -2852,9 +2906,9 @@ declare
   others text[];
   wanted text;
 begin
+  if has_rows and not pgquorum.is_just_made(of_table, 0) then perform pgquorum.require_all_nodes(of_table); end if;
   select k.filled_on, q.merge into others, wanted
     from pgquorum.keyless_table k join pgquorum.quiesce q on q.id = k.permit where k.relation = of_table;
-  if has_rows and not pgquorum.is_just_made(of_table, 0) then perform pgquorum.require_all_nodes(of_table); end if;
   -- If they are copies of each other, a new key may make several rows of each.
   if cardinality(others) + has_rows::integer > 1 and wanted is null then
     perform pgquorum.refuse_schema_change(
@@ -5051,6 +5105,32 @@ $$;
 COMMENT ON FUNCTION pgquorum.require_all_nodes(of_table regclass) IS 'Raises an error unless all other nodes are closed.';
 
 --
+-- Name: require_keys(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.require_keys() RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  keyless regclass := (select min(r.oid) from pgquorum.keyless_table k
+    join pgquorum.quiesce q on q.id = k.permit and q.is_asked join pg_class r on r.oid = k.relation
+    where k.filled_on is null and pgquorum.key_of(r.oid) is null);
+begin
+  if keyless is null then return; end if;
+  raise exception 'table % would be left without a primary key, so its rows would no longer be replicated', keyless
+    using errcode = 'PQ064',
+    hint = 'Add the new key in the same transaction, or run your tool like this: pgquorum migrate -- <command>';
+end
+$$;
+
+--
+-- Name: FUNCTION require_keys(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.require_keys() IS 'Runs at the commit. A permit that statements have asked for ends then, and the other nodes write again.';
+
+--
 -- Name: require_quiesced(text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -5058,13 +5138,21 @@ CREATE FUNCTION pgquorum.require_quiesced(reason text) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
+declare
+  hint text;
 begin
-  -- The other nodes open only after the row is deleted, which waits for this transaction.
-  perform from pgquorum.quiesce q where q.state = 'quiesced' for key share;
-  if found then return; end if;
-  raise exception 'this schema change needs "pgquorum migrate", because %', reason using errcode = 'PQ064',
-    detail = 'Other nodes may be writing rows that do not fit it.',
-    hint = 'Run your tool like this: pgquorum migrate -- <command>';
+  if not pgquorum.await_permit() then
+    raise exception 'this schema change needs the isolation level read committed, because %', reason
+      using errcode = 'PQ064', detail = 'Other nodes may be writing rows that this transaction cannot see.',
+      hint = 'Run the transaction again with that level, or run your tool like this: pgquorum migrate -- <command>';
+  end if;
+  perform setval('pgquorum_ddl.asked_too_late', 1);
+exception when serialization_failure or lock_not_available then
+  get stacked diagnostics hint = pg_exception_hint;
+  perform setval('pgquorum_ddl.asked_too_late', extract(epoch from clock_timestamp())::bigint)
+    where sqlstate = '40001' or sqlerrm like '%cannot apply changes%';
+  raise exception using errcode = sqlstate, message = sqlerrm, hint = coalesce(nullif(hint, ''), 'Try again.'),
+    detail = format('The statement needs that, because %s.', reason);
 end
 $$;
 
@@ -5072,7 +5160,7 @@ $$;
 -- Name: FUNCTION require_quiesced(reason text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.require_quiesced(reason text) IS 'Raises an error unless the other nodes are closed and drained.';
+COMMENT ON FUNCTION pgquorum.require_quiesced(reason text) IS 'Returns when the other nodes are closed and drained. The statement may have run already: then it has locked its table, and the drain succeeds only if no change of that table was on its way.';
 
 --
 -- Name: require_rights(pgquorum.collection, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5482,7 +5570,7 @@ begin
     where s.seqrelid = n.relation and s.seqincrement > 1);
   moved := array(select n.relation from pgquorum.new_sequence n
     where (select pgquorum.used_number(s) >= s.seqstart from pg_sequence s where s.seqrelid = n.relation));
-  if moved = '{}' or exists (select from pgquorum.quiesce q where q.state = 'quiesced') then return; end if;
+  if moved = '{}' or exists (select from pgquorum.quiesce q where q.positions is not null) then return; end if;
   if pg_try_advisory_xact_lock(hashtextextended('pgquorum collections', 0)) and not pgquorum.is_joining() then
     perform pgquorum.send_sequences(moved);
   end if;
@@ -5550,8 +5638,7 @@ begin
     change.sequences := coalesce(change.sequences, '{}') || jsonb_build_object(s.seqrelid::regclass::text, used::text);
   end loop;
   if change.sequences is null or to_regnamespace('pgquorum_ddl') is null then return; end if;
-  perform from pgquorum_ddl.replicated_schema p where p.is_here for share;
-  if found then perform pgquorum.send_schema_change(change); end if;
+  if pgquorum_ddl.keep_role() then perform pgquorum.send_schema_change(change); end if;
 end
 $$;
 
@@ -5805,7 +5892,6 @@ begin
   if pg_has_role(caller, (select r.relowner from pg_class r where r.oid = of_table), 'usage') is not true then
     raise exception 'must be owner of table %', of_table using errcode = '42501';
   end if;
-  perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
   select * into here from pgquorum.collection c where c.relation = of_table and c.definition ? 'attached';
   rules := (here.definition -> 'conflicts') - '{counters,merge,together}'::text[] || jsonb_strip_nulls(
     jsonb_build_object('counters', (select jsonb_agg(distinct c collate "C") from unnest(counters) c),
@@ -5829,8 +5915,15 @@ begin
     raise exception 'the changes of schema % are not replicated', here.table_schema using errcode = '55000',
       hint = format('Use pgquorum collections change %s with --counters or --merge-columns.', here.name);
   end if;
-  -- Only the schema node has the permit. Whoever ends it renews the triggers there, before the other nodes open.
+  -- Whoever ends the permit renews the triggers here, before the other nodes open.
   perform pgquorum.require_quiesced(format('it changes how %s merges', of_table));
+  perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
+  if pgquorum.why_not_merged(of_table, rules) is not null
+    or not exists (select from pgquorum.collection c where c.relation = of_table and c.definition = here.definition)
+  then
+    raise exception 'table % was changed at the same time', of_table
+      using errcode = '40001', hint = 'Run the transaction again.';
+  end if;
   change := pgquorum.next_schema_change('SET MERGE');
   change.collections := jsonb_build_array(
     pgquorum.describe_collection(of_table, here.name, here.definition || jsonb_build_object('conflicts', rules)));
@@ -6665,7 +6758,7 @@ $$;
 -- Name: FUNCTION wait_while_closed(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.wait_while_closed() IS 'Makes writers wait while "pgquorum migrate" has closed this node.';
+COMMENT ON FUNCTION pgquorum.wait_while_closed() IS 'Makes writers wait while a schema change has closed this node.';
 
 --
 -- Name: why_no_counter(oid, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6738,7 +6831,6 @@ declare
   is_altered boolean := event ->> 'tag' = 'ALTER TABLE' or before is not null;
 begin
   if pgquorum.is_just_made(of_table, 0) then return null; end if;
-  if after is null then return 'drops a table'; end if;
   if is_altered and before is null or before -> 'name' <> after -> 'name' then
     return format('renames table %s', of_table::regclass);
   end if;
@@ -6764,6 +6856,7 @@ begin
       select k.conname, k.contype, k.conkey from pg_constraint k
       where is_altered and k.conrelid = of_table and k.contype in ('p', 'u', 'x', 'c', 'f')
         and before -> 'constraints' -> k.oid::text is distinct from to_jsonb(k.convalidated)
+        and (k.contype = 'u' and before -> 'indexes' ? k.conindid::text) is not true
       union all
       select r.relname, 'u', i.indkey::smallint[] from jsonb_array_elements(event -> 'objects') o
       join pg_index i on i.indexrelid = (o ->> 'id')::oid join pg_class r on r.oid = i.indexrelid
@@ -8238,7 +8331,7 @@ CREATE TABLE pgquorum.keyless_table (
 -- Name: TABLE keyless_table; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.keyless_table IS 'While "pgquorum migrate" runs: the tables that are no collections, and have rows on other nodes than this one.';
+COMMENT ON TABLE pgquorum.keyless_table IS 'While there is a permit: the tables that are no collections, and have rows on other nodes than this one.';
 
 --
 -- Name: COLUMN keyless_table.filled_on; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8869,7 +8962,10 @@ COMMENT ON TABLE pgquorum.pulse IS 'The WAL position and the counters of this no
 CREATE TABLE pgquorum.quiesce (
     id uuid NOT NULL,
     state text NOT NULL COLLATE pg_catalog."C",
+    closed_for integer,
+    is_asked boolean,
     holder integer,
+    last_change bigint,
     expires_at timestamp with time zone,
     since timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     absent text COLLATE pg_catalog."C",
@@ -8883,13 +8979,31 @@ CREATE TABLE pgquorum.quiesce (
 -- Name: TABLE quiesce; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.quiesce IS 'The runs of "pgquorum migrate". On the schema node the state is closing, and then quiesced. On the other nodes it is closed.';
+COMMENT ON TABLE pgquorum.quiesce IS 'The permit to take something away. On the schema node the state is closing, and then quiesced. On the other nodes it is closed.';
+
+--
+-- Name: COLUMN quiesce.closed_for; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.quiesce.closed_for IS 'On the other nodes: the member that has the permit.';
+
+--
+-- Name: COLUMN quiesce.is_asked; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.quiesce.is_asked IS 'On the schema node: true if statements have asked for the permit, false for "pgquorum migrate".';
 
 --
 -- Name: COLUMN quiesce.holder; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.quiesce.holder IS 'On the schema node: the server process of the command, which renews this row.';
+COMMENT ON COLUMN pgquorum.quiesce.holder IS 'On the schema node: the server process that renews this row.';
+
+--
+-- Name: COLUMN quiesce.last_change; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.quiesce.last_change IS 'On the schema node: the last schema change before the permit.';
 
 --
 -- Name: COLUMN quiesce.absent; Type: COMMENT; Schema: pgquorum; Owner: -

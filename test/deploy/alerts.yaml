@@ -109,7 +109,6 @@ tests:
     input_series:
       - { series: 'pgquorum_problems{cluster="a", instance="g", code="clock_drift"}', values: 0 1x11 0 }
       - { series: 'pgquorum_problems{cluster="a", instance="g", code="schemas_differ"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="no_schema_node"}', values: 0 1x11 0 }
       - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_closed"}', values: 0 1x11 0 }
       - { series: 'pgquorum_problems{cluster="a", instance="g", code="backup_failed"}', values: 0 1x11 0 }
       - { series: 'pgquorum_problems{cluster="a", instance="g", code="backup_overdue"}', values: 0 1x11 0 }
@@ -124,7 +123,6 @@ tests:
         exp_samples:
           - { labels: '{alertname="PgquorumClockDrift", code="clock_drift"}', value: 1 }
           - { labels: '{alertname="PgquorumSchemaTrouble", code="schemas_differ"}', value: 1 }
-          - { labels: '{alertname="PgquorumSchemaTrouble", code="no_schema_node"}', value: 1 }
           - { labels: '{alertname="PgquorumSchemaTrouble", code="node_closed"}', value: 1 }
           - { labels: '{alertname="PgquorumBackupMissing", code="backup_failed"}', value: 1 }
           - { labels: '{alertname="PgquorumBackupMissing", code="backup_overdue"}', value: 1 }

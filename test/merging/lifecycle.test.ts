@@ -73,12 +73,15 @@ describe.each(logs)('through %s', (log) => {
 
   test('a migration declares them, and the first writes after it merge', async () => {
     const declare = `select pgquorum.set_merge('account', counters => '{balance}', merge => 'columns')`;
-    await expect(asApp(cluster, 0, declare)).rejects.toMatchObject({ code: 'PQ064' });
     await expect(migrate(declare.replace('balance', 'name'))).rejects.toThrow('name cannot be a counter');
     await expect(migrate(`select pgquorum.set_merge('account', together => '["name"]')`)).rejects.toThrow(
       'be like',
     );
-    await migrate(declare);
+    await asApp(cluster, 1, declare);
+    await eventually(
+      'all nodes are open',
+      async () => (await cluster.everywhere('table pgquorum.quiesce')).flat().length === 0,
+    );
     await concurrently(
       cluster,
       `${add(1)}; update account set name = 'a'`,

@@ -1,5 +1,6 @@
 /** A cluster of three nodes whose schema `public` is replicated, and an application that owns that schema. */
 import { expect } from '@jest/globals';
+import type pg from 'pg';
 import { whileQuiesced, type QuiesceOptions } from '#core/schema/changes/quiesce.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { query } from '#testing/query.pg.ts';
@@ -18,7 +19,8 @@ export async function prepareForMigrations({ url, superUrl }: TestNode): Promise
     { url: superUrl },
     `do $$ begin create role ${migrationRole} login password '${migrationRole}';
       exception when duplicate_object then null; end $$;
-    grant usage, create on schema public to ${migrationRole}`,
+    grant usage, create on schema public to ${migrationRole};
+    alter database ${new URL(url).pathname.slice(1)} set pgquorum.schema_wait_ms = 120000`,
   );
   await query({ url: superUrl }, schemaChangeScript({ ownRole: new URL(url).username, migrationRole }));
 }
@@ -50,7 +52,7 @@ const withoutSteps = (dump: string): string =>
 const withoutCasts = (dump: string): string =>
   dump.replaceAll(/(?:ANY|ALL) \(+ARRAY\[.*/g, (list) => list.replaceAll(/[()]|::text(\[\])?/g, ''));
 
-/** Starts a cluster that replicates schema changes. Node 0 is the schema node, on which migrations run. */
+/** Starts a cluster that replicates schema changes. Node 0 is the first schema node. */
 export async function startApplication(options: ClusterOptions = {}): Promise<Cluster> {
   await using stack = new AsyncDisposableStack();
   const env = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder, ...options.env };
@@ -69,6 +71,26 @@ export const appUrl = (cluster: Cluster, place: number): string =>
 
 export const asApp = <R extends object>(cluster: Cluster, place: number, sql: string): Promise<R[]> =>
   query<R>({ url: appUrl(cluster, place) }, sql);
+
+/** Makes a statement that needs the permit fail with PQ064 and its reason, because this level cannot ask for it. */
+export const withoutAsking = (sql: string): string =>
+  `set transaction isolation level repeatable read; ${sql}`;
+
+/** How often statements on this node have asked for the role or the permit. */
+export const asksOn = async (cluster: Cluster, place: number): Promise<number> =>
+  (
+    await cluster.query<{ n: number }>(
+      place,
+      `select coalesce(pg_sequence_last_value('pgquorum_ddl.asked'), 0)::int as n`,
+    )
+  )[0]!.n;
+
+/** Returns `done`, or the SQLSTATE and the message of the error. */
+export const outcome = (running: Promise<unknown>): Promise<string> =>
+  running.then(
+    () => 'done',
+    ({ code, message }: pg.DatabaseError) => `${code} ${message}`,
+  );
 
 /** Runs one statement on each node, and commits when all have run. So no statement sees the writes of another. */
 export async function atOnce(cluster: Cluster, ...statements: string[]): Promise<void> {
@@ -90,7 +112,7 @@ export async function quietly(
 ): Promise<void> {
   const { stillClosed } = await whileQuiesced(
     cluster.addresses(),
-    { without: [], waitMs: 120_000, ...options },
+    { node: cluster.nodes[cluster.places[0]!]!.name, without: [], waitMs: 120_000, ...options },
     work,
   );
   expect(stillClosed).toEqual([]);

@@ -17,6 +17,7 @@ import {
   quietly,
   schemasConverged,
   startApplication,
+  withoutAsking,
 } from './application.ts';
 import { checksOf } from './table-checks.ts';
 
@@ -223,7 +224,9 @@ test('a sequence may be restarted or get another increment, and no number is dra
   );
   await schemasConverged(cluster);
   await asApp(cluster, 1, `select nextval('tag_seq') from generate_series(1, 5000)`);
-  await expect(run('alter sequence tag_seq increment by 50')).rejects.toMatchObject({ code: 'PQ064' });
+  await expect(run(withoutAsking('alter sequence tag_seq increment by 50'))).rejects.toMatchObject({
+    code: 'PQ064',
+  });
   const increments = `select increment_by::int as step from pg_sequences where sequencename = 'tag_seq'`;
   let highest = await draw(1, 'tag_seq');
   for (const [options, step, least] of [
@@ -251,7 +254,9 @@ test('a sequence may be restarted or get another increment, and no number is dra
 test('a restart never returns to numbers that any node has drawn, also during the migration', async () => {
   await run(`create table "Überweisung" (id bigserial primary key); create sequence reserved;
     create sequence small as int increment 50 start 110000000`);
-  await expect(run('alter sequence "Überweisung_id_seq" restart with 7')).rejects.toMatchObject({
+  await expect(
+    run(withoutAsking('alter sequence "Überweisung_id_seq" restart with 7')),
+  ).rejects.toMatchObject({
     code: 'PQ064',
   });
   await quietly(cluster, async () => {

@@ -117,7 +117,7 @@ class Round {
       else if (await this.#statement(choice, adding)) this.counts.added += 1;
   }
 
-  async #statement(choice: Choice, kinds: typeof adding, ...also: string[]): Promise<boolean> {
+  async #statement(choice: Choice, kinds: typeof adding): Promise<boolean> {
     await sleep(choice.below(400));
     const tables = await eventually('the schema node answers', () => this.#try<FuzzTable>(0, tablesSql));
     const at = (this.#at += 1);
@@ -126,12 +126,12 @@ class Round {
         ? createTable({ choice, at })
         : choice.of(kinds)({ choice, at, table: choice.of(tables) });
     if (sql.startsWith('drop table')) this.#maybeDropped.add(stemOf(sql.split(' ')[2]!));
-    return (await this.#try(0, sql, ...also)) !== null;
+    return (await this.#try(0, sql, '55P03')) !== null;
   }
 
   /**
    * Runs schema changes under `pgquorum migrate`. The command refuses to start while a node is down. If the command has
-   * lost its permit (see quiesce.pg.ts), a statement is refused with PQ064.
+   * lost its permit (see quiesce.pg.ts), a statement asks for its own.
    */
   async #migrate(choice: Choice): Promise<void> {
     const done = join(this.#cluster.folder, 'done');
@@ -147,7 +147,7 @@ class Round {
     for (let left = choice.between(2, 6); left > 0 && child.exitCode === null; left -= 1) {
       const isLast = choice.chance(10);
       if (isLast) setTimeout(() => child.kill('SIGKILL'), choice.below(400));
-      if (await this.#statement(choice, takingAway, 'PQ064')) this.counts.migrated += 1;
+      if (await this.#statement(choice, takingAway)) this.counts.migrated += 1;
       if (isLast) break;
     }
     writeFileSync(done, '');

@@ -1,4 +1,4 @@
-/** Columns are renamed and converted while two regions write: under `pgquorum migrate`, and by hand. */
+/** Columns are renamed and converted while two regions write: by a replicated schema change, and by hand. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -69,13 +69,13 @@ async function expectNoLossDuring(cluster: Cluster, runMigration: () => Promise<
   await cluster.healthy();
 }
 
-test('under pgquorum migrate, a rename and a conversion lose no merged column, deposit or insert', async () => {
+test('a replicated rename and a conversion lose no merged column, deposit or insert', async () => {
   await using cluster = await startApplication(options);
   await cluster.ready();
   const migrate = (sql: string) => quietly(cluster, () => asApp(cluster, 0, sql));
   await migrate(`create table papers (${columns}); insert into papers ${rows};
     select pgquorum.set_merge('papers', counters => '{balance}', merge => 'columns')`);
-  await expectNoLossDuring(cluster, () => migrate(migration));
+  await expectNoLossDuring(cluster, async () => void (await asApp(cluster, 1, migration)));
 });
 
 test('the procedure by hand in the manual loses none either', async () => {

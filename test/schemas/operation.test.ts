@@ -7,7 +7,7 @@ import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
-import { appUrl, asApp, healthSays, quietly, schemasConverged, startApplication } from './application.ts';
+import { appUrl, asApp, asksOn, healthSays, schemasConverged, startApplication } from './application.ts';
 
 let cluster: Cluster;
 beforeAll(async () => {
@@ -47,13 +47,17 @@ test('statements that change nothing run on any node, and are not recorded', asy
     ])
       await asApp(cluster, at, sql).catch(({ message }: Error) => expect({ at, sql, message }).toBeNull());
   expect(await history()).toEqual(before);
-  for (const sql of [
+  expect(await asksOn(cluster, 1)).toBe(0);
+  const changes = [
+    `create or replace function cents(int) returns int language sql as 'select $1 * 10'`,
     'alter table item add column if not exists note text, add column if not exists more text',
     'create index concurrently if not exists item_more on item (note)',
-    `create or replace function cents(int) returns int language sql as 'select $1 * 10'`,
-    'alter table item alter price type int using price * 100',
-  ])
-    await expect(asApp(cluster, 1, sql)).rejects.toMatchObject({ code: 'PQ063' });
+    'alter table item alter price type int using price * 1',
+  ];
+  for (const sql of changes) await asApp(cluster, 1, sql);
+  expect(await cluster.query(1, `select from pgquorum.schema_change where node = 'n2'`)).toHaveLength(
+    changes.length,
+  );
   await asApp(
     cluster,
     0,
@@ -149,8 +153,7 @@ test('the schema node is lost with a change that only one other node has', async
       state: 'done',
     });
     cluster.places = [1, 2];
-    expect(await move()).toMatchObject({ body: { node: node(2).name } });
-    await quietly(cluster, () => asApp(cluster, 2, 'alter table item drop late'));
+    await asApp(cluster, 2, 'alter table item drop late');
     await schemasConverged(cluster);
     expect(await asApp(cluster, 2, 'select sum(last)::int from item')).toEqual([{ sum: 1001 }]);
     await cluster.healthy();

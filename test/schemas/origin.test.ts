@@ -1,17 +1,26 @@
 /** Schema changes on the node where they are made. The tests share a cluster, and run in order. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import type pg from 'pg';
 import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
 import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
-import { SchemaCluster } from '#core/schema/changes/switch.pg.ts';
+import { SchemaCluster } from '#core/schema/changes/cluster.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { stepsFor } from '#core/schema/tables/sequence-steps.ts';
 import { eventually } from '#testing/wait.ts';
 import { runCli, startCli } from '../cli/run.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { followAdvice, untilProblem } from '../health/health-fixture.ts';
-import { appUrl, asApp, quietly, rowsConverged, schemasConverged, startApplication } from './application.ts';
+import {
+  appUrl,
+  asApp,
+  asksOn,
+  outcome,
+  quietly,
+  rowsConverged,
+  schemasConverged,
+  startApplication,
+  withoutAsking,
+} from './application.ts';
 
 let cluster: Cluster;
 beforeAll(async () => {
@@ -24,12 +33,6 @@ const asSuper = <R extends object>(sql: string): Promise<R[]> => query<R>({ url:
 const collections = async (at: number): Promise<string[]> =>
   (await cluster.query<{ name: string }>(at, 'select name from pgquorum.collection order by 1')).map(
     ({ name }) => name,
-  );
-/** Returns `done`, or the SQLSTATE and the message of the error. */
-const outcome = (running: Promise<unknown>): Promise<string> =>
-  running.then(
-    () => 'done',
-    ({ code, message }: pg.DatabaseError) => `${code} ${message}`,
   );
 const isWaiting = async (at: number): Promise<boolean> =>
   (
@@ -115,18 +118,11 @@ test('two sessions may place the triggers for waiting at once', async () => {
   });
   await first.query(`${place}; commit`);
   expect(await placed).toBe('done');
-  await quietly(cluster, () => asApp(cluster, 0, 'drop table twice'));
+  await asApp(cluster, 0, 'drop table twice');
 });
 
-test('other nodes and other roles are refused, and other schemas are left alone', async () => {
-  const elsewhere = `PQ063 schema changes are replicated: run them on the schema node, ${node(0).name}`;
-  for (const sql of [
-    'create table more (id int primary key)',
-    'drop table late',
-    'grant select on item to public',
-    'create index concurrently half on item (name)',
-  ])
-    expect(await outcome(asApp(cluster, 1, sql))).toBe(elsewhere);
+test('other roles are refused, and other schemas are left alone', async () => {
+  expect(await outcome(cluster.query(1, 'create index concurrently half on item (name)'))).toMatch(/^42501/);
   expect(await asApp(cluster, 1, `select where to_regclass('half') is not null`)).toEqual([]);
   const replica = 'begin; set local session_replication_role = replica; alter table item add x int; commit';
   await using administrator = await cluster.session(node(0).superUrl, { application_name: 'pgquorum' });
@@ -151,11 +147,15 @@ test.each([
   'create table draft (id int primary key, a int); alter table draft drop a; drop table draft',
 ])('what only adds is free: %s', async (sql) => {
   expect(await outcome(asApp(cluster, 0, sql))).toBe('done');
+  expect(await asksOn(cluster, 0)).toBe(0);
 });
 
 test.each([
   ['alter table item drop price', 'drops column price'],
-  ['drop table "Day Book"', 'drops public."Day Book"'],
+  [
+    'insert into late select gen_random_uuid() from "Day Book"; drop table "Day Book"',
+    'drops public."Day Book"',
+  ],
   ['alter table item drop constraint item_pkey cascade', 'changes the primary key'],
   ['alter table item rename to thing', 'renames table'],
   ['alter index item rename to thing', 'renames table'],
@@ -165,13 +165,12 @@ test.each([
   ['alter table item alter name set not null', 'constrains column name'],
   ['alter table item add check (price > 0) not valid', 'adds the constraint'],
   ['create unique index on item (name)', 'adds the constraint'],
-  ['create unique index concurrently on item (name)', 'creates a unique index'],
   ['alter table item add at timestamptz default now()', 'computes a value'],
   [`alter type mood rename value 'a' to 'c'`, 'changes a type'],
   [`do $$ begin execute 'alter table it' || 'em drop price'; end $$`, 'drops column price'],
-])('what takes away needs pgquorum migrate: %s', async (sql, reason) => {
-  expect(await outcome(asApp(cluster, 0, sql))).toContain(
-    `PQ064 this schema change needs "pgquorum migrate", because it ${reason}`,
+])('what takes away needs the permit: %s', async (sql, reason) => {
+  expect(await outcome(asApp(cluster, 0, withoutAsking(sql)))).toContain(
+    `PQ064 this schema change needs the isolation level read committed, because it ${reason}`,
   );
 });
 
@@ -245,12 +244,15 @@ test('the command runs another one, admits no second, and leaves nothing closed 
   using running = startCli(['migrate', '--', 'sh', '-c', 'echo begun; sleep 600'], { env: cluster.env() });
   await eventually('it runs', () => running.printed.stdout.includes('begun'));
   const closed = { code: 'node_closed', node: node(1).name } as const;
-  await untilProblem(cluster.gateway, { ...closed, next: 'wait until the command has ended, or end it' });
+  await untilProblem(cluster.gateway, { ...closed, next: 'wait until it has ended, or end it' });
   expect((await runCli(['migrate', '--', 'true'], { env: cluster.env() })).stderr).toContain(
     'another pgquorum migrate',
   );
   const move = await cluster.gateway.send('POST', '/v1/schema-changes', { body: { node: node(1).name } });
   expect(move).toMatchObject({ status: 409, body: { code: 'schema_change_refused' } });
+  expect(await outcome(asApp(cluster, 1, 'create view early as select'))).toMatch(
+    /^55P03 .* node n1: .*--node/,
+  );
   await using tool = await cluster.session(appUrl(cluster, 0));
   await tool.query('begin; alter table thing drop name');
   running.child.kill('SIGKILL');
@@ -260,7 +262,7 @@ test('the command runs another one, admits no second, and leaves nothing closed 
   await followAdvice(cluster.gateway, { code: 'node_closed', node: closed.node }, () => tool.query('commit'));
   expect(await writing).toBe('done');
   expect(await outcome(asApp(cluster, 1, 'select name from thing'))).toMatch(/^42703/);
-  expect(await outcome(asApp(cluster, 0, 'alter table thing drop price'))).toMatch(/^PQ064/);
+  expect(await outcome(asApp(cluster, 0, withoutAsking('alter table thing drop price')))).toMatch(/^PQ064/);
 });
 
 test('the command names the new tables without a key, and its statement replicates them', async () => {
@@ -390,12 +392,15 @@ test('no other role reaches the machinery, whatever it sets', async () => {
   const own = new URL(node(0).url).username;
   await session.query(`set session authorization shop; set pgquorum_ddl.following = true;
     set pgquorum_ddl.caller = '{"role": "${own}"}'; set search_path = guest, public, pg_catalog`);
-  expect(await outcome(session.query('alter table thing drop price'))).toMatch(/^PQ064/);
+  expect(await outcome(session.query(withoutAsking('alter table thing drop price')))).toMatch(/^PQ064/);
   for (const sql of [
     `insert into pgquorum_ddl.pending values ('as_pgquorum', '{}', 'select')`,
     `select pgquorum_ddl.call_pgquorum('select')`,
     `select pgquorum.run_schema_change('{}', 'select')`,
     'delete from pgquorum_ddl.replicated_schema',
+    'lock pgquorum_ddl.wants_permit in share mode; select',
+    `select nextval('pgquorum_ddl.asked')`,
+    'update pgquorum_ddl.answer set incarnation = null',
     'delete from pgquorum.schema_change',
     'select from pgquorum.signing_key',
     'refresh materialized view pgquorum_ddl.as_pgquorum',
@@ -436,10 +441,11 @@ test('who may only connect stops no writer, and who may write does not pass a cl
   expect(await writing).toBe('done');
 });
 
-test('health says that there is no schema node after an interrupted move', async () => {
+test('the next statement completes a move that was interrupted', async () => {
   await using opened = await SchemaCluster.open(cluster.addresses());
-  await opened.decide({ schemas: ['public'], node: null, from: node(0).name }, undefined);
-  await followAdvice(cluster.gateway, { code: 'no_schema_node' }, ({ call }) => call());
+  await opened.propose({ schemas: ['public'], node: null, from: node(0).name });
+  await asApp(cluster, 1, 'create view moved as select');
+  expect(await cluster.call('GET', '/v1/schema-changes')).toMatchObject({ node: node(1).name });
 });
 
 test('the role moves with all changes, and switching off leaves the collections', async () => {
@@ -448,9 +454,6 @@ test('the role moves with all changes, and switching off leaves the collections'
     schemas: ['public'],
     node: node(2).name,
   });
-  expect(await outcome(asApp(cluster, 0, 'alter table first add a int'))).toContain(
-    `schema node, ${node(2).name}`,
-  );
   await asApp(cluster, 2, 'alter table first add a int; insert into first values (1, 2)');
   await schemasConverged(cluster);
   await cluster.healthy();

@@ -5,7 +5,14 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { asApp, healthSays, quietly, schemasConverged, startApplication } from './application.ts';
+import {
+  asApp,
+  healthSays,
+  quietly,
+  schemasConverged,
+  startApplication,
+  withoutAsking,
+} from './application.ts';
 import { checksOf } from './table-checks.ts';
 
 let cluster: Cluster;
@@ -118,7 +125,7 @@ test.each([
   ['alter table pay_1 disable trigger pgquorum_insert', 'PQ065'],
   ['alter table pay_1 replica identity nothing', 'PQ065'],
 ])('"%s" is refused with %s', async (statement, code) => {
-  await expect(asApp(cluster, 0, statement)).rejects.toMatchObject({ code });
+  await expect(asApp(cluster, 0, withoutAsking(statement))).rejects.toMatchObject({ code });
 });
 
 test('partitions come and go with their rows, by statements on the schema node', async () => {

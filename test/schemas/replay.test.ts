@@ -1,6 +1,5 @@
 /** The common case of replicated schema changes. The other files in this folder cover the other cases. */
 import { expect, test } from '@jest/globals';
-import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { asApp, startApplication } from './application.ts';
 
@@ -23,7 +22,8 @@ test('another node repeats statements and rows in their order', async () => {
     { id: 2, price: 7, stock: 2 },
   ]);
 
-  await expect(run(1, 'alter table item add note text')).rejects.toMatchObject({ code: 'PQ063' });
+  await run(1, 'alter table item add note text');
+  expect(await cluster.call('GET', '/v1/schema-changes')).toMatchObject({ node: 'n2' });
   await run(1, 'insert into item values (3, 9)');
   await eventually(
     'n1 has the row that n2 wrote into the new table',
@@ -31,10 +31,8 @@ test('another node repeats statements and rows in their order', async () => {
   );
 
   // The constraint holds only after the update.
-  await whileQuiesced(cluster.addresses(), { without: [], waitMs: 120_000 }, async () => {
-    await run(0, 'update item set price = 10; alter table item add constraint dear check (price >= 10)');
-    const constraints = `select from pg_constraint where conname = 'dear'`;
-    await eventually('n2 has the constraint', async () => (await run(1, constraints)).length === 1);
-  });
+  await run(0, 'update item set price = 10; alter table item add constraint dear check (price >= 10)');
+  const constraints = `select from pg_constraint where conname = 'dear'`;
+  await eventually('n2 has the constraint', async () => (await run(1, constraints)).length === 1);
   expect(await items(1)).toMatchObject([{ price: 10 }, { price: 10 }, { price: 10 }]);
 });

@@ -145,11 +145,11 @@ const banned: readonly Banned[] = [
     pattern: /\bpg_attribute\b/,
     instead: 'describeTable, describeTableSql or columnsFrom of postgres/columns.pg.ts',
     where: product,
-    // changes/script: the script of the event triggers runs as a superuser, who must be able to review it in one place.
+    // script and asking: the event triggers run as a superuser, who must be able to review their script in one place.
     // snapshot and shape: a backup watches the catalog rows themselves for changes, also those of dropped columns.
     // quantized: it reads the column of an index, in a statement that is sent with each search and must stay short.
     except:
-      /\/(postgres\/columns\.pg|changes\/script|take\/snapshot\.pg|archive\/shape\.pg|search\/quantized)\.ts$/,
+      /\/(postgres\/columns\.pg|changes\/(script|asking)|take\/snapshot\.pg|archive\/shape\.pg|search\/quantized)\.ts$/,
     broken: inProduct('select a.attname from pg_attribute a'),
   },
   {
