@@ -18,6 +18,7 @@ create table pgquorum.schema_change (
   sequences jsonb,
   schemas jsonb,
   copies jsonb,
+  index jsonb,
   signature text collate "C" not null,
   constraint schema_change_pkey primary key (number)
 );
@@ -34,6 +35,7 @@ comment on column pgquorum.schema_change.schemas is 'The schemas that it has cre
 comment on column pgquorum.schema_change.copies is
   'Tables whose rows on the other nodes are only old copies. True: they are deleted, and the new rows follow. False:'
   ' they are deleted if the statement fails because of them.';
+comment on column pgquorum.schema_change.index is 'With the tag CREATE INDEX, the result of pgquorum.describe_index.';
 comment on column pgquorum.schema_change.fingerprint is 'For each table that it has changed, the state afterwards.';
 
 create table pgquorum.signing_key (
@@ -71,6 +73,63 @@ create unlogged table pgquorum.just_made (
 );
 comment on table pgquorum.just_made is
   'The tables (attnum 0) and columns that a transaction has made. No other node can have written to them yet.';
+
+-- Concurrent indexes: the other nodes first get an invalid index, and build it while replication goes on
+-- ---------------------------------------------------------------------------------------------------------------------
+
+create table pgquorum.index_build (
+  index oid not null,
+  relation oid not null,
+  search_path text collate "C" not null,
+  is_awaited boolean not null default false,
+  problem text collate "C",
+  constraint index_build_pkey primary key (index)
+);
+comment on table pgquorum.index_build is
+  'The work of libs/core/src/schema/indexes/builds.pg.ts. A row stays until its build has left nothing behind.';
+comment on column pgquorum.index_build.is_awaited is 'Whether the next schema change cannot run before this build.';
+
+create view pgquorum.leftover_index as
+  select distinct i.indexrelid as index, b.relation, r.relname::text collate "C" as name
+  from pgquorum.index_build b join pg_index i on i.indrelid = b.relation join pg_class r on r.oid = i.indexrelid
+  where r.relname ~ '_cc(new|old)[0-9]*$' and (not i.indisvalid or i.indexrelid > b.index);
+comment on view pgquorum.leftover_index is
+  'The second indexes that REINDEX CONCURRENTLY uses, and leaves if it fails. Rewriting the table makes them valid.';
+
+create view pgquorum.unbuilt_index as
+  select b.index, b.relation, r.relname::text collate "C" as name, b.problem
+  from pgquorum.index_build b join pg_index i on i.indexrelid = b.index and i.indrelid = b.relation
+  join pg_class r on r.oid = b.index
+  where not i.indisvalid and b.index not in (select l.index from pgquorum.leftover_index l);
+comment on view pgquorum.unbuilt_index is
+  'The indexes that another node has created concurrently, until they are valid.';
+
+create function pgquorum.drop_leftover_indexes() returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  leftover regclass;
+begin
+  for leftover in select i.index from pgquorum.leftover_index i where exists (select from pg_locks l
+    where l.pid = pg_backend_pid() and l.relation = i.relation and l.mode = 'AccessExclusiveLock')
+  loop
+    execute format('drop index %s', leftover);
+  end loop;
+end
+$$;
+comment on function pgquorum.drop_leftover_indexes() is
+  'Cleans up after the builds that this transaction has interrupted, if that needs no further lock.';
+
+create function pgquorum.needed_builds(statement text) returns setof pgquorum.index_build
+  language sql stable set search_path = pg_catalog, pg_temp as $$
+  select b.* from pgquorum.index_build b where exists (
+    select from pg_class r where strpos(lower(statement), lower(r.relname::text collate "default")) > 0 and case
+      when r.oid = b.index then statement ~* 'using[[:space:]]+index|attach[[:space:]]+partition'
+      when r.oid = b.relation then statement ~* 'including[[:space:]]+(all|indexes)|attach[[:space:]]+partition'
+      else statement ~* '[[:<:]](index|unique|primary)[[:>:]]' and statement !~* 'concurrently|on[[:space:]]+only'
+    end and r.oid = any (array[b.index, b.relation] || array(select pg_partition_ancestors(b.relation)::oid)))
+$$;
+comment on function pgquorum.needed_builds(text) is
+  'The builds before whose end a statement may succeed with another result: it copies, attaches or uses their indexes.';
 
 -- Quiesced: the other nodes are closed to writes, and all their writes have arrived
 -- ---------------------------------------------------------------------------------------------------------------------
@@ -141,7 +200,10 @@ begin
   while pg_sequence_last_value('pgquorum.closed') > 0 loop
     perform pg_stat_clear_snapshot();
     exit when exists (select from pg_stat_activity a where a.usename = current_user and a.wait_event_type = 'Lock'
-      and a.application_name ~ '^pgquorum(?! index build)' and pg_backend_pid() = any (pg_blocking_pids(a.pid)));
+      and a.application_name ~ '^pgquorum' and pg_backend_pid() = any (pg_blocking_pids(a.pid))
+      -- An index build can wait, unless a schema change waits for it. An old snapshot would not show that.
+      and (a.application_name !~ '^pgquorum index build' or current_setting('transaction_isolation') <> 'read committed'
+        or exists (select from pgquorum.index_build b where b.is_awaited)));
     perform pg_sleep(0.05);
   end loop;
   if coalesce(pg_sequence_last_value('pgquorum.closed'), 0) = 0 then
@@ -236,6 +298,28 @@ create function pgquorum.comparable(definition text) returns text
 comment on function pgquorum.comparable(text) is
   'A pretty definition without what pg_dump changes (libs/core/src/postgres/expressions.ts).';
 
+create function pgquorum.index_fingerprint(of_index regclass) returns text
+  language sql stable set search_path = pg_catalog, pg_temp set timezone = 'UTC' set datestyle = 'ISO, YMD'
+  set intervalstyle = postgres set extra_float_digits = 1 set bytea_output = hex set quote_all_identifiers = off
+  set standard_conforming_strings = on as $$
+  select md5(i.indisunique || pgquorum.comparable(substring(pg_get_indexdef(i.indexrelid, 0, true) from ' ON .*')))
+  from pg_index i where i.indexrelid = of_index
+$$;
+comment on function pgquorum.index_fingerprint(regclass) is 'A hash of the definition of an index, without its name.';
+
+create function pgquorum.describe_index(of_index oid) returns jsonb
+  language sql stable set search_path = pg_catalog, pg_temp as $$
+  select jsonb_build_object('schema', n.nspname, 'name', r.relname, 'table', t.relname,
+    'fingerprint', pgquorum.index_fingerprint(r.oid), 'parsingRunsCode', exists (
+      select from regexp_matches(concat(i.indexprs, i.indpred), ':consttype ([0-9]+)', 'g') m (id)
+      join pg_type c on c.oid = m.id[1]::oid join pg_type e on e.oid in (c.oid, c.typelem)
+      where e.typtype not in ('b', 'e') and e.typnamespace <> 'pg_catalog'::regnamespace))
+  from pg_index i join pg_class r on r.oid = i.indexrelid join pg_class t on t.oid = i.indrelid
+  join pg_namespace n on n.oid = r.relnamespace where i.indexrelid = of_index
+$$;
+comment on function pgquorum.describe_index(oid) is
+  'See NewIndex in libs/core/src/replication/apply/schema/indexes.pg.ts.';
+
 create function pgquorum.table_fingerprint(of_table regclass) returns text
   language sql stable set search_path = pg_catalog, pg_temp set timezone = 'UTC' set datestyle = 'ISO, YMD'
   set intervalstyle = postgres set extra_float_digits = 1 set bytea_output = hex set quote_all_identifiers = off
@@ -247,8 +331,10 @@ create function pgquorum.table_fingerprint(of_table regclass) returns text
     where a.attrelid = of_table and a.attnum > 0 and not a.attisdropped
     union all select k.conname || ' ' || pg_get_constraintdef(k.oid, true) from pg_constraint k
     where k.conrelid = of_table and k.contype in ('p', 'u', 'x', 'c', 'f')
-    union all select pg_get_indexdef(i.indexrelid, 0, true) from pg_index i
-    where i.indrelid = of_table and i.indisunique and i.indisvalid
+    union all select r.relname || ' ' || pgquorum.index_fingerprint(r.oid)
+    from pg_index i join pg_class r on r.oid = i.indexrelid
+    where i.indrelid = of_table and i.indisunique and r.oid not in (select l.index from pgquorum.leftover_index l)
+      and (i.indisvalid or r.oid in (select b.index from pgquorum.index_build b))
     union all select pg_get_partkeydef(of_table)
     union all select pg_get_expr(r.relpartbound, r.oid) from pg_class r where r.oid = of_table
   ) p (part), pgquorum.comparable(p.part) c (part)
@@ -567,6 +653,7 @@ declare
   entry jsonb;
 begin
   if change.schemas is not null then perform pgquorum.follow_schemas(change.schemas); end if;
+  perform pgquorum.drop_leftover_indexes();
   if pgquorum.place_moved_triggers() or change.collections <> '[]' then perform pgquorum.place_wait_triggers(); end if;
   if change.tag = 'SETVAL' then
     perform pgquorum.skip_numbers(s, u.value::numeric)
@@ -655,6 +742,30 @@ begin
 end
 $$;
 comment on function pgquorum.check_statement(jsonb, jsonb) is 'The refusals that do not depend on a table.';
+
+create function pgquorum.check_indexes(event jsonb, statement text) returns jsonb
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  named oid := (select min((o ->> 'id')::oid) from jsonb_array_elements(event -> 'objects') o
+    where o ->> 'type' = 'index');
+  busy regclass := (select min(b.relation) from pgquorum.needed_builds(statement) b
+    where b.index in (select u.index from pgquorum.unbuilt_index u)
+      or b.relation in (select l.relation from pgquorum.leftover_index l));
+begin
+  -- The statement cannot wait, because the build waits for every older snapshot.
+  if busy is not null then
+    raise exception 'this node is still building an index of table %', busy using errcode = '55P03',
+      hint = 'Try again later, or run the statement on the node where the index was created.';
+  end if;
+  perform pgquorum.refuse_schema_change(format('only this node has the invalid index %s', named::regclass),
+    'Drop the index, and create it again.') from pg_index i join pg_class r on r.oid = i.indexrelid
+    where r.oid = named and r.relkind = 'i' and not i.indisvalid
+      and r.oid not in (select u.index from pgquorum.unbuilt_index u);
+  return case event ->> 'tag' when 'CREATE INDEX' then pgquorum.describe_index(named) end;
+end
+$$;
+comment on function pgquorum.check_indexes(jsonb, text) is
+  'Refuses a statement that depends on an invalid index. Returns the value of pgquorum.schema_change.index.';
 
 create function pgquorum.open_range(of_sequence regclass) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -1286,6 +1397,7 @@ begin
   select coalesce(nullif(substr(event ->> 'context', length('SQL statement "') + 1), ''), event ->> 'query'),
     event ->> 'context' <> '', event ->> 'ordinal', event -> 'settings', pgquorum.new_sequences(event), made
     into change.query, change.nested, change.ordinal, change.settings, change.sequences, change.schemas;
+  change.index := pgquorum.check_indexes(event, change.query);
   foreach here in array moved loop
     change.collections := change.collections || pgquorum.repartition(here);
   end loop;
@@ -1470,6 +1582,31 @@ end
 $$;
 comment on function pgquorum.delete_copies(pgquorum.schema_change, boolean) is 'See pgquorum.schema_change.copies.';
 
+create function pgquorum.queue_index_build(change pgquorum.schema_change) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  made pg_index;
+begin
+  select i.* into made from pg_index i join pg_class r on r.oid = i.indexrelid and r.relkind = 'i'
+    where r.oid = to_regclass(format('%I.%I', change.index ->> 'schema', change.index ->> 'name')) and not i.indisvalid;
+  if not found then return; end if;
+  -- Libraries create a table and its indexes, and use them at once. If nobody has to wait, the index is valid then.
+  if pg_relation_size(made.indrelid) = 0 then
+    begin
+      execute format('lock table %s nowait', made.indrelid::regclass);
+      perform pgquorum.run_as_migration_role(change, format('reindex index %s', made.indexrelid::regclass));
+      return;
+    exception when lock_not_available or wrong_object_type then
+      null; -- it is in use, or is a materialized view
+    end;
+  end if;
+  insert into pgquorum.index_build values (made.indexrelid, made.indrelid, change.settings ->> 'search_path')
+    on conflict do nothing;
+end
+$$;
+comment on function pgquorum.queue_index_build(pgquorum.schema_change) is
+  'If the index of a schema change is invalid here, leaves it to the replicator to build it.';
+
 create function pgquorum.run_schema_change(given jsonb, statement text) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
@@ -1502,6 +1639,7 @@ begin
     end;
   end if;
   if statement is not null then perform pgquorum.run_as_migration_role(change, statement); end if;
+  if change.index is not null then perform pgquorum.queue_index_build(change); end if;
   perform pgquorum.restore_triggers(change, to_regclass(f)) from jsonb_object_keys(change.fingerprint) f;
   select string_agg(f.key, ', ') into differing from jsonb_each_text(change.fingerprint) f
     where f.value is distinct from pgquorum.table_fingerprint(to_regclass(f.key));
@@ -1523,7 +1661,7 @@ comment on function pgquorum.run_schema_change(jsonb, text) is
 
 revoke execute on function pgquorum.place_wait_triggers, pgquorum.require_quiesced, pgquorum.has_rows,
   pgquorum.await_permit, pgquorum.require_keys,
-  pgquorum.open_range, pgquorum.renew_sequence,
+  pgquorum.open_range, pgquorum.renew_sequence, pgquorum.drop_leftover_indexes, pgquorum.queue_index_build,
   pgquorum.step_sequences, pgquorum.new_sequences, pgquorum.place_moved_triggers, pgquorum.repartition,
   pgquorum.follow_rename, pgquorum.follow_collection, pgquorum.finish_schema_change, pgquorum.follow_table,
   pgquorum.send_made_values, pgquorum.record_schema_change, pgquorum.run_schema_change, pgquorum.restore_triggers,

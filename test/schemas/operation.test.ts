@@ -66,14 +66,6 @@ test('statements that change nothing run on any node, and are not recorded', asy
   await schemasConverged(cluster);
 });
 
-test('an index whose concurrent build has failed can be dropped, although no other node has it', async () => {
-  await expect(
-    asApp(cluster, 0, 'create index concurrently item_half on item ((1 / (price - 5)))'),
-  ).rejects.toThrow('division by zero');
-  await asApp(cluster, 0, 'drop index item_half');
-  await schemasConverged(cluster);
-});
-
 test('one transaction makes an enum, adds a value, and uses it', async () => {
   await asApp(
     cluster,

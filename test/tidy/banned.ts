@@ -213,8 +213,8 @@ const banned: readonly Banned[] = [
     pattern: /['`](drop index|reindex|create (unique )?index concurrently) [^'`]*\$\{/,
     instead: 'reconcileIndexes of schema/indexes/reconcile.pg.ts',
     where: product,
-    // Preflight only shows the statement to the operator.
-    except: /schema\/indexes\/reconcile\.pg\.ts$|membership\/preflight\//,
+    // Preflight only shows the statement to the operator. The replay of schema changes is in a room above.
+    except: /(schema\/indexes\/reconcile|apply\/schema\/indexes)\.pg\.ts$|membership\/preflight\//,
     broken: inProduct('await client.query(`drop index concurrently ${name}`);'),
   },
   {

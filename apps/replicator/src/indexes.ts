@@ -21,7 +21,7 @@ import {
   type IndexState,
   type VectorIndex,
 } from '#core/data/index.pg.ts';
-import { PlainSearchWatch, runIndexer } from '#core/schema/index.pg.ts';
+import { PlainSearchWatch, runIndexBuilds, runIndexer } from '#core/schema/index.pg.ts';
 import type { Replication } from './replication.ts';
 
 const connection = { application: 'pgquorum indexes' };
@@ -37,6 +37,18 @@ export const maintainIndexes =
         node: address,
         logger: logger.child({ node }),
         onBuilt: (collection) => metrics.indexRebuilds.inc({ node, collection }),
+      },
+      schedule,
+    );
+
+export const buildIndexes =
+  ({ logger, metrics }: Replication) =>
+  (schedule: Schedule, { name: node, address }: ClusterNode): Promise<void> =>
+    runIndexBuilds(
+      {
+        node: address,
+        logger: logger.child({ node }),
+        onCount: (unbuilt) => metrics.unbuiltIndexes.set({ node }, unbuilt),
       },
       schedule,
     );

@@ -19,7 +19,7 @@ import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { archiveChanges } from './archive.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { runHousekeeping } from './housekeeping.ts';
-import { checkIndexes, maintainIndexes } from './indexes.ts';
+import { buildIndexes, checkIndexes, maintainIndexes } from './indexes.ts';
 import { embedRows, endGoneLeases, writeShards } from './leases.ts';
 import {
   admitNodes,
@@ -308,6 +308,13 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     everyMs: 1000,
     does: 'makes the codes of the vector indexes async, and deletes outdated ones',
     run: maintainIndexes,
+  },
+  {
+    name: 'index-builds',
+    alone: true,
+    everyMs: 1000,
+    does: 'builds the indexes that other nodes have created concurrently',
+    run: buildIndexes,
   },
   {
     name: 'indexes',

@@ -14,6 +14,7 @@ export class ReplicationMetrics {
   readonly clashesResolved: Counter<'collection'>;
   readonly resolverFailures: Counter<'node' | 'collection'>;
   readonly indexRebuilds: Counter<'node' | 'collection'>;
+  readonly unbuiltIndexes: Gauge<'node'>;
   readonly rowsChanged: Counter<'collection' | 'action'>;
   readonly resyncing: Gauge<'origin' | 'target'>;
   readonly edge: ReturnType<typeof edgeMetrics>;
@@ -74,6 +75,7 @@ export class ReplicationMetrics {
       registers,
     });
     this.indexRebuilds = indexRebuildsCounter(registry);
+    this.unbuiltIndexes = unbuiltIndexesGauge(registry);
     this.rowsChanged = rowsChangedCounter(registry);
     this.resyncing = resyncingGauge(registry);
     this.edge = edgeMetrics(registry);
@@ -102,6 +104,14 @@ const publishedCounter = (registry: Registry): Counter<'origin' | 'format'> =>
     name: 'pgquorum_changes_published_total',
     help: 'Changes of an origin that were republished in another format.',
     labelNames: ['origin', 'format'],
+    registers: [registry],
+  });
+
+const unbuiltIndexesGauge = (registry: Registry): Gauge<'node'> =>
+  new Gauge({
+    name: 'pgquorum_indexes_unbuilt',
+    help: 'Indexes that another node has created concurrently, and that are not valid here; counted between builds.',
+    labelNames: ['node'],
     registers: [registry],
   });
 

@@ -29,7 +29,7 @@ const lingerMs = 3 * clientCheckMs;
  * Makes the server notice soon that this client is gone, even while a statement waits for a lock, or after the network
  * has failed silently. On some platforms the server cannot detect this and refuses the setting, which is ignored.
  */
-export function detectLostClient(client: pg.PoolClient): void {
+export function detectLostClient(client: pg.ClientBase): void {
   for (const settings of [
     `set client_connection_check_interval = ${clientCheckMs}`,
     'set tcp_keepalives_idle = 10; set tcp_keepalives_interval = 5; set tcp_keepalives_count = 3',

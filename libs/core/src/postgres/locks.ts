@@ -44,6 +44,8 @@ export type NodeLockName =
   | 'indexes'
   /** Maintains the asynchronous vector indexes. */
   | 'indexer'
+  /** Builds the indexes that other nodes have created concurrently. */
+  | 'index builds'
   /** Keeps the queue of rows that wait for an embedding. */
   | 'embedder'
 

@@ -42,6 +42,7 @@ export { readReconciled, reconcileCollection, takesCollections } from './create/
 export { indexJob, indexWork, type IndexArguments } from './ddl/index-job.pg.ts';
 export { failedOn, waitForOthers, withCurrentNodes, withNodes, type OpenNode } from './ddl/nodes.pg.ts';
 
+export { runIndexBuilds } from './indexes/builds.pg.ts';
 export { deferredIndexes } from './indexes/deferred.pg.ts';
 export { hasNextEdition, readIndexProgress } from './indexes/editions.pg.ts';
 export { runIndexer } from './indexes/indexer.pg.ts';

@@ -23,7 +23,7 @@ import { hasCondition } from '../../postgres/sqlstate.ts';
 import { msSql } from '../../postgres/expressions.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import type { BackupNode } from '../format/manifest.ts';
-import { readToc, type Toc } from '../../postgres/dump-toc.ts';
+import { readToc, sections, type Toc, type TocEntry } from '../../postgres/dump-toc.ts';
 import { prepareReading } from './copy-table.pg.ts';
 import { findProgram, runProgram } from '../../postgres/programs.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
@@ -96,6 +96,7 @@ export async function openSnapshot(options: SnapshotOptions): Promise<NodeSnapsh
     await lockTables(node, { control, sessions }, collections);
     await closeClient(control);
     const args = await dumpArguments(sessions[0], collections);
+    const toc = readToc(await runProgram(program, { server: node.address, args, signal }));
     return {
       node: {
         name: node.name,
@@ -105,7 +106,7 @@ export async function openSnapshot(options: SnapshotOptions): Promise<NodeSnapsh
         postgres,
       },
       collections,
-      toc: readToc(await runProgram(program, { server: node.address, args, signal })),
+      toc: await withUnbuiltIndexes(sessions[0], toc),
       sessions,
       [Symbol.asyncDispose]: close,
     };
@@ -200,4 +201,42 @@ async function dumpArguments(client: pg.Client, collections: readonly Collection
     ...others.rows.map((other) => `--exclude-table=${quoteTable(other)}`),
     ...dumped.rows.map((table) => `--exclude-table-data=${quoteTable(table)}`),
   ];
+}
+
+/** `needs` has the OIDs of the objects that the index uses, and of the extensions or types to which they belong. */
+const unbuiltSql = `select u.index::text as oid, u.relation::text, u.name, pg_get_indexdef(u.index) as definition,
+    array(select unnest(array[d.refobjid, o.refobjid])::text from pg_depend d
+      left join pg_depend o on o.classid = d.refclassid and o.objid = d.refobjid and o.deptype in ('e', 'i')
+      where d.classid = 'pg_class'::regclass and d.objid = u.index) as needs
+  from pgquorum.unbuilt_index u where u.problem is null and u.relation = any ($1::oid[]) order by u.index`;
+
+/**
+ * Adds the indexes that this node has still to build, which pg_dump leaves out because they are invalid. An index whose
+ * build has failed stays out, because it might make the restore fail too.
+ */
+async function withUnbuiltIndexes(client: pg.Client, toc: Toc): Promise<Toc> {
+  const tables = new Map(
+    toc.entries.filter(({ kind }) => kind === 'TABLE').map((table) => [table.oid, table]),
+  );
+  type Unbuilt = Record<'oid' | 'relation' | 'name' | 'definition', string> & { needs: string[] };
+  const { rows } = await client.query<Unbuilt>(unbuiltSql, [[...tables.keys()]]);
+  const lastId = toc.entries.reduce((most, { id }) => Math.max(most, id), 0);
+  const earlier = toc.entries.filter(({ section }) => section === sections.beforeRows);
+  const indexes = rows.map(({ oid, relation, name, definition, needs }, at): TocEntry => {
+    const table = tables.get(relation)!;
+    return {
+      ...table,
+      id: lastId + 1 + at,
+      oid,
+      tag: name,
+      kind: 'INDEX',
+      section: sections.afterRows,
+      create: `${definition};\n`,
+      drop: `DROP INDEX ${quoteTable({ schema: table.schema!, name })};\n`,
+      accessMethod: null,
+      relationKind: 0,
+      needs: earlier.filter((entry) => needs.includes(entry.oid ?? '')).map(({ id }) => id),
+    };
+  });
+  return { ...toc, entries: [...toc.entries, ...indexes] };
 }

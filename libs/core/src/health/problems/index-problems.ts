@@ -1,4 +1,4 @@
-/** The problems of the vector index `async`, on the nodes and in this gateway. A build is no problem. Pure. */
+/** Invalid indexes, and the problems of the index `async` on the nodes and in this gateway. A build is none. Pure. */
 import { indexDimensionMax } from '../../collections/definition.ts';
 import type {
   CodesInMemory,
@@ -25,9 +25,26 @@ export const indexFindings = ({ nodes, limits, searchMemory }: Evidence): Findin
   ...nodes.flatMap((node) =>
     (node.details?.vectorIndexes ?? []).flatMap((index) => failed(node, index, limits)),
   ),
+  ...nodes.flatMap(invalid),
   ...plainSearchFindings(nodes),
   ...(searchMemory === undefined ? [] : memoryFindings(searchMemory, nodes)),
 ];
+
+const invalid = ({ name: node, details }: ExaminedNode): Finding[] =>
+  (details?.schemas?.invalidIndexes ?? []).map(({ name, problem }) => ({
+    code: 'index_invalid',
+    node,
+    what: `index ${name} is invalid on node ${node}, so queries do not use it, and it may admit duplicates`,
+    ...(problem === null
+      ? otherwise(
+          `a statement with "concurrently" has failed on node ${node}`,
+          `as the migration role, run "drop index concurrently ${name}" there, and create it again if you need it`,
+        )
+      : otherwise(
+          `node ${node} cannot build the index: ${problem}`,
+          `remove the cause on node ${node}, such as a duplicate row; its replicator tries again within ten minutes`,
+        )),
+  }));
 
 function failed(
   { name: node, facts }: ExaminedNode,

@@ -57,6 +57,7 @@ export const problemCodes = [
   'rows_unversioned',
   'index_broken',
   'index_failed',
+  'index_invalid',
   'sql_needs_index',
   'search_memory_full',
   'codes_unreadable',

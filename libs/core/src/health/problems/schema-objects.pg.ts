@@ -38,8 +38,10 @@ const objectsSql = `with replicated as (
     union all select format('constraint %I on %s', k.conname, r.name), pg_get_constraintdef(k.oid, true)
     from relation r join pg_constraint k on k.conrelid = r.oid and k.contype in ('p', 'u', 'x', 'c', 'f')
       and k.conparentid = 0
-    union all select 'index ' || i.indexrelid::regclass, pg_get_indexdef(i.indexrelid, 0, true)
-    from relation r join pg_index i on i.indrelid = r.oid and i.indisvalid
+    union all select format('index %s.%I', x.relnamespace::regnamespace, x.relname), pgquorum.index_fingerprint(x.oid)
+    from relation r join pg_index i on i.indrelid = r.oid join pg_class x on x.oid = i.indexrelid
+    where (i.indisvalid or x.oid in (select b.index from pgquorum.index_build b))
+      and x.oid not in (select l.index from pgquorum.leftover_index l)
     union all select format('trigger %I on %s', g.tgname, r.name),
       concat(pg_get_triggerdef(g.oid, true), g.tgenabled)
     from relation r join pg_trigger g on g.tgrelid = r.oid and ${isUsersTriggerSql}

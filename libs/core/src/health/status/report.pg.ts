@@ -212,7 +212,19 @@ export const lostWritesSql = `select c.name as collection,
       group by r.shard, r.loser_origin) g) l
   where c.definition #>> '{conflicts,strategy}' <> 'vector-clock' and l.counts is not null`;
 
+/** An index is also invalid while it is built or dropped concurrently, which is no problem. */
+const invalidIndexesSql = `select json_build_object('name', format('%I.%I', n.nspname, r.relname), 'problem', u.problem)
+  from pg_index i join pg_class r on r.oid = i.indexrelid join pg_namespace n on n.oid = r.relnamespace
+  left join pgquorum.index_build u on u.index = r.oid
+  where not i.indisvalid and r.relkind = 'i' and r.oid not in (select l.index from pgquorum.leftover_index l)
+    and (${settingSql(schemaChangesSetting)})::jsonb -> 'schemas' ? n.nspname::text
+    and (u.problem is not null or u.index is null and not exists (
+      select from pg_locks l join pg_stat_activity a on a.pid = l.pid and a.datname = current_database()
+      where l.relation = i.indrelid and a.usesysid is not null
+        and (l.mode = 'ShareUpdateExclusiveLock' or a.application_name like 'pgquorum schema change%')))`;
+
 const schemasSql = `json_build_object('setting', ${settingSql(schemaChangesSetting)},
+  'invalidIndexes', array(${invalidIndexesSql}),
   'number', (select coalesce(max(c.number), 0) from pgquorum.schema_change c),
   'closedSinceMs', (select ${msSql('min(q.since)')} from pgquorum.quiesce q where q.state = 'closed'),
   'hasPermit', exists (select from pgquorum.quiesce q where q.expires_at > clock_timestamp()))`;

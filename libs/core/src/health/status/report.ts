@@ -219,6 +219,8 @@ export interface NodeDetails {
   readonly embedding?: readonly (EmbeddingState & { readonly collection: string })[];
   readonly schemas?: {
     readonly setting: SchemaChanges | null;
+    /** `problem` says why the replicator cannot build the index. It is null if a client's statement has failed. */
+    readonly invalidIndexes: readonly { readonly name: string; readonly problem: string | null }[];
     /** The last schema change that has run on this node. */
     readonly number: number;
     /** Since when a migration keeps this node closed to writes. Null if the node is open. */

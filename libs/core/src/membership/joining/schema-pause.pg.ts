@@ -51,6 +51,12 @@ export async function withoutSchemaChanges<T>(
   const last = await readSchemaNumber(origin);
   for (const { name, client } of await sessions.onAll())
     await wait(`node ${name} has not run schema change ${last}`, () => hasFollowed(client, last));
+  // The copy of the schema would lack an index that is not valid yet.
+  for (const { name, client } of await sessions.onAll())
+    await wait(
+      `node ${name} is still building an index`,
+      async () => (await client.query('select from pgquorum.index_build')).rowCount === 0,
+    );
   const result = await register();
   await wait(
     `node ${schemaNode} does not know of node ${joiner}`,

@@ -257,6 +257,36 @@ begin
 end
 $$;`;
 
+/**
+ * REINDEX stays on its node. It must not make an index valid whose creation has failed, because no other node has that
+ * index. Postgres fires event triggers for REINDEX from version 17 on.
+ */
+const beforeReindex = String.raw`create or replace function pgquorum_ddl.before_reindex()
+  ${definer} as $$
+declare
+  context text;
+  invalid regclass;
+begin
+  if tg_tag <> 'REINDEX' or not pgquorum_ddl.is_watching() then return; end if;
+  get diagnostics context = pg_context;
+  select r.oid into invalid from regexp_matches(case when context like e'%\n%' then context else current_query() end,
+      'reindex\s*(?:\([^)]*\)\s*)?(\w+)\s*(concurrently\M\s*)?((?:"[^"]+"|\w+)(?:\.(?:"[^"]+"|\w+))?)?', 'gi') m (part),
+    pg_index i join pg_class r on r.oid = i.indexrelid join pg_class t on t.oid = i.indrelid
+    join pg_namespace n on n.oid = r.relnamespace join pgquorum_ddl.replicated_schema s on s.name::name = n.nspname
+    -- With CONCURRENTLY, Postgres skips the invalid indexes that the statement does not name.
+    where not i.indisvalid and r.relkind = 'i' and (m.part[2] is null or lower(m.part[1]) = 'index')
+      and case lower(m.part[1]) when 'database' then true
+        when 'schema' then parse_ident(m.part[3])::name[] = array[n.nspname]
+        when 'table' then parse_ident(m.part[3])::name[] <@ array[n.nspname, t.relname]
+        when 'index' then parse_ident(m.part[3])::name[] <@ array[n.nspname, r.relname] end;
+  if found then
+    raise exception 'pgquorum cannot replicate this schema change: it makes index % valid only on this node', invalid
+      using errcode = 'PQ065', hint = 'If its creation has failed, drop the index and create it again.'
+        ' If it was created on another node, pgquorum builds it here.';
+  end if;
+end
+$$;`;
+
 const duringCommand = `create or replace function pgquorum_ddl.call_pgquorum(statement text) returns void
   language plpgsql ${pinned} as $$
 declare
@@ -409,6 +439,7 @@ revoke create on schema pgquorum_ddl from public;`;
 const eventTriggers = [
   ['pgquorum_start_1', 'ddl_command_start', 'note_caller'],
   ['pgquorum_start_2', 'ddl_command_start', 'before_command'],
+  ['pgquorum_start_3', 'ddl_command_start', 'before_reindex'],
   ['pgquorum_drop_1', 'sql_drop', 'note_caller'],
   ['pgquorum_drop_2', 'sql_drop', 'note_dropped'],
   ['pgquorum_rewrite', 'table_rewrite', 'note_rewrite'],
@@ -438,6 +469,7 @@ set local client_min_messages = warning;`,
     askingSql,
     noteCaller,
     beforeCommand,
+    beforeReindex,
     duringCommand,
     afterCommand,
     rights(roles),

@@ -3,7 +3,7 @@
  * and runs them. It keeps no state, so it may be repeated after any failure.
  *
  * Everything that builds or drops an index of a collection comes here: creating a collection, joining, attach, the job
- * `index`, the indexer, and the repair of HNSW indexes.
+ * `index`, the indexer, the repair of HNSW indexes, and the concurrent indexes of other nodes.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -36,11 +36,13 @@ export interface ReconcileOptions {
 
 /** The lock timeout is short, because users queue behind a waiting lock request. The caller tries again. */
 const swapWithinMs = 1000;
-const monitorEveryMs = 500;
+const progressEveryMs = 500;
+/** Far below deadlock_timeout: a build waits for older snapshots, also for that of a session that waits for it. */
+const cancelEveryMs = 150;
 
 /** Before pgvector 0.8.2, a parallel build of an HNSW index can overflow a buffer. */
-const avoidParallelBuildSql = `select set_config('max_parallel_maintenance_workers', '0', $1) from pg_extension e
-  where e.extname = 'vector' and e.extversion ~ '^0[.](7[.]|8[.][01]$)'`;
+const avoidParallelBuildSql = `select pg_catalog.set_config('max_parallel_maintenance_workers', '0', $1)
+  from pg_extension e where e.extname = 'vector' and e.extversion ~ '^0[.](7[.]|8[.][01]$)'`;
 
 /** Returns true if it has built an index. */
 export async function reconcileIndexes(
@@ -77,7 +79,7 @@ export async function reconcileIndexes(
 async function readIndexes(client: pg.ClientBase, table: TableName): Promise<ExistingIndex[]> {
   const { rows } = await client.query<ExistingIndex>(
     `select c.relname as name, coalesce(pg_get_indexdef(c.oid), '') as definition,
-       i.indisvalid and i.indisready as valid, obj_description(c.oid, 'pg_class') as comment
+       i.indisvalid and i.indisready as valid, pg_catalog.obj_description(c.oid, 'pg_class') as comment
      from pg_index i join pg_class c on c.oid = i.indexrelid where i.indrelid = to_regclass($1)`,
     [quoteTable(table)],
   );
@@ -124,14 +126,16 @@ const buildSql = `select (
       when p.phase like '%validation%' then 1 end
     from pg_stat_progress_create_index p where p.pid = $1
   ) as share`;
+/** A build that still waits for its table also gives way to a concurrent build that waits for its snapshot. */
 const cancelSql = `select pg_cancel_backend($1) where $2 or exists (
-  select from pg_locks l where not l.granted and l.locktype = 'relation' and $1 = any(pg_blocking_pids(l.pid)))`;
+  select from pg_locks l where not l.granted and $1 = any(pg_blocking_pids(l.pid))
+    and (l.locktype = 'relation' or l.pid = any(pg_blocking_pids($1))))`;
 
 /**
  * Runs `build` under the monitor. `done` is the number of indexes before this one. A short build ends before the
  * monitor connects.
  */
-async function monitored(
+export async function monitored(
   client: pg.ClientBase,
   monitor: BuildMonitor | undefined,
   done: number,
@@ -140,6 +144,7 @@ async function monitored(
   if (monitor === undefined) return build();
   const { node, onProgress, cancelIfBlocking } = monitor;
   const { pid } = (await client.query<{ pid: number }>('select pg_backend_pid() as pid')).rows[0]!;
+  const monitorEveryMs = cancelIfBlocking === undefined ? progressEveryMs : cancelEveryMs;
   const over = new AbortController();
   const { signal } = over;
   const poll = async (other: pg.Client): Promise<void> => {

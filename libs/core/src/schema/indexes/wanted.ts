@@ -49,7 +49,7 @@ export type WantedIndex =
   | { readonly kind: 'absent'; readonly name: string }
   /** All indexes whose names pass the test are dropped. */
   | { readonly kind: 'obsolete'; readonly isObsolete: (name: string) => boolean }
-  /** An HNSW index is built again with the definition that it has. */
+  /** An index is built again with the definition that it has. Only the leftovers of HNSW indexes are dropped. */
   | { readonly kind: 'reindexed'; readonly name: string };
 
 export interface Defined {

@@ -90,7 +90,7 @@ export async function obtain(change: SchemaChangeRow, options: CatchUpOptions): 
   const session = await openSchemaSession({ node: target.address });
   try {
     await beginSchemaTransaction(session.client);
-    const hasRun = await runSchemaChange(session, change);
+    const hasRun = await runSchemaChange(session, target.address, change);
     await session.client.query('commit');
     if (hasRun) logger.info({ number: change.number }, 'ran a schema change that this node had missed');
   } finally {

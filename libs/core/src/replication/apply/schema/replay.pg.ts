@@ -159,7 +159,8 @@ export class SchemaReplay {
     const values = [this.#options.origin.number, tables];
     const [parked] = (await open.session.client.query<{ name: string }>(parkedSql, values)).rows;
     if (parked !== undefined) throw awaited(row, `earlier changes of ${parked.name}, which are parked`);
-    if ((await runSchemaChange(open.session, row)) && row.tag === 'ALTER TABLE') open.hasAltered = true;
+    const hasRun = await runSchemaChange(open.session, this.#options.target.address, row);
+    if (hasRun && row.tag === 'ALTER TABLE') open.hasAltered = true;
   }
 
   async #applyRows(changes: readonly DataChange[], commit: LogBatch): Promise<void> {

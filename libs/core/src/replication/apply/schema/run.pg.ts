@@ -4,20 +4,22 @@
  */
 import type pg from 'pg';
 import { lockCollections } from '../../../collections/catalog.pg.ts';
-import { isPgquorumError, PgquorumError } from '../../../platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../../platform/errors/error.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 import { isConnectionError, isLockConflict } from '../../../postgres/classify.ts';
 import { hasCondition, problemText } from '../../../postgres/sqlstate.ts';
 import { attempt, begin } from '../../../postgres/transaction.pg.ts';
 import { ApplySession, type SessionOptions } from '../target/session.pg.ts';
-import { findStatement, type StatementPlace } from './statement.ts';
+import type { Server } from '../../../postgres/connect.pg.ts';
+import { requireBuilds, runConcurrentPart, unbuiltConditions, type IndexChange } from './indexes.pg.ts';
+import { findStatement, type Statement, type StatementPlace } from './statement.ts';
 import { replaceTriggerFunctions } from '../../../collections/renew-triggers.pg.ts';
 
 /**
  * The columns of pgquorum.schema_change that this code reads. The object also carries the other columns, for
  * pgquorum.run_schema_change.
  */
-export interface SchemaChangeRow extends StatementPlace {
+export interface SchemaChangeRow extends Omit<StatementPlace, 'index'>, IndexChange {
   readonly number: number;
   /** The name of the node where a client has run the statement. */
   readonly node: string;
@@ -80,17 +82,30 @@ const plansSql = (value: 'on' | 'off'): string =>
     .join(';');
 
 /** Returns false if the node has run the change before. */
-export async function runSchemaChange(session: ApplySession, change: SchemaChangeRow): Promise<boolean> {
+export async function runSchemaChange(
+  session: ApplySession,
+  node: Server,
+  change: SchemaChangeRow,
+): Promise<boolean> {
   const { client } = session;
   if (await hasSchemaChange(client, change)) return false;
+  const refuseDuringBuild = async (statement: string | null): Promise<void> => {
+    const table = await requireBuilds({ node, client }, statement);
+    if (table !== null) throw awaited(change, `the build of an index of table ${table}`);
+  };
   try {
-    const values = [JSON.stringify(change), await statementOf(client, change)];
+    const replaced = await replacementOf(client, change);
+    const statement = replaced === undefined ? await statementOf(change) : null;
+    if (statement !== null) await refuseDuringBuild(statement.text);
+    const text = statement === null ? replaced : await runConcurrentPart({ node, client }, change, statement);
+    const values = [JSON.stringify(change), text ?? null];
     const run = () => client.query('select pgquorum.run_schema_change($1::jsonb, $2::text)', values);
     await client.query(plansSql('on'));
     // Run `... TYPE` statements without a savepoint. Otherwise the values of a new enum could not be used before the
     // commit.
     const failure = change.tag.endsWith(' TYPE') ? await run().then(() => null) : await attempt(client, run);
     if (failure !== null) {
+      if (hasCondition(failure, ...unbuiltConditions)) await refuseDuringBuild(null);
       // Rows of this transaction have deferred checks pending. Run them now, as the client on the origin did.
       if (!hasCondition(failure, 'object_in_use')) throw failure;
       await client.query('set constraints all immediate');
@@ -100,7 +115,7 @@ export async function runSchemaChange(session: ApplySession, change: SchemaChang
     if (change.tag === setMergeTag) await replaceTriggerFunctions(client, change.collections[0]!.name);
     await client.query(plansSql('off'));
   } catch (cause) {
-    if (isConnectionError(cause)) throw cause;
+    if (isConnectionError(cause) || hasCode(cause, 'not_ready')) throw cause;
     if (isLockConflict(cause)) throw awaited(change, 'a lock that another session holds');
     throw failed(change, isPgquorumError(cause) ? cause.detail : problemText(cause), cause);
   }
@@ -108,13 +123,18 @@ export async function runSchemaChange(session: ApplySession, change: SchemaChang
   return true;
 }
 
-async function statementOf(client: pg.Client, change: SchemaChangeRow): Promise<string | null> {
+async function statementOf(change: SchemaChangeRow): Promise<Statement | null> {
   if (['SETVAL', setMergeTag].includes(change.tag)) return null; // see pgquorum.send_sequences and set_merge
+  return findStatement(change);
+}
+
+/** Returns the statement that an operator wants instead. Null stands for no statement. */
+async function replacementOf(client: pg.Client, change: SchemaChangeRow): Promise<string | null | undefined> {
   const { rows } = await client.query<{ statement: string | null }>(
     'select r.statement from pgquorum.replaced_statement r where r.number = $1',
     [change.number],
   );
-  return rows[0] === undefined ? findStatement(change) : rows[0].statement;
+  return rows[0]?.statement;
 }
 
 /**

@@ -1,8 +1,8 @@
 import { describe, expect, test } from '@jest/globals';
 import { findStatement } from './statement.ts';
 
-const find = (tag: string, query: string, ordinal = 1, nested = false): Promise<string> =>
-  findStatement({ tag, query, ordinal, nested });
+const find = async (tag: string, query: string, ordinal = 1, nested = false): Promise<string> =>
+  (await findStatement({ tag, query, ordinal, nested })).text;
 
 describe('the statement of a schema change', () => {
   const script = `set search_path = shop; create table "prïce" (id int primary key, note text default 'a;b');
@@ -27,10 +27,20 @@ describe('the statement of a schema change', () => {
     expect(await find('COMMENT', context, 7, true)).toBe(statement);
   });
 
-  test('does not build or drop an index concurrently', async () => {
-    expect(await find('CREATE INDEX', '/* é */ create unique index concurrently i on t (a);')).toMatch(
-      /create unique index i on t \(a\)$/,
-    );
-    expect(await find('DROP INDEX', 'DROP INDEX CONCURRENTLY i')).toBe('DROP INDEX IF EXISTS i');
+  test.each([
+    [
+      'CREATE INDEX',
+      '/* é */ create unique index concurrently i on t (a);',
+      'create unique index',
+      'i on t (a)',
+    ],
+    ['CREATE INDEX', 'create index /* on */ concurrently ON t (a)', 'create index', '"i" ON t (a)'],
+    ['DROP INDEX', 'DROP INDEX CONCURRENTLY i', 'drop index', 'if exists i'],
+    ['DROP INDEX', 'drop index concurrently if exists s.i', 'drop index', 'if exists s.i'],
+  ])('has two forms, and names its index: %s, %s', async (tag, query, head, tail) => {
+    const place = { tag, query, ordinal: 1, nested: false, index: { name: 'i' } };
+    const text = `${head} ${tail}`;
+    expect(await findStatement(place)).toEqual({ text, concurrent: `${head} concurrently ${tail}` });
+    expect(await findStatement({ ...place, query: query.replace(/concurrently/i, '') })).toEqual({ text });
   });
 });

@@ -4,6 +4,7 @@
  */
 import type * as LibPgQuery from 'libpg-query';
 import { PgquorumError } from '../../../platform/errors/error.ts';
+import { quoteName } from '../../../postgres/identifier.ts';
 
 /** See the comments on pgquorum.schema_change. */
 export interface StatementPlace {
@@ -11,6 +12,7 @@ export interface StatementPlace {
   readonly query: string;
   readonly nested: boolean;
   readonly ordinal: number;
+  readonly index?: { readonly name: string } | null;
 }
 
 type Parser = typeof LibPgQuery;
@@ -65,12 +67,16 @@ function nestedStatements(parser: Parser, context: string): readonly string[] {
   return [];
 }
 
-/**
- * Returns the statement of a schema change, adapted for other nodes. `concurrently` is removed, because the statement
- * must run in a transaction. `drop index` gets `if exists`, because a failed concurrent build leaves an index that only
- * the schema node has.
- */
-export async function findStatement({ tag, query, nested, ordinal }: StatementPlace): Promise<string> {
+export interface Statement {
+  /** The statement for a transaction, so without `concurrently`. */
+  readonly text: string;
+  /** The statement with `concurrently`, if the client has written that. */
+  readonly concurrent?: string;
+}
+
+/** Returns the statement of a schema change, adapted for other nodes. */
+export async function findStatement(place: StatementPlace): Promise<Statement> {
+  const { tag, query, nested, ordinal } = place;
   const parser = await import('libpg-query');
   await parser.loadModule();
   const statements = nested ? nestedStatements(parser, query) : firingStatements(parser, query);
@@ -79,15 +85,24 @@ export async function findStatement({ tag, query, nested, ordinal }: StatementPl
   const words = parser.scanSync(statement ?? ';').tokens.filter(({ keywordKind }) => keywordKind > 0);
   if (statement === undefined || words[0]?.text.toUpperCase() !== tag.split(' ')[0])
     throw new PgquorumError('schema_drift', `its text has no ${tag} as statement ${ordinal}`);
-  if (tag === 'DROP INDEX') {
-    const [, , ...rest] = parser.scanSync(statement).tokens.filter(({ text }) => !/^(--|\/\*)/.test(text));
-    const name = rest.find(({ text }) => !/^(concurrently|if|exists)$/i.test(text))!;
-    return `${tag} IF EXISTS ${Buffer.from(statement).toString('utf8', name.start)}`;
-  }
-  const word = words.find(
-    ({ text }, at) => /^concurrently$/i.test(text) && /^index$/i.test(words[at - 1]?.text ?? ''),
-  );
-  if (word === undefined) return statement;
-  const bytes = Buffer.from(statement);
-  return bytes.toString('utf8', 0, word.start) + bytes.toString('utf8', word.end).trimStart();
+  return ['CREATE INDEX', 'DROP INDEX'].includes(tag)
+    ? indexStatement(parser, statement, place)
+    : { text: statement };
+}
+
+/**
+ * A failed concurrent build leaves an index on one node only. So `drop index` gets `if exists`. And `create index` gets
+ * the name that the index has at its origin, because Postgres might choose another name here.
+ */
+function indexStatement(parser: Parser, statement: string, { tag, index }: StatementPlace): Statement {
+  const tokens = parser.scanSync(statement).tokens.filter(({ text }) => !/^(--|\/\*)/.test(text));
+  const words = tokens.map(({ text }) => text.toLowerCase());
+  const afterIndex = words.indexOf('index') + 1;
+  const isConcurrent = words[afterIndex] === 'concurrently';
+  const next = afterIndex + Number(isConcurrent);
+  const head = words.slice(0, afterIndex).join(' ');
+  let tail = Buffer.from(statement).toString('utf8', tokens[next]!.start);
+  if (tag === 'DROP INDEX' && words[next + 1] !== 'exists') tail = `if exists ${tail}`;
+  if (index != null && words[next] === 'on') tail = `${quoteName(index.name)} ${tail}`;
+  return { text: `${head} ${tail}`, ...(isConcurrent && { concurrent: `${head} concurrently ${tail}` }) };
 }
