@@ -790,9 +790,16 @@ begin
   if sent !~ 'alter[[:space:]][^;]*[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]' then
     return false;
   end if;
-  if s.seqcycle or s.seqincrement < 0 or sent ~ 'alter[[:space:]][^;]*[[:<:]](min|max)value[[:space:]]*[-+0-9]' then
+  if s.seqcycle or s.seqincrement < 0 or sent ~ 'alter[[:space:]][^;]*[[:<:]](min|max)value[[:space:]]*[-+0-9]'
+    -- Tools that compare schemas try to undo this node's step and start. Renewing would bring both back.
+    or s.seqincrement = 1 and (before ->> 'seqincrement')::bigint = places
+      and pgquorum.range_of(jsonb_populate_record(s, before)) is null
+    or s.seqstart < (before ->> 'seqstart')::bigint and sent !~ '[[:<:]]restart[[:>:]]'
+  then
     perform pgquorum.refuse_schema_change(format('all nodes would draw the same numbers from %s', changed),
-      'Each node has its own numbers. Leave the limits as they are, or create another sequence.');
+      format('Each node has its own numbers, here with increment %s, start %s, minimum %s and maximum %s. Leave them as'
+        ' they are. If your tool compares schemas, declare these values, or use a serial column.',
+        before -> 'seqincrement', before -> 'seqstart', before -> 'seqmin', before -> 'seqmax'));
   elsif exists (select from pgquorum.topology_node n where n.state = 'removed' and n.role <> 'witness') then
     perform pgquorum.refuse_schema_change(
       format('a node that was removed may have drawn any numbers from %s', changed),
@@ -819,6 +826,8 @@ begin
     s.seqincrement := s.seqincrement / places;
   end if;
   execute format('alter sequence %s increment by %s start with %s restart', changed, s.seqincrement, first);
+  raise warning 'sequence % continues at % or above%, so that no two nodes draw the same number', changed, first,
+    case s.seqincrement when 1 then format(', in steps of %s', places) else '' end;
   return true;
 end
 $$;

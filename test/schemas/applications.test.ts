@@ -181,6 +181,27 @@ async function expectPrices(table: string, prices: number[]): Promise<void> {
   );
 
   test(
+    'drizzle-kit push converges for serial, and for other sequences with the values that a refusal names',
+    async () => {
+      using project = new DrizzleProject();
+      const push = (node: number, declarations: string) => project.push(appUrl(cluster, node), declarations);
+      const serial = `export const a = pushed.table('a', { id: d.serial().primaryKey() });`;
+      const all = (identity = '', sequence = '') => `${serial}
+      export const b = pushed.table('b', { id: d.integer().primaryKey().generatedAlwaysAsIdentity({ ${identity} }) });
+      export const c = pushed.sequence('c', { ${sequence} });`;
+      expect(await push(0, serial)).toContain('Changes applied');
+      await rowsConverged(cluster);
+      expect(await push(1, serial)).toContain('No changes detected');
+      expect(await push(0, all())).toContain('Changes applied');
+      const step = 'increment: 20';
+      expect(await push(0, all('', step))).toMatch(/pushed\.b_id_seq.*increment 20, start 1,/s);
+      expect(await push(0, all(step))).toMatch(/pushed\.c\b.*increment 20, start 1,/s);
+      expect(await push(0, all(step, step))).toContain('No changes detected');
+    },
+    testMs,
+  );
+
+  test(
     'the stores of LangChain and LlamaIndex make their tables while a node is down, and then start on every node',
     async () => {
       const stores = await pythonWith('stores', storePackages);

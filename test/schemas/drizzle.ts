@@ -76,6 +76,28 @@ export class DrizzleProject implements Disposable {
     await this.#generate();
   }
 
+  /** Runs `drizzle-kit push` for these declarations in the schema `pushed`, and returns what it prints. */
+  async push(url: string, declarations: string): Promise<string> {
+    const modules = join(this.folder, 'node_modules');
+    if (!existsSync(modules)) symlinkSync(await installed(), modules);
+    writeFileSync(
+      join(this.folder, 'pushed.ts'),
+      `import * as d from 'drizzle-orm/pg-core'; export const pushed = d.pgSchema('pushed'); ${declarations}`,
+    );
+    const settings = {
+      dialect: 'postgresql',
+      schema: './pushed.ts',
+      schemaFilter: ['pushed'],
+      dbCredentials: { url },
+    };
+    writeFileSync(join(this.folder, 'drizzle.config.ts'), `export default ${JSON.stringify(settings)};`);
+    const { stdout, stderr } = await run(process.execPath, [this.#kit, 'push'], {
+      cwd: this.folder,
+      timeoutMs,
+    });
+    return stdout + stderr;
+  }
+
   #generate(...words: string[]): Promise<void> {
     return succeed(process.execPath, [this.#kit, 'generate', ...words], this.folder);
   }

@@ -228,6 +228,7 @@ test('a sequence may be restarted or get another increment, and no number is dra
     code: 'PQ064',
   });
   const increments = `select increment_by::int as step from pg_sequences where sequencename = 'tag_seq'`;
+  await expect(run('alter table label alter id set increment by 1')).rejects.toMatchObject({ code: 'PQ065' });
   let highest = await draw(1, 'tag_seq');
   for (const [options, step, least] of [
     ['restart with 1', 20, 0],
@@ -248,6 +249,9 @@ test('a sequence may be restarted or get another increment, and no number is dra
   }
   await quietly(cluster, () => run('alter table label alter id restart with 500000'));
   expect(await drawAll('label_id_seq')).toEqual([500_001, 500_002]);
+  await expect(run('alter table label alter id set start with 1')).rejects.toMatchObject({
+    hint: expect.stringContaining('increment 20, start 500001'),
+  });
   await schemasConverged(cluster);
 });
 
