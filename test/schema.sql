@@ -680,6 +680,40 @@ $$;
 COMMENT ON FUNCTION pgquorum.check_holders(of_collection text, wanted integer[], epochs bigint[]) IS 'For writes and reads at QUORUM and ALL, on each node that is counted: raises an error unless it holds all these shards, or is copying them, in exactly these epochs. This stays so until the end of the transaction.';
 
 --
+-- Name: check_indexes(jsonb, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_indexes(event jsonb, statement text) RETURNS jsonb
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  named oid := (select min((o ->> 'id')::oid) from jsonb_array_elements(event -> 'objects') o
+    where o ->> 'type' = 'index');
+  busy regclass := (select min(b.relation) from pgquorum.needed_builds(statement) b
+    where b.index in (select u.index from pgquorum.unbuilt_index u)
+      or b.relation in (select l.relation from pgquorum.leftover_index l));
+begin
+  -- The statement cannot wait, because the build waits for every older snapshot.
+  if busy is not null then
+    raise exception 'this node is still building an index of table %', busy using errcode = '55P03',
+      hint = 'Try again later, or run the statement on the node where the index was created.';
+  end if;
+  perform pgquorum.refuse_schema_change(format('only this node has the invalid index %s', named::regclass),
+    'Drop the index, and create it again.') from pg_index i join pg_class r on r.oid = i.indexrelid
+    where r.oid = named and r.relkind = 'i' and not i.indisvalid
+      and r.oid not in (select u.index from pgquorum.unbuilt_index u);
+  return case event ->> 'tag' when 'CREATE INDEX' then pgquorum.describe_index(named) end;
+end
+$$;
+
+--
+-- Name: FUNCTION check_indexes(event jsonb, statement text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_indexes(event jsonb, statement text) IS 'Refuses a statement that depends on an invalid index. Returns the value of pgquorum.schema_change.index.';
+
+--
 -- Name: check_leases(text[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2053,6 +2087,7 @@ CREATE TABLE pgquorum.schema_change (
     sequences jsonb,
     schemas jsonb,
     copies jsonb,
+    index jsonb,
     signature text NOT NULL COLLATE pg_catalog."C"
 );
 
@@ -2109,6 +2144,12 @@ COMMENT ON COLUMN pgquorum.schema_change.schemas IS 'The schemas that it has cre
 --
 
 COMMENT ON COLUMN pgquorum.schema_change.copies IS 'Tables whose rows on the other nodes are only old copies. True: they are deleted, and the new rows follow. False: they are deleted if the statement fails because of them.';
+
+--
+-- Name: COLUMN schema_change.index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.index IS 'With the tag CREATE INDEX, the result of pgquorum.describe_index.';
 
 --
 -- Name: delete_copies(pgquorum.schema_change, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2281,6 +2322,54 @@ $_$;
 --
 
 COMMENT ON FUNCTION pgquorum.describe_collection(of_table regclass, name text, definition jsonb) IS 'An entry of pgquorum.schema_change.collections for a table as it is now. Chooses a free name if none is given.';
+
+--
+-- Name: describe_index(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.describe_index(of_index oid) RETURNS jsonb
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select jsonb_build_object('schema', n.nspname, 'name', r.relname, 'table', t.relname,
+    'fingerprint', pgquorum.index_fingerprint(r.oid), 'parsingRunsCode', exists (
+      select from regexp_matches(concat(i.indexprs, i.indpred), ':consttype ([0-9]+)', 'g') m (id)
+      join pg_type c on c.oid = m.id[1]::oid join pg_type e on e.oid in (c.oid, c.typelem)
+      where e.typtype not in ('b', 'e') and e.typnamespace <> 'pg_catalog'::regnamespace))
+  from pg_index i join pg_class r on r.oid = i.indexrelid join pg_class t on t.oid = i.indrelid
+  join pg_namespace n on n.oid = r.relnamespace where i.indexrelid = of_index
+$$;
+
+--
+-- Name: FUNCTION describe_index(of_index oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.describe_index(of_index oid) IS 'See NewIndex in libs/core/src/replication/apply/schema/indexes.pg.ts.';
+
+--
+-- Name: drop_leftover_indexes(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.drop_leftover_indexes() RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  leftover regclass;
+begin
+  for leftover in select i.index from pgquorum.leftover_index i where exists (select from pg_locks l
+    where l.pid = pg_backend_pid() and l.relation = i.relation and l.mode = 'AccessExclusiveLock')
+  loop
+    execute format('drop index %s', leftover);
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION drop_leftover_indexes(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.drop_leftover_indexes() IS 'Cleans up after the builds that this transaction has interrupted, if that needs no further lock.';
 
 --
 -- Name: indexed_vectors(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2619,6 +2708,7 @@ declare
   entry jsonb;
 begin
   if change.schemas is not null then perform pgquorum.follow_schemas(change.schemas); end if;
+  perform pgquorum.drop_leftover_indexes();
   if pgquorum.place_moved_triggers() or change.collections <> '[]' then perform pgquorum.place_wait_triggers(); end if;
   if change.tag = 'SETVAL' then
     perform pgquorum.skip_numbers(s, u.value::numeric)
@@ -3120,6 +3210,31 @@ CREATE FUNCTION pgquorum.index_cutoff(costs double precision[], deviation double
 --
 
 COMMENT ON FUNCTION pgquorum.index_cutoff(costs double precision[], deviation double precision, recall double precision) IS 'The estimate up to which entries must be ranked, so that rows with these sorted costs are found with this recall.';
+
+--
+-- Name: index_fingerprint(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.index_fingerprint(of_index regclass) RETURNS text
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET "TimeZone" TO 'UTC'
+    SET "DateStyle" TO 'ISO, YMD'
+    SET "IntervalStyle" TO 'postgres'
+    SET extra_float_digits TO '1'
+    SET bytea_output TO 'hex'
+    SET quote_all_identifiers TO 'off'
+    SET standard_conforming_strings TO 'on'
+    AS $$
+  select md5(i.indisunique || pgquorum.comparable(substring(pg_get_indexdef(i.indexrelid, 0, true) from ' ON .*')))
+  from pg_index i where i.indexrelid = of_index
+$$;
+
+--
+-- Name: FUNCTION index_fingerprint(of_index regclass); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.index_fingerprint(of_index regclass) IS 'A hash of the definition of an index, without its name.';
 
 --
 -- Name: index_question(real[], real[], text, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3647,6 +3762,52 @@ CREATE FUNCTION pgquorum.names_large_objects(of_type oid) RETURNS boolean
 COMMENT ON FUNCTION pgquorum.names_large_objects(of_type oid) IS 'Whether a column of this type may have the numbers of large objects, which are not replicated.';
 
 --
+-- Name: index_build; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.index_build (
+    index oid NOT NULL,
+    relation oid NOT NULL,
+    search_path text NOT NULL COLLATE pg_catalog."C",
+    is_awaited boolean DEFAULT false NOT NULL,
+    problem text COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE index_build; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.index_build IS 'The work of libs/core/src/schema/indexes/builds.pg.ts. A row stays until its build has left nothing behind.';
+
+--
+-- Name: COLUMN index_build.is_awaited; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_build.is_awaited IS 'Whether the next schema change cannot run before this build.';
+
+--
+-- Name: needed_builds(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.needed_builds(statement text) RETURNS SETOF pgquorum.index_build
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select b.* from pgquorum.index_build b where exists (
+    select from pg_class r where strpos(lower(statement), lower(r.relname::text collate "default")) > 0 and case
+      when r.oid = b.index then statement ~* 'using[[:space:]]+index|attach[[:space:]]+partition'
+      when r.oid = b.relation then statement ~* 'including[[:space:]]+(all|indexes)|attach[[:space:]]+partition'
+      else statement ~* '[[:<:]](index|unique|primary)[[:>:]]' and statement !~* 'concurrently|on[[:space:]]+only'
+    end and r.oid = any (array[b.index, b.relation] || array(select pg_partition_ancestors(b.relation)::oid)))
+$$;
+
+--
+-- Name: FUNCTION needed_builds(statement text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.needed_builds(statement text) IS 'The builds before whose end a statement may succeed with another result: it copies, attaches or uses their indexes.';
+
+--
 -- Name: new_collection(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4171,6 +4332,41 @@ $_$;
 COMMENT ON FUNCTION pgquorum.possible_counters(of_table oid) IS 'The columns that could be counters, at least after "set not null". It leaves out those that are named like ids.';
 
 --
+-- Name: queue_index_build(pgquorum.schema_change); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.queue_index_build(change pgquorum.schema_change) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  made pg_index;
+begin
+  select i.* into made from pg_index i join pg_class r on r.oid = i.indexrelid and r.relkind = 'i'
+    where r.oid = to_regclass(format('%I.%I', change.index ->> 'schema', change.index ->> 'name')) and not i.indisvalid;
+  if not found then return; end if;
+  -- Libraries create a table and its indexes, and use them at once. If nobody has to wait, the index is valid then.
+  if pg_relation_size(made.indrelid) = 0 then
+    begin
+      execute format('lock table %s nowait', made.indrelid::regclass);
+      perform pgquorum.run_as_migration_role(change, format('reindex index %s', made.indexrelid::regclass));
+      return;
+    exception when lock_not_available or wrong_object_type then
+      null; -- it is in use, or is a materialized view
+    end;
+  end if;
+  insert into pgquorum.index_build values (made.indexrelid, made.indrelid, change.settings ->> 'search_path')
+    on conflict do nothing;
+end
+$$;
+
+--
+-- Name: FUNCTION queue_index_build(change pgquorum.schema_change); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.queue_index_build(change pgquorum.schema_change) IS 'If the index of a schema change is invalid here, leaves it to the replicator to build it.';
+
+--
 -- Name: range_end(numeric); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4401,6 +4597,7 @@ begin
   select coalesce(nullif(substr(event ->> 'context', length('SQL statement "') + 1), ''), event ->> 'query'),
     event ->> 'context' <> '', event ->> 'ordinal', event -> 'settings', pgquorum.new_sequences(event), made
     into change.query, change.nested, change.ordinal, change.settings, change.sequences, change.schemas;
+  change.index := pgquorum.check_indexes(event, change.query);
   foreach here in array moved loop
     change.collections := change.collections || pgquorum.repartition(here);
   end loop;
@@ -4827,9 +5024,16 @@ begin
   if sent !~ 'alter[[:space:]][^;]*[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]' then
     return false;
   end if;
-  if s.seqcycle or s.seqincrement < 0 or sent ~ 'alter[[:space:]][^;]*[[:<:]](min|max)value[[:space:]]*[-+0-9]' then
+  if s.seqcycle or s.seqincrement < 0 or sent ~ 'alter[[:space:]][^;]*[[:<:]](min|max)value[[:space:]]*[-+0-9]'
+    -- Tools that compare schemas try to undo this node's step and start. Renewing would bring both back.
+    or s.seqincrement = 1 and (before ->> 'seqincrement')::bigint = places
+      and pgquorum.range_of(jsonb_populate_record(s, before)) is null
+    or s.seqstart < (before ->> 'seqstart')::bigint and sent !~ '[[:<:]]restart[[:>:]]'
+  then
     perform pgquorum.refuse_schema_change(format('all nodes would draw the same numbers from %s', changed),
-      'Each node has its own numbers. Leave the limits as they are, or create another sequence.');
+      format('Each node has its own numbers, here with increment %s, start %s, minimum %s and maximum %s. Leave them as'
+        ' they are. If your tool compares schemas, declare these values, or use a serial column.',
+        before -> 'seqincrement', before -> 'seqstart', before -> 'seqmin', before -> 'seqmax'));
   elsif exists (select from pgquorum.topology_node n where n.state = 'removed' and n.role <> 'witness') then
     perform pgquorum.refuse_schema_change(
       format('a node that was removed may have drawn any numbers from %s', changed),
@@ -4856,6 +5060,8 @@ begin
     s.seqincrement := s.seqincrement / places;
   end if;
   execute format('alter sequence %s increment by %s start with %s restart', changed, s.seqincrement, first);
+  raise warning 'sequence % continues at % or above%, so that no two nodes draw the same number', changed, first,
+    case s.seqincrement when 1 then format(', in steps of %s', places) else '' end;
   return true;
 end
 $_$;
@@ -5298,6 +5504,7 @@ begin
     end;
   end if;
   if statement is not null then perform pgquorum.run_as_migration_role(change, statement); end if;
+  if change.index is not null then perform pgquorum.queue_index_build(change); end if;
   perform pgquorum.restore_triggers(change, to_regclass(f)) from jsonb_object_keys(change.fingerprint) f;
   select string_agg(f.key, ', ') into differing from jsonb_each_text(change.fingerprint) f
     where f.value is distinct from pgquorum.table_fingerprint(to_regclass(f.key));
@@ -6240,8 +6447,10 @@ CREATE FUNCTION pgquorum.table_fingerprint(of_table regclass) RETURNS text
     where a.attrelid = of_table and a.attnum > 0 and not a.attisdropped
     union all select k.conname || ' ' || pg_get_constraintdef(k.oid, true) from pg_constraint k
     where k.conrelid = of_table and k.contype in ('p', 'u', 'x', 'c', 'f')
-    union all select pg_get_indexdef(i.indexrelid, 0, true) from pg_index i
-    where i.indrelid = of_table and i.indisunique and i.indisvalid
+    union all select r.relname || ' ' || pgquorum.index_fingerprint(r.oid)
+    from pg_index i join pg_class r on r.oid = i.indexrelid
+    where i.indrelid = of_table and i.indisunique and r.oid not in (select l.index from pgquorum.leftover_index l)
+      and (i.indisvalid or r.oid in (select b.index from pgquorum.index_build b))
     union all select pg_get_partkeydef(of_table)
     union all select pg_get_expr(r.relpartbound, r.oid) from pg_class r where r.oid = of_table
   ) p (part), pgquorum.comparable(p.part) c (part)
@@ -6742,7 +6951,10 @@ begin
   while pg_sequence_last_value('pgquorum.closed') > 0 loop
     perform pg_stat_clear_snapshot();
     exit when exists (select from pg_stat_activity a where a.usename = current_user and a.wait_event_type = 'Lock'
-      and a.application_name ~ '^pgquorum(?! index build)' and pg_backend_pid() = any (pg_blocking_pids(a.pid)));
+      and a.application_name ~ '^pgquorum' and pg_backend_pid() = any (pg_blocking_pids(a.pid))
+      -- An index build can wait, unless a schema change waits for it. An old snapshot would not show that.
+      and (a.application_name !~ '^pgquorum index build' or current_setting('transaction_isolation') <> 'read committed'
+        or exists (select from pgquorum.index_build b where b.is_awaited)));
     perform pg_sleep(0.05);
   end loop;
   if coalesce(pg_sequence_last_value('pgquorum.closed'), 0) = 0 then
@@ -8392,6 +8604,25 @@ COMMENT ON TABLE pgquorum.lease_session IS 'The processes that hold leases or wa
 --
 
 COMMENT ON COLUMN pgquorum.lease_session.id IS 'The key of the advisory lock that the process holds on every node.';
+
+--
+-- Name: leftover_index; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.leftover_index AS
+ SELECT DISTINCT i.indexrelid AS index,
+    b.relation,
+    ((r.relname)::text COLLATE "C") AS name
+   FROM ((pgquorum.index_build b
+     JOIN pg_index i ON ((i.indrelid = b.relation)))
+     JOIN pg_class r ON ((r.oid = i.indexrelid)))
+  WHERE ((r.relname ~ '_cc(new|old)[0-9]*$'::text) AND ((NOT i.indisvalid) OR (i.indexrelid > b.index)));
+
+--
+-- Name: VIEW leftover_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.leftover_index IS 'The second indexes that REINDEX CONCURRENTLY uses, and leaves if it fails. Rewriting the table makes them valid.';
 
 --
 -- Name: lock; Type: TABLE; Schema: pgquorum; Owner: -
@@ -10056,6 +10287,27 @@ COMMENT ON TABLE pgquorum.transaction_writers IS 'Always empty. Each part of a t
 COMMENT ON COLUMN pgquorum.transaction_writers.nodes IS 'The nodes of all parts, with a space between them.';
 
 --
+-- Name: unbuilt_index; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.unbuilt_index AS
+ SELECT b.index,
+    b.relation,
+    ((r.relname)::text COLLATE "C") AS name,
+    b.problem
+   FROM ((pgquorum.index_build b
+     JOIN pg_index i ON (((i.indexrelid = b.index) AND (i.indrelid = b.relation))))
+     JOIN pg_class r ON ((r.oid = b.index)))
+  WHERE ((NOT i.indisvalid) AND (NOT (b.index IN ( SELECT l.index
+           FROM pgquorum.leftover_index l))));
+
+--
+-- Name: VIEW unbuilt_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.unbuilt_index IS 'The indexes that another node has created concurrently, until they are valid.';
+
+--
 -- Name: unconfirmed_dot; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
@@ -10566,6 +10818,13 @@ ALTER TABLE ONLY pgquorum.heartbeat
 
 ALTER TABLE ONLY pgquorum.horizon
     ADD CONSTRAINT horizon_pkey PRIMARY KEY (collection, shard);
+
+--
+-- Name: index_build index_build_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.index_build
+    ADD CONSTRAINT index_build_pkey PRIMARY KEY (index);
 
 --
 -- Name: index_check index_check_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

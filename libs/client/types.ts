@@ -2057,6 +2057,7 @@ export interface HealthProblem {
     | 'rows_unversioned'
     | 'index_broken'
     | 'index_failed'
+    | 'index_invalid'
     | 'sql_needs_index'
     | 'search_memory_full'
     | 'codes_unreadable'
