@@ -270,7 +270,8 @@ begin
   if tg_tag <> 'REINDEX' or not pgquorum_ddl.is_watching() then return; end if;
   get diagnostics context = pg_context;
   select r.oid into invalid from regexp_matches(case when context like e'%\n%' then context else current_query() end,
-      'reindex\s*(?:\([^)]*\)\s*)?(\w+)\s*(concurrently\M\s*)?((?:"[^"]+"|\w+)(?:\.(?:"[^"]+"|\w+))?)?', 'gi') m (part),
+      'reindex\s*(?:\([^)]*\)\s*)?(\w+)\s*(concurrently\M\s*)?'
+      '((?:"[^"]+"|\w+)(?:\.(?:"[^"]+"|\w+))?)?', 'gi') m (part),
     pg_index i join pg_class r on r.oid = i.indexrelid join pg_class t on t.oid = i.indrelid
     join pg_namespace n on n.oid = r.relnamespace join pgquorum_ddl.replicated_schema s on s.name::name = n.nspname
     -- With CONCURRENTLY, Postgres skips the invalid indexes that the statement does not name.
