@@ -153,6 +153,11 @@ export async function rowsConverged(cluster: Cluster): Promise<void> {
 /** Like `rowsConverged`, and compares what pg_dump prints. */
 export async function schemasConverged(cluster: Cluster): Promise<void> {
   await rowsConverged(cluster);
+  const buildsSql = 'select index::regclass, problem from pgquorum.index_build';
+  await eventually('the concurrent indexes are built', async () => {
+    expect((await cluster.everywhere(buildsSql)).flat()).toEqual([]);
+    return true;
+  });
   const dumps = (await dumpSchemas({ nodes: cluster.members })).map(withoutSteps).map(withoutCasts);
   for (const dump of dumps) expect(dump).toBe(dumps[0]);
 }

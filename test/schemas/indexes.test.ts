@@ -51,14 +51,9 @@ const building = () =>
 
 /** Waits until all indexes are valid, and compares the nodes. */
 async function built(): Promise<void> {
-  await rowsConverged(cluster);
-  await eventually('all indexes are valid', async () => {
-    const sql = `select indexrelid::regclass from pg_index where not indisvalid
-      union all select index from pgquorum.index_build`;
-    expect((await cluster.everywhere(sql)).flat()).toEqual([]);
-    return true;
-  });
   await schemasConverged(cluster);
+  const invalidSql = 'select indexrelid::regclass from pg_index where not indisvalid';
+  expect((await cluster.everywhere(invalidSql)).flat()).toEqual([]);
 }
 
 test('during a build, writers, commits through the port, schema changes and backups go on', async () => {
