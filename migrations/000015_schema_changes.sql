@@ -258,8 +258,7 @@ begin
     return found;
   end if;
   if failure <> '' then raise lock_not_available using message = failure; end if;
-  lock table pgquorum_ddl.wants_permit in share mode;
-  perform pgquorum_ddl.ask(has_it, 'close the other nodes to writes', '^pgquorum (schema change|apply|parked|resync)');
+  perform pgquorum_ddl.ask_for_permit(has_it);
   return true;
 end
 $$;
@@ -1528,7 +1527,11 @@ create function pgquorum.end_permit(of_id uuid) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
   permit pgquorum.quiesce;
+  has_script boolean := to_regnamespace('pgquorum_ddl') is not null;
 begin
+  -- A statement that has seen the permit at its start locks the row only at its end.
+  perform from pgquorum.quiesce q where q.id = of_id and q.is_asked and q.state = 'quiesced';
+  if found and has_script then lock table pgquorum_ddl.wants_permit in exclusive mode; end if;
   -- Sending the sequences needs this lock. A transaction may take it before or after it has locked the permit, so wait
   -- for neither while holding the other.
   loop
@@ -1542,12 +1545,13 @@ begin
   end loop;
   delete from pgquorum.keyless_table k where k.permit = of_id;
   delete from pgquorum.quiesce q where q.id = of_id;
-  if permit.positions is not null and to_regnamespace('pgquorum_ddl') is not null then
+  if permit.positions is not null and has_script then
     perform pgquorum.send_sequences(array(
       select s.seqrelid from jsonb_each_text(pgquorum.sequence_positions()) p
       join pg_sequence s on s.seqrelid = p.key::oid
       where p.value::numeric > coalesce((permit.positions ->> p.key)::numeric, s.seqstart - 1)));
   end if;
+  if permit.state = 'quiesced' and has_script then update pgquorum_ddl.answer set permit = null; end if;
   return not permit.is_asked
     or exists (select from pgquorum.schema_change c where c.number > permit.last_change and c.tag = 'SET MERGE');
 end

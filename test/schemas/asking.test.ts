@@ -20,6 +20,7 @@ beforeAll(async () => {
   await run(
     0,
     `create table item (id int primary key, "Name" text, price int not null default 1, a int, b int, c int);
+    create table parted (id int primary key) partition by list (id); create table rest partition of parted default;
     create index item_a on item (a); create table log (id serial primary key); insert into item (id) values (1)`,
   );
   await rowsConverged(cluster);
@@ -67,6 +68,10 @@ test('the text of a statement says what to ask for before it takes its locks', a
     '-- it\'s new\nCREATE TABLE "public"."Doc"(id int)': 'role',
     'create index on item using btree(b)': 'role',
     'create schema more': 'role',
+    'create trigger t after update of a on item execute function f()': 'role',
+    'alter index item_a rename to other': 'role',
+    'alter sequence log_id_seq restart': 'role',
+    'create table part partition of unknown default': 'role',
     'drop table item': 'role',
     'alter table unknown drop x': 'role',
     'alter table item add column serial numeric(9, 2) not null default 0, alter a set default 1': 'role',
@@ -76,6 +81,9 @@ test('the text of a statement says what to ask for before it takes its locks', a
     'alter table item add d int;\nALTER TABLE "item" DROP COLUMN "Name"': 'permit',
     'alter table only public.item add d int, alter column a set data type text': 'permit',
     'alter table item rename to thing': 'permit',
+    "select e'\\''; alter table item drop a; select '\\'": 'permit',
+    'create table part partition of parted for values in (1)': 'permit',
+    'alter table parted attach partition part for values in (1)': 'permit',
     'alter table item add at timestamptz default now()': 'permit',
     'alter table item add check (a > 0)': 'permit',
     'alter table item drop constraint item_pkey': 'permit',
@@ -153,6 +161,48 @@ test('a transaction whose locks block the drain must retry, and then closes the 
   await tool.query(rest);
   await rowsConverged(cluster);
   expect(await run(2, 'select d from item where id = 3')).toEqual([{ d: 7 }]);
+  await allOpen();
+});
+
+test('a change that waits for the other nodes does not hold up another change of its table', async () => {
+  await using writer = await session(2);
+  await writer.query('begin; insert into log default values');
+  const dropped = outcome(run(1, 'alter table item drop c'));
+  await obstacleOn(1, 'a transaction on node n3 has written');
+  const added = await outcome(run(1, `set lock_timeout = '20s'; alter table item add h int`));
+  await writer.query('commit');
+  expect([added, await dropped]).toEqual(['done', 'done']);
+  await allOpen();
+});
+
+test('a transaction does not drop values that have arrived after it copied them', async () => {
+  await using writer = await session(2);
+  await using tool = await session(1);
+  await writer.query('begin; insert into item (id, d) values (4, 8)');
+  const moved = outcome(tool.query('begin; update item set b = d; alter table item drop d'));
+  await obstacleOn(1, 'a transaction on node n3 has written');
+  await writer.query('commit');
+  expect(await moved).toMatch(/^40001/);
+  await tool.query('rollback');
+  await rowsConverged(cluster);
+  await allOpen();
+});
+
+test('a transaction that has closed the other nodes does not wait for a lock without limit', async () => {
+  await using tool = await session(1);
+  const limit = async () => (await tool.query<object>('show lock_timeout')).rows;
+  await tool.query('begin; alter table item drop b');
+  expect(await limit()).toEqual([{ lock_timeout: '2min' }]);
+  await tool.query('rollback');
+  expect(await limit()).toEqual([{ lock_timeout: '0' }]);
+  await allOpen();
+});
+
+test('a wrong limit is named, and 0 means no limit', async () => {
+  const within = (limit: string) =>
+    outcome(run(1, `set pgquorum.schema_wait_ms = '${limit}'; alter table item alter "Name" type varchar`));
+  expect(await within('5s')).toMatch(/^22023 .*pgquorum.schema_wait_ms/);
+  expect(await within('0')).toBe('done');
   await allOpen();
 });
 

@@ -22,7 +22,9 @@ create unlogged sequence if not exists pgquorum_ddl.answered;
 create unlogged sequence if not exists pgquorum_ddl.asked_too_late;
 
 -- One row: why the replicator waits, why it has last given up, and in which incarnation it has last taken the role.
-create table if not exists pgquorum_ddl.answer (obstacle text, refusal text, incarnation text);
+-- While the other nodes are closed and drained, "permit" says for whom: "statements" or "command". That is a copy from
+-- pgquorum.quiesce, which this script must not read.
+create table if not exists pgquorum_ddl.answer (obstacle text, refusal text, incarnation text, permit text);
 alter table pgquorum_ddl.answer replica identity full;
 insert into pgquorum_ddl.answer select where not exists (select from pgquorum_ddl.answer);
 
@@ -57,13 +59,26 @@ create or replace function pgquorum_ddl.blocks(applications text) returns boolea
     then pg_backend_pid() = any (pg_blocking_pids(l.pid)) end)
 $$;
 
+-- How long a statement may wait. 0: without limit.
+create or replace function pgquorum_ddl.wait_ms() returns integer language plpgsql stable ${pinned} as $$
+declare
+  chosen text := nullif(current_setting('pgquorum.schema_wait_ms', true), '');
+begin
+  if chosen !~ '^[0-9]{1,9}$' then
+    raise exception 'invalid value for parameter "pgquorum.schema_wait_ms": "%"', chosen using errcode = '22023',
+      hint = 'Use a number of milliseconds with at most nine digits, or 0 for no limit.';
+  end if;
+  return coalesce(chosen::integer,
+    nullif(extract(epoch from current_setting('lock_timeout')::interval) * 1000, 0), 30000);
+end
+$$;
+
 -- Asks the replicator until the query "has_it" returns true. The caller holds the lock that says what it wants.
 create or replace function pgquorum_ddl.ask(has_it text, purpose text, needed_applications text) returns void
   language plpgsql ${pinned} as $$
 declare
   began timestamptz := clock_timestamp();
-  within_ms numeric := coalesce(nullif(current_setting('pgquorum.schema_wait_ms', true), '')::integer,
-    nullif(extract(epoch from current_setting('lock_timeout')::interval) * 1000, 0), 30000);
+  within_ms integer := nullif(pgquorum_ddl.wait_ms(), 0);
   ticket bigint;
   is_answered boolean;
   is_had boolean;
@@ -100,6 +115,23 @@ begin
   perform pgquorum_ddl.ask('select pgquorum_ddl.keep_role()', 'make this node the schema node',
     '^pgquorum schema change');
 end
+$$;
+
+-- Unlike call_pgquorum, this does not exclude other schema changes. They may have locked a table that the drain or this
+-- statement needs.
+create or replace function pgquorum_ddl.ask_for_permit(has_it text) returns void language plpgsql ${pinned} as $$
+begin
+  lock table pgquorum_ddl.wants_permit in share mode;
+  perform pgquorum_ddl.ask(has_it, 'close the other nodes to writes', '^pgquorum (schema change|apply|parked|resync)');
+end
+$$;
+
+-- Otherwise one forgotten transaction here could keep all other nodes closed.
+create or replace function pgquorum_ddl.limit_lock_waits() returns void language plpgsql ${pinned} as $$
+begin
+  perform set_config('lock_timeout', pgquorum_ddl.wait_ms()::text, true) from pgquorum_ddl.answer a
+    where a.permit = 'statements' and current_setting('lock_timeout') = '0';
+end
 $$;`;
 
 const word = String.raw`(?:"[^"]+"|[[:alpha:]_][\w$]*)`;
@@ -111,6 +143,7 @@ const noise = [
   String.raw`--[^\n]*`,
   String.raw`/\*(?:[^*]|\*+[^*/])*\*+/`,
   `''[^'']*''`,
+  String.raw`\m[eE]''(?:[^''\\]|\\.|'''')*''`,
   String.raw`\$\w*\$(?:[^$]|\$[^[:alpha:]_$])*\$\w*\$`,
 ].join('|');
 
@@ -141,6 +174,19 @@ create or replace function pgquorum_ddl.names_column(of_table oid, definition te
     join pg_attribute a on a.attrelid = of_table and a.attname = (parse_ident(w.found[1]))[1]::name)
 $$;
 
+create or replace function pgquorum_ddl.has_default_partition(of_table oid) returns boolean
+  language sql stable ${pinned} as $$
+  select exists (select from pg_partitioned_table p where p.partrelid = of_table and p.partdefid <> 0)
+$$;
+
+-- Whether this transaction has used the table, and has written to a replicated one.
+create or replace function pgquorum_ddl.may_have_copied(of_table oid) returns boolean
+  language sql stable ${pinned} as $$
+  select bool_or(l.relation = of_table) and bool_or(l.mode = 'RowExclusiveLock')
+  from pg_locks l join pg_trigger g on g.tgrelid = l.relation and g.tgname = 'pgquorum_wait'
+  where l.pid = pg_backend_pid()
+$$;
+
 -- Like foresee, for one action of ALTER TABLE.
 create or replace function pgquorum_ddl.foresee_action(of_table oid, action text) returns text
   language sql stable ${pinned} as $$
@@ -154,7 +200,8 @@ create or replace function pgquorum_ddl.foresee_action(of_table oid, action text
       when action ~* 'default \(?(\w+\(\)|current_)|^add (?!column \S*serial )\S+ .*serial\M| as identity'
         or action ~* 'not null' and action !~* 'default|generated' then 'permit' else 'role' end
     when action ~* '^(rename to|validate|detach) ' then 'permit'
-    when action !~* '^(drop|alter|rename|attach) ' then null
+    when action ~* '^attach ' then case when pgquorum_ddl.has_default_partition(of_table) then 'permit' else 'role' end
+    when action !~* '^(drop|alter|rename) ' then null
     when a.attnum is null then case when action !~* ' if exists ' then 'role' end
     when action ~* ' set not null' then case when not a.attnotnull then 'permit' end
     when action ~* ' drop not null' then case when a.attnotnull then 'role' end
@@ -176,6 +223,7 @@ declare
   named text;
   need text;
   most text;
+  copies boolean := sent ~* '\minsert\s[^;]*\mselect\M[^;]*\mfrom\M.*\mdrop\s+table\M';
 begin
   for statement in
     select lower(m[1]) as verb, lower(m[2]) as manner, lower(m[3]) as kind, m[4] is not null as is_concurrent,
@@ -183,7 +231,7 @@ begin
     from string_to_table(regexp_replace(regexp_replace(sent,
       '${noise}', '\1', 'g'), '\s+', ' ', 'g'), ';') s (sql),
       regexp_match(s.sql, '^ ?(create|alter|drop) (?:or replace )?(?:(unique|unlogged|materialized|temp\w*) )?'
-        '(table|index|view|sequence|type|domain|function|procedure|schema|extension) (concurrently )?'
+        '(table|index|view|sequence|type|domain|function|procedure|trigger|policy|schema|extension) (concurrently )?'
         '(if (?:not )?exists )?(?:only )?(${qualified}) ?(.*)', 'i') m
     where m is not null
   loop
@@ -204,6 +252,15 @@ begin
         where i.indrelid = target.id and r.relname = (parse_ident(statement.name))[1]::name);
       need := case when statement.manner = 'unique' and not statement.is_concurrent
         and pgquorum_ddl.names_column(target.id, statement.rest) then 'permit' else 'role' end;
+    elsif statement.kind in ('trigger', 'policy') then
+      named := substring(statement.rest from '(?i)\mon (${qualified})');
+      target := pgquorum_ddl.look_up('table', named, false);
+      need := case when not statement.is_optional then 'role' end;
+    elsif statement.verb = 'create' and statement.rest ~* '^partition of ' then
+      continue when (pgquorum_ddl.look_up('table', named, true)).id is not null;
+      named := substring(statement.rest from '(?i)^partition of (${qualified})');
+      target := pgquorum_ddl.look_up('table', named, false);
+      need := case when pgquorum_ddl.has_default_partition(target.id) then 'permit' else 'role' end;
     else
       target := pgquorum_ddl.look_up(statement.kind, named, statement.verb = 'create');
       need := case
@@ -211,13 +268,17 @@ begin
         -- Another node may have just created it.
         when target.id is null then case when not statement.is_optional then 'role' end
         when statement.verb = 'drop' then case when (select r.relispartition from pg_class r where r.oid = target.id)
-          or sent ~* '\minsert\s[^;]*\mselect\M[^;]*\mfrom\M.*\mdrop\s+table\M' then 'permit' else 'role' end
+          or copies then 'permit' else 'role' end
         -- "permit" sorts before "role".
         when statement.kind = 'table' then (select min(pgquorum_ddl.foresee_action(target.id, a))
-          from regexp_split_to_table(statement.rest, ', ?(?=(add|drop|alter|validate) )', 'i') a) end;
+          from regexp_split_to_table(statement.rest, ', ?(?=(add|drop|alter|validate) )', 'i') a)
+        when statement.rest !~* ' if not exists ' then 'role' end;
     end if;
     continue when need is null or named = any (temporary)
       or not exists (select from pgquorum_ddl.replicated_schema s where s.name = target.schema);
+    -- Rows that arrive after the copy would be dropped unseen. So the statement locks the table before it asks.
+    if most is null and (statement.verb = 'drop' or statement.rest ~* '(^|, ?)drop (?!constraint )')
+      and pgquorum_ddl.may_have_copied(target.id) then return null; end if;
     most := 'role';
     -- If the transaction has locked the table already, nothing is gained by asking before the judgement.
     if need = 'permit' and exists (select from pg_trigger g where g.tgrelid = target.id and g.tgname = 'pgquorum_wait')
@@ -249,12 +310,14 @@ begin
     perform pgquorum_ddl.require_role();
     need := pgquorum_ddl.foresee(sent); -- other changes may have arrived with the role
   end if;
+  if current_setting('transaction_isolation') not like 'read %' then return; end if;
   -- A transaction that has asked too late is probably being repeated, and would fail in the same way.
   if need = 'permit' or need = 'role' and sent !~* '\mconcurrently\M'
     and abs(extract(epoch from clock_timestamp()) - pg_sequence_last_value('pgquorum_ddl.asked_too_late')) < 600
   then
     begin
-      perform pgquorum_ddl.call_pgquorum('select pgquorum.await_permit()');
+      perform pgquorum_ddl.ask_for_permit('select a.permit is not null from pgquorum_ddl.answer a');
+      perform pgquorum_ddl.limit_lock_waits();
     exception when lock_not_available then
       -- The guess may be wrong. If it is right, the statement fails at its end with this message.
       perform set_config('pgquorum_ddl.no_permit', sqlerrm, true);

@@ -182,9 +182,10 @@ async function grant(run: Run): Promise<void> {
   const absent = cluster.names.filter((name) => ![origin, ...peers].some((session) => session.name === name));
   const positions = await readPositions(isAsked ? peers : [origin, ...peers]);
   const { rowCount } = await origin.client.query(
-    `update pgquorum.quiesce set state = 'quiesced', absent = nullif($2, ''), merge = $3,
+    `with granted as (update pgquorum.quiesce set state = 'quiesced', absent = nullif($2, ''), merge = $3,
       positions = case when not is_asked then pgquorum.sequence_positions() end, highest = (${highestSql('$4')})
-      where id = $1`,
+      where id = $1 returning is_asked)
+    update pgquorum_ddl.answer set permit = case when g.is_asked then 'statements' else 'command' end from granted g`,
     [id, absent.join(', '), merge, JSON.stringify(positions)],
   );
   if (rowCount === 0) throw lost();
@@ -488,7 +489,9 @@ const placedSql = 'select s.schema_node as node from pgquorum_ddl.replicated_sch
 
 /** Deletes the permits that meet a condition. By default, those that are abandoned and that no transaction uses. */
 async function endPermits(client: pg.Client, condition?: string): Promise<void> {
-  const unusedSql = `case when ${isAbandonedSql} and (q.is_asked or pg_try_advisory_xact_lock(${locks.collections}))
+  const unusedSql = `case when not ${isAbandonedSql} then false
+    when q.is_asked then q.state = 'closing' or not exists (${holdersSql('pgquorum_ddl.wants_permit', 'ShareLock')})
+    when pg_try_advisory_xact_lock(${locks.collections})
     then exists (select from pgquorum.quiesce same where same.id = q.id for update skip locked) end`;
   const { rows } = await client.query<{ hasOldTriggers: boolean }>(
     `select pgquorum.end_permit(q.id) as "hasOldTriggers" from pgquorum.quiesce q
