@@ -52,3 +52,12 @@ test('only a near majority is asked, until it keeps a caller waiting or its time
   near.noteAnswer(['c'], 300, 305);
   expect([near.check(20_000, 20_000), near.peers]).toEqual([0, undefined]);
 });
+
+test('the farther the peers are, the less often a round begins', () => {
+  const near = new NearPeers();
+  const overlapsMs = [70, 210, 5000].map((tookMs) => {
+    near.noteAnswer(['b'], 0, tookMs);
+    return near.overlapMs;
+  });
+  expect(overlapsMs).toEqual([12, 15, 20]);
+});

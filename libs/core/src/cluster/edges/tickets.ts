@@ -101,19 +101,28 @@ export class Tickets {
  * apply larger batches. As soon as a caller has waited for `lateMs`, all peers are asked again.
  */
 const near = { withinMs: 25, forMs: 10_000, lateMs: 100 };
-const farOverlapMs = 20;
+/**
+ * If the peers are far, a caller waits for the next round to begin. So about `rounds` of them overlap, which is less
+ * than the queries that may be open for a peer.
+ */
+const far = { rounds: 14, overlapMsMin: 12, overlapMsMax: 20 };
 
 export class NearPeers {
   /** Undefined if no majority is known to be near. */
   peers: readonly string[] | undefined;
   #untilMs = 0;
+  #farOverlapMs = far.overlapMsMax;
 
   /** The next round begins when a majority has answered, or after this time. So rounds overlap if the peers are far. */
   get overlapMs(): number {
-    return this.peers === undefined ? farOverlapMs : near.lateMs;
+    return this.peers === undefined ? this.#farOverlapMs : near.lateMs;
   }
 
   noteAnswer(peers: readonly string[], beganMs: number, nowMs: number): void {
+    this.#farOverlapMs = Math.min(
+      far.overlapMsMax,
+      Math.max(far.overlapMsMin, (nowMs - beganMs) / far.rounds),
+    );
     if (this.peers !== undefined || nowMs - beganMs > near.withinMs) return;
     this.peers = peers;
     this.#untilMs = nowMs + near.forMs;
