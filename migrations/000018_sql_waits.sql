@@ -85,9 +85,14 @@ create function pgquorum.await_position(
 ) language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
   began timestamptz := clock_timestamp();
+  checked text;
+  present text;
 begin
   loop
-    applied := pgquorum.applied_position(of_origin, edges_index);
+    -- The position can only have changed if a transaction has ended.
+    present := pg_current_snapshot();
+    if present is distinct from checked then applied := pgquorum.applied_position(of_origin, edges_index); end if;
+    checked := present;
     exit when applied >= wanted or abs(date_part('epoch', clock_timestamp() - began)) * 1000 >= within_ms;
     perform pgquorum.pause_since(began);
   end loop;

@@ -318,9 +318,14 @@ CREATE FUNCTION pgquorum.await_position(of_origin bigint, wanted bigint, edges_i
     AS $$
 declare
   began timestamptz := clock_timestamp();
+  checked text;
+  present text;
 begin
   loop
-    applied := pgquorum.applied_position(of_origin, edges_index);
+    -- The position can only have changed if a transaction has ended.
+    present := pg_current_snapshot();
+    if present is distinct from checked then applied := pgquorum.applied_position(of_origin, edges_index); end if;
+    checked := present;
     exit when applied >= wanted or abs(date_part('epoch', clock_timestamp() - began)) * 1000 >= within_ms;
     perform pgquorum.pause_since(began);
   end loop;
