@@ -1,16 +1,23 @@
 /**
- * Measures small transactions of pgbench on three nodes: without waiting, with a call of pgquorum.await_replicas after
- * each commit, and through the SQL port. A primary with two physical standbys, of which one must confirm, runs in
- * turns. Reads go to the node directly, through the port, and through PgBouncer if the machine has it.
+ * Measures small transactions of pgbench on three nodes: without waiting, through the SQL port, and with BENCH_FULL
+ * also with a call of pgquorum.await_replicas after each commit. A primary with two physical standbys, of which one
+ * must confirm, runs in turns. Reads go to the node directly, and through the port, a bare relay and PgBouncer.
+ *
+ * The limits of the port are its goals, and two cores do not reach all of them. The figures `bound` show why: each
+ * has only one part of the port's cost.
  *
  * Variants: `near` has all nodes on one machine. `far` measures a commit through the port with the nodes far apart.
  * Sizes: BENCH_SECONDS (2), BENCH_ROUND_TRIP_MS (150).
  *
  *     npx node dist/bench/sql-port.bench.js [near] [far]
  */
-import { execFile } from 'node:child_process';
-import { rmSync, writeFileSync } from 'node:fs';
+import { execFile, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { rmSync } from 'node:fs';
+import { connect, createServer, type AddressInfo } from 'node:net';
 import { join } from 'node:path';
+import { createInterface } from 'node:readline';
+import { pipeline } from 'node:stream';
 import { promisify } from 'node:util';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { serverAccount } from '#embedded/account.ts';
@@ -34,7 +41,6 @@ import {
   timed,
   title,
   whole,
-  type Limit,
 } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
@@ -45,6 +51,10 @@ const roundTripMs = size('ROUND_TRIP_MS', 150);
 const seconds = size('SECONDS', full ? 20 : 2);
 const programs = (await testInstallation(18)).folder;
 const run = promisify(execFile);
+
+const goals = { commits: { 16: 0.7, 1: 0.5 }, reads: { 16: 0.5, 1: 0.5 }, roundTrips: 1.25 };
+/** A new session plans each statement of the triggers six times. */
+const warmUpTransactions = 8;
 
 const password = 'bench';
 const tablesSql = `
@@ -61,6 +71,7 @@ const transfer = `\\set id random(1, 10000)
   select balance from account where id = :id;
   insert into history (account, delta) values (:id, 1);
   commit;`;
+const transferAndCall = `${transfer}\ncall pgquorum.await_replicas();`;
 
 interface Way {
   readonly name: string;
@@ -71,6 +82,9 @@ interface Way {
   /** The least ratio, by the number of clients. */
   readonly atLeast?: Readonly<Record<number, number>>;
 }
+
+/** Without waiting, the peers fall behind on a busy machine. This rate includes the time in which they catch up. */
+const applied: Omit<Way, 'url' | 'script'> = { name: 'bound, applied on all nodes', against: 'no waiting' };
 
 const clientsText = (count: number): string => (count === 1 ? 'one client' : `${count} clients`);
 
@@ -153,58 +167,93 @@ async function attachTables({ gateway, writer }: Port): Promise<void> {
   await query(writer.url, catchUpSql);
 }
 
-async function rateOf({ url, script }: Way, clients: number, folder: string): Promise<number> {
-  const file = join(folder, 'script.sql');
-  writeFileSync(file, script);
-  const measured = script === read ? Math.ceil(seconds / 2) : seconds;
-  const args = [...`-n -M prepared -P 1 -T ${measured + 1} -c ${clients} -f`.split(' '), file, url];
-  const { stdout, stderr } = await run(join(programs, 'pgbench'), args, { timeout: 1000 * (seconds + 60) });
-  // The first second does not count: new sessions log in, and plan their statements and triggers.
-  const [, firstSeconds, firstRate] = /progress: ([\d.]+) s, ([\d.]+) tps/.exec(stderr)!.map(Number);
-  const total = Number(/actually processed: (\d+)/.exec(stdout)![1]);
-  return (total - firstSeconds! * firstRate!) / (measured + 1 - firstSeconds!);
+/** Passes bytes without reading them. It shows the cost of Node's sockets. */
+async function startBareRelay(stack: AsyncDisposableStack, server: TestServer): Promise<string> {
+  const relay = createServer({ noDelay: true }, (client) => {
+    const node = connect({ host: '127.0.0.1', port: server.port, noDelay: true });
+    // If a connection fails, pgbench reports that.
+    pipeline(client, node, client, () => undefined);
+  });
+  await once(stack.use(relay).listen(0, '127.0.0.1'), 'listening');
+  return applicationUrl(server, (relay.address() as AddressInfo).port);
 }
 
-async function measureNear({ nodes, folder }: Servers, { url, writer }: Port): Promise<void> {
-  await using native = await startBenchServers(3);
-  const primary = await makePrimary(native);
+/** Returns the rate after the warm-up of the sessions, and the number of all transactions. */
+async function runTurn(
+  { name, url, script }: Way,
+  clients: number,
+): Promise<{ rate: number; total: number }> {
+  const wantedSeconds = script === read ? Math.ceil(seconds / 2) : seconds;
+  const args = [...`-n -M prepared -P 1 -T ${seconds + 60} -c ${clients} -f -`.split(' '), url];
+  // Linux may share the processor by session. Like the port, the bare relay must not share its part with pgbench.
+  using pgbench = spawn(join(programs, 'pgbench'), args, { detached: true, timeout: 1000 * (seconds + 90) });
+  pgbench.stdin.end(script);
+  let last = { seconds: 0, total: 0 };
+  let warm: typeof last | undefined;
+  for await (const line of createInterface(pgbench.stderr)) {
+    const progress = /^progress: ([\d.]+) s, ([\d.]+) tps.*, 0 failed/.exec(line)?.map(Number);
+    if (progress === undefined) throw new Error(`${name}: ${line}`);
+    last = { seconds: progress[1]!, total: last.total + (progress[1]! - last.seconds) * progress[2]! };
+    if (last.total >= warmUpTransactions * clients) warm ??= last;
+    if (
+      warm !== undefined &&
+      Math.round(last.seconds - warm.seconds) >= wantedSeconds &&
+      last.total > warm.total
+    )
+      return { rate: (last.total - warm.total) / (last.seconds - warm.seconds), total: last.total };
+  }
+  throw new Error(`${name}: pgbench has made no progress`);
+}
+
+/** Node compiles the hot code only after some thousand transactions. */
+async function warmUp(url: string): Promise<void> {
+  for (const clients of [8, 4]) await runTurn({ name: 'the warm-up', url, script: transfer }, clients);
+}
+
+async function measureNear({ nodes }: Servers, { url, writer }: Port): Promise<void> {
+  await using stack = new AsyncDisposableStack();
+  const primary = await makePrimary(stack.use(await startBenchServers(3)));
   const direct = applicationUrl(writer);
-  await using bouncer = pgbouncerPath === undefined ? null : await startPgBouncer(direct, 'session');
+  const bouncer = pgbouncerPath === undefined ? null : stack.use(await startPgBouncer(direct, 'session'));
   if (bouncer === null) say('  left out: PgBouncer, because it is not installed');
+  const writes = { script: transfer, against: 'no waiting' };
+  const reads = { script: read, against: 'direct reads' };
   // Edges stay expedited for a second after a wait. So the turn without waiting does not follow one that waits.
-  const writes: Way[] = [
+  const ways: Way[] = [
     { name: 'standbys', url: applicationUrl(primary), script: transfer },
     { name: 'no waiting', url: direct, script: transfer, against: 'standbys', atLeast: { 16: 0.2, 1: 0.3 } },
-    {
-      name: 'each session calls',
-      url: direct,
-      script: `${transfer}\ncall pgquorum.await_replicas();`,
-      against: 'no waiting',
-    },
-    { name: 'the port', url, script: transfer, against: 'no waiting', atLeast: { 16: 0.3, 1: 0.15 } },
-  ];
-  const reads = { script: read, against: 'direct reads' };
-  const ways: Way[] = [
-    ...writes,
+    { name: 'bound, relayed at one', url: `${url}?options=-c%20pgquorum.consistency%3Done`, ...writes },
+    ...(full ? [{ name: 'each session calls', url: direct, ...writes, script: transferAndCall }] : []),
+    { name: 'the port', url, ...writes, atLeast: goals.commits },
     { name: 'direct reads', url: direct, script: read },
-    { name: 'reads through the port', url, ...reads, atLeast: { 16: 0.3, 1: 0.25 } },
+    { name: 'reads through the port', url, ...reads, atLeast: goals.reads },
+    { name: 'reads through a bare relay', url: await startBareRelay(stack, writer), ...reads },
     ...(bouncer === null ? [] : [{ name: 'reads through PgBouncer', url: bouncer.url, ...reads }]),
   ];
+  const catchUp = (): Promise<number> =>
+    withClient(writer.url, (client) => timed(() => client.query(catchUpSql)));
   await settle([...nodes, primary]);
-  // Node compiles the hot code only after some thousand transactions.
-  for (const way of writes.slice(1)) await rateOf(way, 8, folder);
+  await warmUp(url);
   for (const clients of [16, 1]) {
-    const rates = new Map<string, number[]>(ways.map(({ name }) => [name, []]));
+    const rates = new Map<string, number[]>([...ways, applied].map(({ name }) => [name, []]));
     for (let round = 0; round < rounds; round += 1)
       for (const way of ways) {
-        rates.get(way.name)!.push(await rateOf(way, clients, folder));
-        if (way.name === 'no waiting') await query(writer.url, catchUpSql);
+        const { rate, total } = await runTurn(way, clients);
+        rates.get(way.name)!.push(rate);
+        // No turn pays for the backlog of the one before it.
+        const behindMs = way.name === 'standbys' || way.script === read ? 0 : await catchUp();
+        if (way.name === applied.against)
+          rates.get(applied.name)!.push(total / (total / rate + behindMs / 1000));
       }
-    for (const { name, against, atLeast } of ways) {
-      const rate = median(rates.get(name)!);
-      const limit: Limit | undefined = atLeast && { atLeast: atLeast[clients]! };
-      const ratio = against === undefined ? undefined : rate / median(rates.get(against)!);
-      show({ name: `${clientsText(clients)}: ${name}`, value: `${whole(rate)}/s`, ratio, against, limit });
+    for (const { name, against, atLeast } of [...ways, applied]) {
+      const all = rates.get(name)!;
+      show({
+        name: `${clientsText(clients)}: ${name}`,
+        value: `${whole(median(all))}/s (${whole(Math.min(...all))} to ${whole(Math.max(...all))})`,
+        ratio: against === undefined ? undefined : median(all) / median(rates.get(against)!),
+        against,
+        limit: atLeast && { atLeast: atLeast[clients]! },
+      });
     }
   }
 }
@@ -217,6 +266,7 @@ async function measureFar(servers: Servers): Promise<void> {
   const { writer } = await startPort(stack, servers);
   const { url } = await startPort(stack, servers, settingsIn(writer.name, regions));
   await query(writer.url, catchUpSql);
+  await warmUp(url);
   regions.shape({ roundTripMs });
   for (const clients of [1, 16]) {
     const times: number[] = [];
@@ -235,7 +285,7 @@ async function measureFar(servers: Servers): Promise<void> {
       value: `${whole(median(times))} ms`,
       ratio: median(times) / roundTripMs,
       against: 'a round trip',
-      limit: { atMost: clients === 1 ? 1.25 : 1.5 },
+      limit: { atMost: goals.roundTrips },
     });
   }
 }

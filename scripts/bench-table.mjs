@@ -66,8 +66,13 @@ const results = {
   'sql-port': [
     ['16 clients of pgbench', '16 clients: no waiting', 'the rate with standbys'],
     ['the same through the SQL port', '16 clients: the port', 'that without waiting'],
+    ['its bound: the level `one`', '16 clients: bound, relayed at one', 'that without waiting'],
+    ['one client, through the port', 'one client: the port', 'that without waiting'],
     ['reads through the port', '16 clients: reads through the port', 'the direct rate'],
+    ['the same through PgBouncer', '16 clients: reads through PgBouncer', 'the direct rate'],
+    ['one client reads through the port', 'one client: reads through the port', 'the direct rate'],
     ['a commit across regions', 'one client: a commit, 150 ms apart', 'a round trip'],
+    ['the same with 16 clients', '16 clients: a commit, 150 ms apart', 'a round trip'],
   ],
   merging: [
     ['single updates of a counter', 'single, with its peer: counter', 'the plain rate'],
