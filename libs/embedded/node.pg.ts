@@ -46,6 +46,16 @@ export function majorOfData(nodesFolder: string, name: string): number | undefin
   return existsSync(file) ? Number(readFileSync(file, 'utf8').trim()) : undefined;
 }
 
+/** The role has one password on all nodes of a folder, because the SQL port logs in on whichever is the writer. */
+function sharedPassword(nodesFolder: string): string {
+  const file = join(nodesFolder, 'password');
+  if (!existsSync(file)) {
+    writeFileSync(`${file}.new`, randomBytes(16).toString('hex'), { mode: 0o600, flush: true });
+    renameSync(`${file}.new`, file);
+  }
+  return readFileSync(file, 'utf8');
+}
+
 export class EmbeddedNode {
   readonly name: string;
   readonly zone: string;
@@ -146,7 +156,7 @@ export class EmbeddedNode {
     makeTraversableFolder(making, account);
     const secrets = {
       superPassword: randomBytes(16).toString('hex'),
-      rolePassword: randomBytes(16).toString('hex'),
+      rolePassword: sharedPassword(nodesFolder),
       prepared: false,
     };
     await this.#serverIn(making).init(secrets.superPassword);

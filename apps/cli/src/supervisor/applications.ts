@@ -56,6 +56,8 @@ export class Applications {
   readonly #models: SupervisedChild[];
   #stopping = false;
   #ports = { http: 0, grpc: 0, sql: 0 };
+  /** The replicators share a host, so they take consecutive ports. */
+  #metricsPortsUsed = 0;
   #wasReady = false;
 
   constructor(options: ApplicationsOptions) {
@@ -68,7 +70,14 @@ export class Applications {
   }
 
   #replicator(name: string): SupervisedChild {
-    const environment = () => this.#environment(name, { PGQUORUM_REPLICATOR_NODES: name });
+    const { settings, print } = this.#options;
+    const own: Record<string, string> = { PGQUORUM_REPLICATOR_NODES: name };
+    if (settings.metricsPort) {
+      const port = settings.metricsPort + this.#metricsPortsUsed++;
+      own['PGQUORUM_METRICS_PORT'] = String(port);
+      print(`the replicator of ${name} listens on port ${port}`);
+    }
+    const environment = () => this.#environment(name, own);
     return this.#child({ name: `replicator-${name}`, entry: entryOf('replicator'), environment });
   }
 
