@@ -4,8 +4,11 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
+import { readTopology } from '#core/cluster/control/tables.pg.ts';
+import { stampNextSql } from '#core/collections/unversioned-rows.ts';
 import { anchorSlot } from '#core/model/names.ts';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { readOn } from '#testing/query.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -449,4 +452,14 @@ test('each batch reads its own rows, however many are before it', async () => {
       );
       expect(read!.rows / rows).toBeLessThan(15);
     }
+  // With these statistics, Postgres expects that all rows of a batch have versions.
+  await cluster.query(
+    0,
+    `analyze pgquorum.version_papers; delete from pgquorum.version_papers where id <= '00000200'`,
+  );
+  const { table } = (await readOn(cluster.nodes[0]!, readTopology)).collections.get('papers')!.live!;
+  const sql = stampNextSql({ ...table, updatedAt: null }, false, ['title']);
+  const plan = JSON.stringify(await cluster.query(0, `explain analyze ${sql}`, [200]));
+  expect(plan).toMatch(/Tuples Inserted: 200/);
+  expect(plan).not.toMatch(/CTE Scan[^"]* loops=200/);
 });

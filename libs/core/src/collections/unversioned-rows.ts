@@ -44,7 +44,7 @@ const targetOf = (table: CollectionTable): string => quoteTable({ schema: table.
 
 /**
  * Gives versions to those rows of `source` that have none. `source` has the alias t and the table's columns. The CTE
- * `fresh` contains the rows with their new dots. The CTE `inserted` contains the keys that got a version. With
+ * `fresh` contains the rows with their new dots. The CTE `inserted` contains the counters of the stored ones. With
  * `isKept`, the versions are not sent to other nodes.
  */
 export const stampCtes = (table: StampedTable, source: string, { more = '', isKept = false } = {}): string =>
@@ -58,7 +58,7 @@ export const stampCtes = (table: StampedTable, source: string, { more = '', isKe
      select ${keyColumnsSql(table, 'f.')}, ${epochOf(table)}, f.pgquorum_hlc, f.pgquorum_origin, f.pgquorum_counter,
      jsonb_build_object(f.pgquorum_origin, f.pgquorum_counter), null, false, ${isKept},
      ${shardSql(table, 'f.')}, null, null
-     from fresh f order by ${keyColumnsSql(table, 'f.')} on conflict do nothing returning ${versionKeys(table)}
+     from fresh f order by ${keyColumnsSql(table, 'f.')} on conflict do nothing returning counter
    )`;
 
 /**
@@ -95,10 +95,10 @@ export function stampNextSql(
   const stamped =
     `jsonb_build_object('key', ${keyTextsSql(table, 'f.')}, 'hlc', f.pgquorum_hlc::text, 'origin', ` +
     `f.pgquorum_origin, 'counter', f.pgquorum_counter::text, 'row', ${hashed === null ? 'null' : 'f.pgquorum_row'})`;
+  // `is true` makes this a hashed subplan. A join would be a nested loop, because Postgres expects one fresh row.
+  const isInserted = '(f.pgquorum_counter in (select i.counter from inserted i)) is true';
   const versions =
-    hashed === null
-      ? 'null'
-      : `(select jsonb_agg(${stamped}) from fresh f join inserted i on ${isVersionOfSql(table, 'i', 'f')})`;
+    hashed === null ? 'null' : `(select jsonb_agg(${stamped}) from fresh f where ${isInserted})`;
   return `with batch as materialized (${nextRowsSql(table, after)}),
    ${stampCtes(table, 'batch t', { more: hash, isKept })}
    select (select count(*)::int from batch) as scanned, (select count(*)::int from inserted) as stamped,
