@@ -39,6 +39,8 @@ export interface ReplicaWaitsOptions {
   readonly node: ClusterNode;
   readonly nodes: () => readonly ClusterNode[];
   readonly application: string;
+  /** Connections that were opened ahead. They then belong to this object. */
+  readonly connections?: ControlConnections | undefined;
   /** A node counts only while it knows no other writer generation than this one. */
   readonly generation?: number;
   /**
@@ -179,7 +181,8 @@ export class ReplicaWaits implements AsyncDisposable {
 
   constructor(options: ReplicaWaitsOptions) {
     this.#options = options;
-    this.#connections = new ControlConnections([], { application: options.application });
+    this.#connections =
+      options.connections ?? new ControlConnections([], { application: options.application });
     this.#tickets = new Tickets(options.node.name);
     this.#started = options.started;
   }

@@ -36,10 +36,14 @@ export function logIn({ node, epoch, confirm }: Route, login: Login, signal: Abo
       socket.write(message);
       return readAuthentication(socket, node.name, expected);
     };
-    const mechanisms = await ask(frame('', int32(requestCodes.startup), ...texts, ''), authCodes.sasl);
-    await runScram(mechanisms.split('\0'), login.password, {
-      begin: (mechanism, message) =>
-        ask(frame('p', mechanism, int32(message.length), message), authCodes.saslContinue),
+    await runScram(login.password, {
+      // The first message has no secret. So it travels with the startup packet, which saves a round trip.
+      begin: async (mechanism, message) => {
+        const startup = frame('', int32(requestCodes.startup), ...texts, '');
+        const first = frame('p', mechanism, int32(message.length), message);
+        await ask(Buffer.concat([startup, first]), authCodes.sasl);
+        return readAuthentication(socket, node.name, authCodes.saslContinue);
+      },
       prove: (message) => ask(frame('p', message), authCodes.saslFinal),
     });
     await readAuthentication(socket, node.name, authCodes.ok);

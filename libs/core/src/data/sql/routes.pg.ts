@@ -89,6 +89,8 @@ export class Routes implements AsyncDisposable {
   readonly #closing = new PendingWork();
   #timer: Timer | undefined;
   #polledAtMs = -Infinity;
+  /** For the waits of the next route to the writer. */
+  #ahead: ControlConnections | undefined;
 
   constructor(options: RoutesOptions) {
     this.#options = options;
@@ -145,6 +147,7 @@ export class Routes implements AsyncDisposable {
   /** All users must have left. */
   async [Symbol.asyncDispose](): Promise<void> {
     clearTimer(this.#timer);
+    this.#closeAhead();
     for (const route of this.#routes) this.#close(route);
     await Promise.all([this.#closing.ended(), this.#connections[Symbol.asyncDispose]()]);
   }
@@ -160,6 +163,8 @@ export class Routes implements AsyncDisposable {
     this.#review();
     const routes = [...this.#routes];
     const wanted = new Set(this.#waiting.keys().map(({ kind }) => kind));
+    if (wanted.has('writer')) this.#connectAhead();
+    else this.#closeAhead();
     if (routes.length === 0 && wanted.size === 0)
       return this.#closing.add(this.#connections[Symbol.asyncDispose]());
     const hasWriter = routes.some(({ kind }) => kind === 'writer');
@@ -173,6 +178,25 @@ export class Routes implements AsyncDisposable {
         this.#stateOf(name).poll({ everyMs: isNeeded ? 0 : unusedMs, atOnce: 8 });
     }
     this.#pollIn(wanted.size > 0 ? pollMs.waiting : pollMs.usual);
+  }
+
+  /** Connects while sessions wait for a writer. Otherwise their first commits would wait for these connections. */
+  #connectAhead(): void {
+    this.#ahead ??= new ControlConnections([], { application });
+    // A wait connects again after a failure, and reports it.
+    for (const { address, isUp } of this.#options.nodes.all)
+      if (isUp) this.#ahead.on(address).catch(() => undefined);
+  }
+
+  #takeAhead(): ControlConnections | undefined {
+    const connections = this.#ahead;
+    this.#ahead = undefined;
+    return connections;
+  }
+
+  #closeAhead(): void {
+    const connections = this.#takeAhead();
+    if (connections !== undefined) this.#closing.add(connections[Symbol.asyncDispose]());
   }
 
   /** Like the leases of replicators, an answer lasts at least three seconds, because machines can be busy. */
@@ -253,11 +277,12 @@ export class Routes implements AsyncDisposable {
     const { number, started } = state.value!;
     const numbered = { name: node.name, address: node.address, number, spare: null };
     const server = { node: numbered, started, generation: lease?.generation?.epoch };
+    const connections = kind === 'writer' ? this.#takeAhead() : undefined;
     const route: OpenRoute = {
       ...server,
       kind,
       epoch: lease?.epoch ?? 0,
-      waits: new ReplicaWaits({ ...server, nodes: () => nodes.all, application }),
+      waits: new ReplicaWaits({ ...server, nodes: () => nodes.all, application, connections }),
       confirm: () => state.ask(),
       fail: (why) => endRoute(route, { why, isOrderly: false }),
       users: new Set(),

@@ -8,12 +8,8 @@ export interface ScramSteps {
 }
 
 /** Throws unless the server has proved that it knows the password too. */
-export async function runScram(
-  mechanisms: readonly string[],
-  password: string,
-  steps: ScramSteps,
-): Promise<void> {
-  const exchange = sasl.startSession(mechanisms);
+export async function runScram(password: string, steps: ScramSteps): Promise<void> {
+  const exchange = sasl.startSession(['SCRAM-SHA-256']);
   const challenge = await steps.begin(exchange.mechanism, Buffer.from(exchange.response));
   await sasl.continueSession(exchange, password, challenge);
   sasl.finalizeSession(exchange, await steps.prove(Buffer.from(exchange.response)));
