@@ -54,6 +54,17 @@ test('replicators, health and metrics name the writer', async () => {
   });
 });
 
+test('a standby replicator names the writer too', async () => {
+  await moveTo(cluster, 1);
+  const standby = cluster.program('replicator', { beside: 1 });
+  await standby.start();
+  const primary = async () => (await fetch(`http://127.0.0.1:${metricsPortIn(standby.log)}/primary`)).status;
+  await eventually('it answers as the primary', async () => (await primary()) === 200);
+  await moveTo(cluster, 0);
+  expect(await primary()).toBe(503);
+  await standby.stop();
+});
+
 test('a move is given up if a transaction that has written does not end, and the writer opens again', async () => {
   await moveTo(cluster, 1);
   await using session = await portSession(1);
@@ -121,6 +132,17 @@ test('a leased collection follows the writer until it gets a replication factor'
   await cluster.query(0, sql);
   await expect(cluster.query(2, sql)).rejects.toMatchObject({ code: 'PQ022' });
   expect(await isOpen(cluster, 2)).toBe(true);
+});
+
+test('the port writes a collection with a replication factor only for a session that means this node', async () => {
+  await moveTo(cluster, 2);
+  await cluster.create('spread', { replicationFactor: 3 });
+  await using session = await portSession(2);
+  await session.query('reset pgquorum.scope');
+  const sql = `insert into spread (id) values ('k')`;
+  for (const before of ['', `delete from docs where id = 'none';`])
+    await expect(session.query(before + sql)).rejects.toMatchObject({ code: 'PQ023' });
+  await session.query(`set pgquorum.scope = node; ${sql}`);
 });
 
 test('the writer closes when its replicator stops, and is the writer again after the start', async () => {

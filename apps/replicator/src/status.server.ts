@@ -8,7 +8,8 @@ import {
   type OnApplicationBootstrap,
 } from '@nestjs/common';
 import { HealthMetrics } from '#core/health/index.ts';
-import { requestWriter } from '#core/shards/index.pg.ts';
+import { isDatabaseError } from '#core/postgres/classify.ts';
+import { isOpenWriter, requestWriter } from '#core/shards/index.pg.ts';
 import { servedOf } from './loops.ts';
 import { witnessesOf } from '#core/cluster/topology/index.ts';
 import { REPLICATION, type Replication } from './replication.ts';
@@ -16,6 +17,8 @@ import { REPLICATION, type Replication } from './replication.ts';
 @Injectable()
 export class StatusServer implements OnApplicationBootstrap, BeforeApplicationShutdown {
   readonly #replication: Replication;
+  /** Concurrent requests share one statement for each node. */
+  readonly #asking = new Map<string, Promise<boolean | null>>();
   #server: Server | null = null;
   #requesting: Promise<void> | undefined;
 
@@ -52,12 +55,12 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
       response.writeHead(200, { 'content-type': 'application/json' }).end('{"status":"ok"}');
     else if (path === '/readyz') await this.#ready(response);
     else if (path === '/primary' || path === '/replica')
-      this.#role(response, path.slice(1), new URLSearchParams(query).get('node'));
+      await this.#role(response, path.slice(1), new URLSearchParams(query).get('node'));
     else response.writeHead(404).end();
   }
 
-  /** For load balancers: 200 if the node has this role, and otherwise 503. It waits for no database. */
-  #role(response: ServerResponse, wanted: string, named: string | null): void {
+  /** For load balancers: 200 if the node has this role, and otherwise 503. */
+  async #role(response: ServerResponse, wanted: string, named: string | null): Promise<void> {
     const { served, writers, view, nodes, logger } = this.#replication;
     const send = (status: number, body: object): void =>
       void response.writeHead(status, { 'content-type': 'application/json' }).end(JSON.stringify(body));
@@ -69,8 +72,27 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
       this.#requesting = undefined;
     });
     const isUp = view.nodes.live.some(({ name }) => name === node);
-    const role = writers.get(node)?.isOpen === true ? 'primary' : isUp ? 'replica' : 'unavailable';
+    const isOpen = writers.get(node)?.isOpen ?? (isUp ? await this.#askNode(node) : null);
+    const role = isOpen === true ? 'primary' : isUp && isOpen === false ? 'replica' : 'unavailable';
     send(role === wanted ? 200 : 503, { node, role });
+  }
+
+  /** A standby replicator asks the node whether it is the open writer. Null: the node does not answer. */
+  #askNode(name: string): Promise<boolean | null> {
+    const ask = async (): Promise<boolean | null> => {
+      try {
+        return await this.#replication.view.nodes.byName(name)!.useStatus(isOpenWriter);
+      } catch (cause) {
+        if (!isDatabaseError(cause)) throw cause;
+        return null;
+      }
+    };
+    if (!this.#asking.has(name))
+      this.#asking.set(
+        name,
+        ask().finally(() => this.#asking.delete(name)),
+      );
+    return this.#asking.get(name)!;
   }
 
   /**

@@ -15,6 +15,7 @@ export { runAutomaticRebalance } from './rebalance/automatic.pg.ts';
 export { RebalanceSurvey } from './rebalance/survey.pg.ts';
 
 export {
+  isOpenWriter,
   moveWriter,
   orderWriters,
   readWriter,

@@ -13,6 +13,8 @@ import { invalid } from '../../platform/requests/fields.ts';
 import { until } from '../../platform/loops.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import type { Querying } from '../../postgres/driver/statements.pg.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { TopologyStore } from '../../cluster/control/index.pg.ts';
 import { collectionNamed, nodeNamed, type Topology } from '../../cluster/topology/index.ts';
@@ -160,6 +162,16 @@ export async function moveWriter(
   if (isDone) return view;
   const why = view.waitsFor ?? 'check that the node and its replicator are up';
   throw new PgquorumError('timeout', `${to} has not opened as the writer in time: ${why}`);
+}
+
+/** Asks the node what its triggers check. A process that does not hold the lease has no other way to know. */
+export async function isOpenWriter(client: Querying): Promise<boolean> {
+  const { rows } = await client.query(
+    `select from pgquorum.lease l where l.resource = '${writerLease}' and case when not pg_is_in_recovery()
+      then l.epoch = pg_sequence_last_value('pgquorum.writer_open')
+        and pg_sequence_last_value('pgquorum.writer_until') >= ${msSql('clock_timestamp()')} end`,
+  );
+  return rows.length > 0;
 }
 
 const isOpenSql = `select pg_sequence_last_value('pgquorum.writer_open') is not distinct from $1 as open,
