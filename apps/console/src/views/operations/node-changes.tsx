@@ -187,6 +187,7 @@ function changesOf({ name, role, leads, writes, votes, reachable, takesShards }:
         run: () => transferLeader(name),
       },
     hasRows &&
+      reachable &&
       !writes && {
         label: 'Make writer',
         text: 'Sessions of the SQL port end, and new ones go to this node.',

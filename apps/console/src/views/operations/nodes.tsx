@@ -29,7 +29,7 @@ async function loadMembers(options: CallOptions) {
       ...node,
       status,
       leads: node.name === leading.leader,
-      writes: node.name === writer?.node,
+      writes: node.name === writer?.node && writer.open,
     };
   });
   return { ...leading, members };
