@@ -2,7 +2,9 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { stopLog } from '../harness/faults/database.ts';
 import { createPortRole, portUrl, sqlPortEnv, writerPlace } from '../harness/sql-port.ts';
+import { asApp, migrationRole, prepareForMigrations } from '../schemas/application.ts';
 import { has, moveTo } from '../writer/writer.ts';
 import { Wire } from './wire.ts';
 
@@ -11,6 +13,7 @@ let cluster: Cluster;
 beforeAll(async () => {
   cluster = await startCluster({
     servers: true,
+    originPrivileges: true,
     regions: true,
     gateways: 2,
     collections: ['docs'],
@@ -41,6 +44,12 @@ test('a move ends all sessions, also those whose transactions would hold it up',
   expect(await Promise.all([idle, open, running].map(lastWordOf))).toEqual(['57P01', '57P01', '08007']);
   expect(await writerPlace(cluster)).toBe(1);
   expect((await near.query(`select from docs where id in ('open', 'running')`)).rows).toEqual([]);
+});
+
+test('a login takes two round trips to the writer', async () => {
+  using wire = Wire.begin(portUrl(cluster, { gateway: 1 }), { application_name: 'counted' });
+  await wire.upTo('ready I');
+  expect(cluster.regions.traffic({ application: /^counted$/ }).roundTrips).toBe(2);
 });
 
 test('clients that count in one row lose nothing in moves, and leave no conflict', async () => {
@@ -107,4 +116,36 @@ test('a writer that is cut off with its gateway loses its sessions, and new ones
     'row',
   );
   await eventually('the commit that was never acknowledged arrives', () => has(cluster, next, 'late'));
+});
+
+test('commits go on if the writer fails after a migration that only one other node has', async () => {
+  for (const [place, node] of cluster.nodes.entries()) {
+    await prepareForMigrations(node);
+    await cluster.asSuper(place, `create schema shop authorization ${migrationRole}`);
+  }
+  await cluster.insist('POST', '/v1/schema-changes', { schemas: ['shop'], node: 'n1' });
+  await asApp(cluster, 0, 'create table shop.items (id int primary key)');
+  await cluster.caughtUp();
+  await stopLog(cluster.servers[0]!, cluster.servers[2]!);
+  for (const sql of [
+    'insert into shop.items values (1)',
+    'alter table shop.items add price int default 5; insert into shop.items values (2, 6)',
+    'create table shop.tags (id int primary key); insert into shop.tags values (1)',
+  ])
+    await asApp(cluster, 0, sql);
+  await cluster.query(0, 'call pgquorum.await_replicas(timeout_ms => 120000)');
+  await cluster.servers[0]!.kill9();
+  using wire = await Wire.open(portUrl(cluster, { gateway: 1 }));
+  expect(await wire.query('insert into shop.items values (3, 7)').upTo('ready I')).toContain('INSERT 0 1');
+  const hasAll = async (place: number): Promise<boolean> => {
+    const sql = 'select array(select price from shop.items order by id) as prices from shop.tags';
+    expect(await asApp(cluster, place, sql)).toEqual([{ prices: [5, 6, 7] }]);
+    return true;
+  };
+  await eventually('the third node has all rows', () => hasAll(2), longWait);
+  // The log of the old writer now brings a row of the table as it was before.
+  await cluster.servers[0]!.start();
+  await cluster.caughtUp();
+  await cluster.healthy(longWait);
+  for (const place of cluster.places) await hasAll(place);
 });

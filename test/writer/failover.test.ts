@@ -29,6 +29,32 @@ async function bringBack(...places: number[]): Promise<void> {
 }
 const refuse = (place: number, id: string) =>
   cluster.query(place, `alter table docs add constraint no_${id} check (id <> '${id}')`);
+async function replayDeadLetters(): Promise<void> {
+  for (const { id } of (await cluster.call<{ items: { id: string }[] }>('GET', '/v1/dead-letters')).items)
+    await cluster.insist('POST', `/v1/dead-letters/${id}/replay`);
+}
+
+/** Leaves a clash in which n2 and n3 have one row, and n4 and n5 have the other. */
+async function clash(): Promise<void> {
+  await cluster.everywhere('create table users (id int primary key, email text unique)');
+  const { collections, jobs } = cluster.client();
+  await jobs.wait(
+    await collections.attach('users', { table: 'public.users', allow: { uniqueConstraints: true } }),
+  );
+  await using stack = new AsyncDisposableStack();
+  const sessions = [];
+  for (const [place, id] of [
+    [1, 1],
+    [2, 1],
+    [3, 2],
+    [4, 2],
+  ] as const) {
+    sessions.push(stack.use(await cluster.session(place)));
+    await sessions.at(-1)!.query(`begin; insert into users values (${id}, 'ann')`);
+  }
+  for (const session of sessions) await session.query('commit');
+  for (const session of sessions) await session.query(`call pgquorum.await_replicas('all', 120000)`);
+}
 
 describe('on three nodes', () => {
   withCluster({ collections: { docs: {}, orders: { writes: 'leased', shards: 8 } } });
@@ -100,13 +126,26 @@ describe('on three nodes', () => {
     await bringBack(0);
   });
 
-  test('a move brings the successor what the writer has from a failed node', async () => {
+  test('a move brings the successor the rows of a failed node, and waits only for newly refused ones', async () => {
     await moveTo(cluster, 2);
+    await refuse(1, 'old');
+    await refuse(1, 'third');
+    await commit(cluster, 0, 'old');
+    await cluster.caughtUp();
     await cutLog(0, 1);
     await commit(cluster, 0, 'third');
     await kill(0);
-    await moveTo(cluster, 1);
-    expect(await has(cluster, 1, 'third')).toBe(true);
+    const mend = async (): Promise<void> => {
+      const reason = /n2 refuses row third of docs with SQLSTATE 23514.* on n3$/;
+      await eventually('the move says why it waits', async () =>
+        reason.test((await cluster.client().cluster.writer()).waitsFor ?? ''),
+      );
+      await cluster.query(1, 'alter table docs drop constraint no_third');
+    };
+    await Promise.all([moveTo(cluster, 1), mend()]);
+    expect([await has(cluster, 1, 'third'), await has(cluster, 1, 'old')]).toEqual([true, false]);
+    await cluster.query(1, 'alter table docs drop constraint no_old');
+    await replayDeadLetters();
     await bringBack(0);
   });
 
@@ -121,8 +160,7 @@ describe('on three nodes', () => {
     await followAdvice(cluster.gateway, { code: 'no_writer' }, async ({ says }) => {
       says(/remove the cause and replay it/);
       for (const place of [1, 2]) await cluster.query(place, 'alter table docs drop constraint no_refused');
-      for (const { id } of (await cluster.call<{ items: { id: string }[] }>('GET', '/v1/dead-letters')).items)
-        await cluster.insist('POST', `/v1/dead-letters/${id}/replay`);
+      await replayDeadLetters();
     });
     expect(await has(cluster, await opened(cluster, [1, 2]), 'refused')).toBe(true);
     await bringBack(0);
@@ -156,7 +194,8 @@ describe('on three nodes', () => {
 describe('on five nodes', () => {
   withCluster({ count: 5, collections: ['docs'] });
 
-  test('after two failures, the next writer merges what different nodes have of the two logs', async () => {
+  test('after two failures, the next writer merges the rows of both logs, despite an old clash', async () => {
+    await clash();
     await prefer(cluster, 'n2', 'n5');
     await moveTo(cluster, 0);
     for (const to of [3, 4]) await cutLog(0, to);
@@ -173,18 +212,22 @@ describe('on five nodes', () => {
     for (const place of [3, 4]) await cluster.query(place, 'alter table docs drop constraint no_first');
     const third = await opened(cluster, [other, 3, 4]);
     expect([await has(cluster, third, 'first'), await has(cluster, third, 'second')]).toEqual([true, true]);
+    for (const place of [other, 3]) await cluster.query(place, 'delete from users');
     await bringBack(0, second);
   });
 
-  test('a majority of the voters is not enough, because learners confirm commits too', async () => {
+  test('the voters are not enough, and a learner counts only when it knows the new lease', async () => {
     for (const name of ['n4', 'n5'])
       await eventually(`${name} is a learner`, () => cluster.client().cluster.addLearner({ name }));
     await moveTo(cluster, 0);
     for (const to of [1, 2]) await cutLog(0, to);
     await commit(cluster, 0, 'learned');
-    for (const place of [3, 4, 0]) await kill(place);
+    // n4 reports, but could still confirm a commit of the old writer afterwards.
+    await using session = await cluster.session(3);
+    await session.query('begin; lock pgquorum.lease in exclusive mode');
+    for (const place of [4, 0]) await kill(place);
     await waitsFor(cluster, /half of the 5 nodes with rows, but has only those of n[23], n[23]$/);
-    await cluster.servers[3]!.start();
+    await session.query('commit');
     expect(await has(cluster, await opened(cluster, [1, 2, 3]), 'learned')).toBe(true);
   });
 });

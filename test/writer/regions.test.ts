@@ -4,6 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { ReplicaWaits } from '#core/cluster/edges/replica-waits.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { pgBin } from '../backup/taking.ts';
@@ -106,15 +107,32 @@ test.each(faults.slice(0, isLong ? undefined : 1))(
   },
 );
 
-test('a writer that does not learn of its successor refuses the writes of the SQL port', async () => {
+const generationSql = `select (details -> 'generation' -> 'epoch')::int as generation from pgquorum.lease
+  where resource = 'pgquorum:writer'`;
+
+test('a writer that does not learn of its successor refuses the writes of the port, and gets none confirmed', async () => {
   await isWhole(cluster);
   const old = await opened(cluster, cluster.places);
   const { epoch } = await cluster.client().cluster.writer();
   await using session = await cluster.session(old, { options: `-c pgquorum.port=${epoch}` });
+  const { generation } = (await cluster.query<{ generation: number }>(old, generationSql))[0]!;
+  const nodes = () => cluster.numbered;
+  await using waits = new ReplicaWaits({ node: nodes()[old]!, nodes, application: 'test waits', generation });
+  const wait = () => waits.wait('quorum', AbortSignal.timeout(longWait.withinMs));
+  await wait();
+  await using late = await cluster.session(old, { options: `-c pgquorum.port=${epoch}` });
+  await late.query(`begin; insert into docs (id) values ('late')`);
+  const others = cluster.places.toSpliced(old, 1);
   const thaw = await replicatorFrozen({ replicator: cluster.replicators[old]! });
   try {
-    await opened(cluster, cluster.places.toSpliced(old, 1));
+    await opened(cluster, others);
     await expect(session.query('delete from docs')).rejects.toMatchObject({ code: '57P01' });
+    // The other nodes apply this commit after their reports. The next writer has opened without it.
+    await late.query('commit');
+    for (const place of others) await eventually('the commit arrives', () => has(cluster, place, 'late'));
+    await expect(wait()).rejects.toThrow(
+      new RegExp(`node n[^${old + 1}] knows that the writer has been replaced`),
+    );
   } finally {
     await thaw();
   }

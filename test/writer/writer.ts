@@ -1,4 +1,4 @@
-/** What the tests of the writer share. */
+/** Shared steps of the tests of the writer. */
 import { expect } from '@jest/globals';
 import { readTopology } from '#core/cluster/control/tables.pg.ts';
 import { readOn } from '#testing/query.pg.ts';

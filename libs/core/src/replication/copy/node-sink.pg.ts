@@ -4,10 +4,17 @@
  * and retries later.
  */
 import { applyInParts, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
-import { storeDeadLetter, park, type ApplyItem } from '../apply/parking/parking.pg.ts';
+import {
+  storeDeadLetter,
+  park,
+  readSetAside,
+  setAsideTables,
+  type ApplyItem,
+} from '../apply/parking/parking.pg.ts';
 import { ApplySession } from '../apply/target/session.pg.ts';
 import { applyTransaction } from '../apply/transaction/transaction.pg.ts';
-import type { DataChange } from '../../model/changes/change.ts';
+import { keyText, type DataChange, type WriteChange } from '../../model/changes/change.ts';
+import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
 import { originPrefix } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -67,9 +74,38 @@ export class NodeSink implements StateSink {
     const waits = ({ obstacle }: Left): boolean => keeps !== undefined && obstacle.kind === 'wait-for-other';
     const waiting = left.filter(waits);
     const refused = left.filter((row) => !waits(row));
-    if (waiting.length > 0) await this.#park(waiting);
+    const known = await this.#known(batch.collection, keeps === 'waiting' ? changesOf(left) : []);
+    // A parked copy has no position, so the next writer would have to take it for an acknowledged commit.
+    const unknown = waiting.filter(({ change }) => !known.has(change));
+    if (unknown.length > 0) await this.#park(unknown);
     if (keeps === 'all') await this.#deadLetter(batch, refused);
-    return { ...counts, refused: refused.map(refusedState), waiting: waiting.map(refusedState) };
+    const stateOf = ({ change, obstacle }: Left): RefusedState => ({
+      key: change.key,
+      sqlstate: obstacle.sqlstate,
+      reason: obstacle.message,
+      isKnown: known.has(change),
+    });
+    return { ...counts, refused: refused.map(stateOf), waiting: waiting.map(stateOf) };
+  }
+
+  /** Returns the states whose writes the target has already got from change logs, and has set aside. */
+  async #known(collection: string, states: readonly DataChange[]): Promise<Set<DataChange>> {
+    if (states.length === 0) return new Set();
+    const { client } = await this.session();
+    const where = 'w.collection = $1 and w.key = any ($2) and w.position is not null and not w.lacks_row';
+    const values = [collection, states.map(({ key }) => keyText(key))];
+    const clocks = new Map<string, Clock>();
+    const clockOf = ({ key }: DataChange): Clock => clocks.get(keyText(key)) ?? emptyClock;
+    for (const table of setAsideTables)
+      for (let after: string | undefined = '0'; after !== undefined;) {
+        const page = await readSetAside(client, { table, after, where, values });
+        for (const { change } of page)
+          if (change.kind === 'write') clocks.set(keyText(change.key), join(clockOf(change), seenBy(change)));
+        after = page.at(-1)?.id;
+      }
+    return new Set(
+      states.filter((state) => state.kind === 'write' && includes(clockOf(state), seenBy(state))),
+    );
   }
 
   /** Returns the changes that the target did not accept. */
@@ -196,8 +232,4 @@ const changesOf = (left: readonly Left[]): DataChange[] => left.map(({ change })
 
 const isLocked = ({ obstacle }: Left): boolean => obstacle.kind === 'retry' || obstacle.kind === 'too-slow';
 
-const refusedState = ({ change: { key }, obstacle }: Left): RefusedState => ({
-  key,
-  sqlstate: obstacle.sqlstate,
-  reason: obstacle.message,
-});
+const seenBy = ({ seen, version }: WriteChange): Clock => seen ?? version.clock;

@@ -45,6 +45,8 @@ export interface RefusedState {
   readonly key: KeyTexts;
   readonly sqlstate: string | null;
   readonly reason: string;
+  /** The sink has the same write from a change log, parked or as a dead letter. Only a repair looks for it. */
+  readonly isKnown: boolean;
 }
 
 export interface SinkResult {

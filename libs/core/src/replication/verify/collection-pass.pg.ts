@@ -12,6 +12,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { emptyClock, join, sameClock, type Clock } from '../../model/clocks/clock.ts';
+import type { RefusedState } from '../copy/port.ts';
 import { drain } from '../drain/drain.ts';
 import { heardWithin, logsOf } from '../drain/log-replica.pg.ts';
 import {
@@ -56,6 +57,11 @@ export interface PassOptions {
    * at once.
    */
   readonly silentMs?: number;
+}
+
+export interface RefusedRow extends RefusedState {
+  /** The node that has the row. */
+  readonly source: string;
 }
 
 interface Confirmed extends FoundDifference {
@@ -180,28 +186,32 @@ export class CollectionPass implements AsyncDisposable {
 
   /**
    * Copies to one node everything that the other nodes had of these shards when `gather` was called. Unlike a repair,
-   * it waits for no change log and reports nothing: it merges all keys that differ. Returns the number of rows that
-   * the node's table refuses.
+   * it waits for no change log and reports nothing: it merges all keys that differ. Returns the first row that the
+   * node's table refuses, unless the node has set aside the same write before.
    */
-  async gather(name: string, shards: readonly number[]): Promise<number> {
-    let refused = 0;
+  async gather(name: string, shards: readonly number[]): Promise<RefusedRow | undefined> {
+    let first: RefusedRow | undefined;
     const target = this.nodes.find((node) => node.name === name);
     if (target === undefined) throw new PgquorumError('node_unreachable', `node ${name}`);
     await this.digest(shards);
     const even = !shards.some((shard) => this.#uneven.has(shard));
     for (const source of this.nodes.filter((node) => node !== target)) {
       const found: KeyTexts[] = [];
-      const merge = (): Promise<number> =>
-        mergeKeys({ limiters: undefined, ...this.#options, even }, { source, target }, found.splice(0));
+      const merge = async (): Promise<void> => {
+        const options = { limiters: undefined, ...this.#options, even };
+        const refused = await mergeKeys(options, { source, target }, found.splice(0));
+        const state = refused.find(({ isKnown }) => !isKnown);
+        first ??= state && { ...state, source: source.name };
+      };
       for (const shard of shards) {
         const buckets = this.#differing.get(shard);
         if (buckets === undefined || !source.holds(shard)) continue;
         for await (const keys of this.#differingKeys({ shard, buckets }, [target, source]))
-          if (found.push(...keys) >= this.#pageKeys) refused += await merge();
+          if (found.push(...keys) >= this.#pageKeys) await merge();
       }
-      if (found.length > 0) refused += await merge();
+      if (found.length > 0) await merge();
     }
-    return refused;
+    return first;
   }
 
   /**

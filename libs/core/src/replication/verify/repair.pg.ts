@@ -21,6 +21,7 @@ import {
   type KeyViews,
 } from './compare.ts';
 import { NodeCopy } from '../copy/copy.pg.ts';
+import type { RefusedState } from '../copy/port.ts';
 import { preferRows } from '../apply/transaction/prefer-row.pg.ts';
 import type { Outcome } from './report.ts';
 import type { Repair } from './request.ts';
@@ -132,27 +133,28 @@ async function mergeAll(
 
 type CopyOptions = Pick<RepairOptions, 'cluster' | 'collection' | 'limiters' | 'logger' | 'signal'>;
 
-/** Merges the states of these keys into the target. Returns the number of rows that its table refuses. */
+/** Merges the states of these keys into the target. Returns the states that its table refuses. */
 export async function mergeKeys(
   options: CopyOptions & Pick<RepairOptions, 'even'>,
   pair: { readonly source: VerifyNode; readonly target: VerifyNode },
   keys: readonly KeyTexts[],
-): Promise<number> {
+): Promise<RefusedState[]> {
   const views = await pair.target.views(keys);
-  const refused = new Map<string, Repaired>();
+  const refused: RefusedState[] = [];
   for (const [lost, group] of Map.groupBy(
     keys,
     (key) => options.even && views.get(keyText(key))!.version === null,
   ))
-    await copy(options, { ...pair, lost }, group, refused);
-  if (refused.size > 0)
+    refused.push(...(await copy(options, { ...pair, lost }, group)));
+  if (refused.length > 0)
     options.logger.warn(
-      { from: pair.source.name, to: pair.target.name, rows: refused.size },
+      { from: pair.source.name, to: pair.target.name, rows: refused.length },
       'a table refuses rows that another node has',
     );
-  return refused.size;
+  return refused;
 }
 
+/** Returns the states that the target has not written, and notes the reasons in `refused`. */
 async function copy(
   { cluster, collection, limiters, logger, signal }: CopyOptions,
   {
@@ -161,8 +163,9 @@ async function copy(
     lost,
   }: { readonly source: VerifyNode; readonly target: VerifyNode; readonly lost: boolean },
   keys: readonly KeyTexts[],
-  refused: Map<string, Repaired>,
-): Promise<void> {
+  refused = new Map<string, Repaired>(),
+): Promise<RefusedState[]> {
+  const left: RefusedState[] = [];
   await using copying = await NodeCopy.open({
     cluster,
     source: source.node,
@@ -186,7 +189,9 @@ async function copy(
           `${target.name} has parked the row, and writes it when another row no longer uses the same unique ` +
           'value',
       });
+    left.push(...step.refused, ...step.waiting);
   }
+  return left;
 }
 
 /** With `prefer:<node>`: gives that node's rows new versions, and copies them. Returns whether any key needed that. */

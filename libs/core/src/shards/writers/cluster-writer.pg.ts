@@ -38,7 +38,7 @@ import {
 export const closeWriterSql = `${closePortSql};
   delete from pgquorum.shard_writer o where o.resource = '${writerLease}'`;
 
-/** What the loop has read from the node. */
+/** The state of the node, as the loop has read it. */
 export interface WriterPoll {
   readonly topology: Topology;
   readonly lease: Lease | undefined;
@@ -57,6 +57,7 @@ interface Claim {
   /** The epoch of the lease when the claim was made. An earlier process for this node may hold that lease. */
   readonly after: number;
   own?: WriterLease;
+  grantedAtMs?: number;
 }
 
 /** The time in which this process holds the lease with one epoch. */
@@ -154,6 +155,9 @@ export class ClusterWriter {
       const maps = { tasks: new Map(), failures: new Map(), groups: new Map() };
       this.#tenure ??= { lease, claim: claim!, sinceMs: monotonicMs(), stop: new AbortController(), ...maps };
     }
+    // A node that does not learn of its own lease cannot open, and would keep all others from it.
+    if (this.#tenure === undefined && monotonicMs() > (claim?.grantedAtMs ?? Infinity) + this.#options.ttlMs)
+      claim!.giveUp.abort();
     await (this.#tenure === undefined ? this.#queue() : this.#work(this.#tenure));
     if (this.#tenure?.tasks.size === 0 || this.#claim === undefined)
       this.#closing.add(this.#connections.closeUnused(''));
@@ -235,6 +239,7 @@ export class ClusterWriter {
       const outcome = await this.#store.acquire(writerLease, { signal });
       if (outcome.kind === 'held') return;
       const own = (claim.own = outcome.lease);
+      claim.grantedAtMs = monotonicMs();
       this.#wake();
       const over = AbortSignal.any([signal, own.signal]);
       if (!over.aborted)

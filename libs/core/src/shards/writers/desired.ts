@@ -36,7 +36,7 @@ export const isLeased = (collection: DecidedCollection): collection is LeasedCol
 
 /** A group of leases, one for each shard. Nodes claim the leases of a group, and hand them over, in batches. */
 export interface LeaseGroup {
-  /** What only the holder of such a lease may run. */
+  /** Only the holder of such a lease may run these. */
   readonly kind: 'writes' | 'transactions';
   /** The leases are named after `name` and `epoch`. For the kind `writes`, `name` is the name of the collection. */
   readonly name: string;

@@ -1,5 +1,5 @@
 /**
- * What the first holder of a writer generation does before it opens.
+ * The first holder of a writer generation catches up here before it opens.
  *
  * Invariant: it has applied all that half of the nodes with rows have stored of the earlier writers. Any half overlaps
  * with the majority that has confirmed a commit. A report counts only if its node knows the new lease, because from
@@ -92,7 +92,11 @@ class Failover implements Disposable {
     const reports = [(this.#ownFirst ??= own), ...first.values()];
     const survey = { terms, nodes: countedNodes(topology), reports };
     const isHalf = (reporters: readonly PositionReport[]): boolean => isHalfOf(survey.nodes, reporters);
-    const isSilent = countedPeers(context).some(({ name }) => !latest.has(name) && context.isUp(name));
+    const isAwaited = (report?: PositionReport | null): boolean =>
+      report !== null && (report?.leaseIndex ?? 0) < context.epoch;
+    const isSilent = countedPeers(context).some(
+      ({ name }) => isAwaited(latest.get(name)) && context.isUp(name),
+    );
     if (isSilent && !this.#isOver('all')) return null;
 
     const counting = reports.filter((report) => countsFor(report, context.epoch));
@@ -103,7 +107,9 @@ class Failover implements Disposable {
     const mayArrive = lacks.every(({ kind, origin }) => kind === 'behind' && !isAway(origin));
     const isOnItsWay = ({ kind, origin }: Lack): boolean => kind === 'behind' && origin === node.name;
     const furthest = [...latest].flatMap(([name, report]) =>
-      report?.isWhole === true && lacksOf(report, needed).every(isOnItsWay) ? name : [],
+      report !== null && countsFor(report, context.epoch) && lacksOf(report, needed).every(isOnItsWay)
+        ? name
+        : [],
     );
     const able = context.waiting().filter((name) => furthest.includes(name));
     const preferred = [move?.node, last?.node, ...order].find(

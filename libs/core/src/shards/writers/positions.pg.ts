@@ -2,7 +2,8 @@
 import type pg from 'pg';
 import { hasAcknowledgedSql } from '../../changelog/index.pg.ts';
 import type { ControlConnections } from '../../cluster/control/index.pg.ts';
-import { countedNodes, type Topology } from '../../cluster/topology/index.ts';
+import { countedNodes, followedNumber, type Topology } from '../../cluster/topology/index.ts';
+import { keyText } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, pause } from '../../platform/runtime.ts';
 import { awaitAll, inLanes } from '../../postgres/await-all.ts';
@@ -13,6 +14,8 @@ import {
   CollectionPass,
   compareSmall,
   expediteSql,
+  readSchemaNumber,
+  runMissedSchemaChanges,
   schemaNumberSql,
 } from '../../replication/index.pg.ts';
 import { emptyReport } from '../../replication/index.ts';
@@ -174,19 +177,47 @@ export interface Merge {
   readonly only?: readonly string[] | undefined;
 }
 
-/** Gives the target all rows that the sources have now. Throws if one of its tables refuses some. */
-export const mergeInto = (context: PositionContext, { target, sources, only }: Merge): Promise<void> =>
-  compareEach(context, { nodes: [target, ...sources], only }, async (pass, collection) => {
-    const refused = await pass.gather(target.name, [...Array(pass.shards).keys()]);
-    if (refused > 0)
-      throw new PgquorumError(
-        'not_ready',
-        `the table of ${collection} on ${target.name} refuses ${refused} rows that other nodes have`,
-      );
+/**
+ * Gives the target all rows that the sources have now. Throws if one of its tables refuses a row that may be an
+ * acknowledged commit. A write that the target has set aside before does not count here: its position decides.
+ */
+export async function mergeInto(context: PositionContext, { target, sources, only }: Merge): Promise<void> {
+  const refusals: string[] = [];
+  // All tables are merged first, because a refused row may only lack its parent in another table.
+  await compareEach(context, { nodes: [target, ...sources], only }, async (pass, collection) => {
+    const row = await pass.gather(target.name, [...Array(pass.shards).keys()]);
+    if (row === undefined) return;
+    const code = row.sqlstate === null ? '' : ` with SQLSTATE ${row.sqlstate}`;
+    refusals.push(
+      `${target.name} refuses row ${keyText(row.key)} of ${collection}${code}; ` +
+        `remove the cause, or change or delete that row directly on ${row.source}`,
+    );
   });
+  if (refusals.length > 0) throw new PgquorumError('not_ready', refusals.toSorted()[0]!);
+}
 
-/** Copies the last writes of a failed writer to the nodes that lack them. Anti-entropy would wait for its return. */
-export function spreadWrites(context: PositionContext): Promise<void> {
-  const peers = countedPeers(context).filter(({ name }) => context.isUp(name));
-  return compareEach(context, { nodes: [context.node, ...peers] }, (pass) => pass.compare());
+/**
+ * Copies the last schema changes and writes of a failed writer to the nodes that lack them. Anti-entropy would wait for
+ * its return. So would the edges from this node, at such a schema change, and then no commit would get its majority.
+ */
+export async function spreadWrites(context: PositionContext): Promise<void> {
+  const { node, connections, isUp } = context;
+  const peers = countedPeers(context).filter(({ name }) => isUp(name));
+  const away = context.nodes.map(({ name }) => name).filter((name) => !isUp(name));
+  const last = await readSchemaNumber(await connections.on(node.address));
+  const bringSchema = async (target: ClusterNode): Promise<void> => {
+    const control = await connections.on(target.address);
+    if ((await readSchemaNumber(control)) < last)
+      await runMissedSchemaChanges({ ...context, origin: node, target, control, away }, last);
+  };
+  try {
+    await awaitAll(peers.map(bringSchema));
+  } catch (cause) {
+    // A statement such as `set not null` may need the rows that were written before it. The caller tries again.
+    await awaitAll(peers.map((target) => mergeInto(context, { target, sources: [node] })));
+    throw cause;
+  }
+  await compareEach(context, { nodes: [node, ...peers] }, (pass) => pass.compare());
+  if (followedNumber(context.topology) < last)
+    throw new PgquorumError('not_ready', `the topology may still lack the tables of schema change ${last}`);
 }

@@ -1,5 +1,5 @@
 /**
- * What the cluster remembers about its writers, and what a new writer concludes from the positions of the nodes. Pure.
+ * The record of the past writers, and the conclusions that a new writer draws from the positions of the nodes. Pure.
  *
  * A node records a term before it opens as the writer. The next writer ends that term at the furthest position that was
  * reported to it. Invariant: every commit that the SQL port has acknowledged lies in a term. So only the terms can keep
@@ -52,7 +52,7 @@ export const endless = Number.MAX_SAFE_INTEGER;
 /** Positions by the name of their origin. */
 export type Positions = Readonly<Record<string, number>>;
 
-/** What a node has of the log of one origin. */
+/** How much a node has of the log of one origin. */
 export interface OriginReport {
   /** The node has read the log up to here. Null during a resync, and if the origin has another number now. */
   readonly position: number | null;

@@ -31,6 +31,8 @@ export interface CatchUpOptions {
   readonly target: ClusterNode;
   /** A session on the target. */
   readonly control: Querying;
+  /** Nodes that are down. Their changes are not left to their edges, unless Kafka still delivers them. */
+  readonly away?: readonly string[];
   readonly logger: Logger;
   readonly signal: AbortSignal;
 }
@@ -73,16 +75,17 @@ async function readPage(source: pg.Client, after: number): Promise<SchemaChangeR
 }
 
 const hasEdgeSql = `select from pgquorum.source s join pgquorum.member m on m.number = s.origin
-  where m.name = $1 and s.log <> 'capture' and not m.retired and m.change is distinct from 'lost'`;
+  where m.name = $1 and s.log <> 'capture' and not m.retired and m.change is distinct from 'lost'
+    and not (s.log = 'wal' and m.name = any ($2))`;
 
 /**
  * Returns when the target has this schema change. Waits if another edge will deliver the change; otherwise runs the
  * change on the target.
  */
 export async function obtain(change: SchemaChangeRow, options: CatchUpOptions): Promise<void> {
-  const { origin, target, control, logger, signal } = options;
+  const { origin, target, control, away = [], logger, signal } = options;
   if (await hasSchemaChange(control, change)) return;
-  if (change.node !== origin.name && (await control.query(hasEdgeSql, [change.node])).rows.length > 0) {
+  if (change.node !== origin.name && (await control.query(hasEdgeSql, [change.node, away])).rows.length > 0) {
     if (await until(() => hasSchemaChange(control, change), { ...otherEdge, signal })) return;
     throw awaited(change, `the edge from node ${change.node}`);
   }
