@@ -238,6 +238,8 @@ async function checkWrites() {
     'SQL sees it on every node, as a role that is no superuser',
     (await seenBySql('first')).length === 0,
   );
+  const moved = await call('POST', '/v1/cluster/writer/move', { to: 'n2', timeoutMs: 120_000 });
+  expect('the writer moves', moved.status === 200, `${moved.status} ${moved.text}`);
   const client = await connected(cluster().sql);
   await client.query(`insert into smoke (id) values ('through the port')`);
   await client.end();

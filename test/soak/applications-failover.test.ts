@@ -217,11 +217,12 @@ test.each([1000, 1_000_000])(
   async (rows) => {
     await using cluster = await startNear();
     await asApp(cluster, 0, plainTableSql);
+    // Existing rows are loaded directly into the other nodes, which is much cheaper than the change log.
+    await asApp(cluster, 0, `insert into plain select generate_series(1001, ${rows}); analyze plain`);
     await pgquorum(cluster, 'attach', '--schema', 'public');
-    for (let count = 1000; count < rows; count += 9000)
-      await asApp(cluster, 0, `insert into plain select ${count} + generate_series(1, 9000)`);
     await cluster.caughtUp();
-    say(`the nodes have ${JSON.stringify((await cluster.everywhere('select count(*) from plain')).flat())}`);
+    for (const counted of await cluster.everywhere('select count(*)::int from plain'))
+      expect(counted).toEqual([{ count: rows }]);
     expect(await moveAndFail(cluster, await moveApart(cluster), [])).toEqual([]);
   },
   testMs,
