@@ -110,7 +110,7 @@ test.each(faults.slice(0, isLong ? undefined : 1))(
 const generationSql = `select (details -> 'generation' -> 'epoch')::int as generation from pgquorum.lease
   where resource = 'pgquorum:writer'`;
 
-test('a writer that does not learn of its successor refuses the writes of the port, and gets none confirmed', async () => {
+test('a writer that does not learn of its successor refuses writes, and gets no commit confirmed', async () => {
   await isWhole(cluster);
   const old = await opened(cluster, cluster.places);
   const { epoch } = await cluster.client().cluster.writer();
