@@ -1566,18 +1566,13 @@ create function pgquorum.run_as_migration_role(change pgquorum.schema_change, st
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
   migration_role name := pgquorum_ddl.role_of('as_migration_role');
-  -- The role has this right on the schema node. Here the database may have another owner.
-  is_lent boolean := change.tag in ('CREATE SCHEMA', 'CREATE EXTENSION', 'ALTER EXTENSION')
-    and not has_database_privilege(migration_role, current_database(), 'create');
 begin
-  if is_lent then execute format('grant create on database %I to %I', current_database(), migration_role); end if;
   -- Functions that check their caller look at the setting "role", and otherwise at the role that has logged in.
   insert into pgquorum_ddl.pending values ('as_migration_role', change.settings, statement);
   perform set_config('role', migration_role, true);
   refresh materialized view pgquorum_ddl.as_migration_role;
   perform set_config('role', 'none', true);
   delete from pgquorum_ddl.pending p where p.view = 'as_migration_role';
-  if is_lent then execute format('revoke create on database %I from %I', current_database(), migration_role); end if;
 end
 $$;
 comment on function pgquorum.run_as_migration_role(pgquorum.schema_change, text) is 'Runs the statement of a change.';

@@ -57,7 +57,7 @@ interface Original {
   /** The tables and sequences outside `schemas` that the connecting role may not read. */
   readonly hidden: readonly TableName[];
   /** The role that owns the most tables of the schemas. */
-  readonly owner: { name: string; reachesSuper: boolean; mayCreate: boolean } | null;
+  readonly owner: { name: string; reachesSuper: boolean } | null;
 }
 
 const originalSql = `select current_setting('server_version_num')::int / 10000 as major,
@@ -71,8 +71,7 @@ const originalSql = `select current_setting('server_version_num')::int / 10000 a
     from pg_class c join pg_namespace n on n.oid = c.relnamespace
     where c.relkind in ('r', 'p', 'S') and n.nspname !~ '^(pg_|pgquorum(_ddl)?$)' and n.nspname <> all ($1)
       and not (has_table_privilege(c.oid, 'select') and has_schema_privilege(n.oid, 'usage'))) as hidden,
-  (select json_build_object('name', pg_get_userbyid(c.relowner), 'reachesSuper', ${reachesSuperuserSql('c.relowner')},
-      'mayCreate', has_database_privilege(c.relowner, current_database(), 'create'))
+  (select json_build_object('name', pg_get_userbyid(c.relowner), 'reachesSuper', ${reachesSuperuserSql('c.relowner')})
     from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.relkind in ('r', 'p') and n.nspname = any ($1)
     group by c.relowner order by count(*) desc limit 1) as owner`;
 
@@ -131,7 +130,6 @@ function setupSql({ roles, owner }: Original, password: string): string {
       memberOf.filter(isKnown).map((group) => `grant ${quoteName(group)} to ${quoteName(name)}`),
     ),
     ...(isKnown(owner!.name) ? [`alter role ${role} login password ${quoteText(password)}`] : []),
-    ...(owner!.mayCreate ? [`grant create on database ${runtimeDatabase} to ${role}`] : []),
     `grant usage, create on schema public to ${role}`,
     // If the owner is or can become a superuser, skip this script: the attach plan refuses its tables, and says why.
     ...(owner!.reachesSuper

@@ -186,7 +186,7 @@ test('all reasons are told at once, and one node can replace the rows of the oth
   ]);
   await psql(cluster.nodes[1]!, nodes[1]!.script!);
   await expect(plan(cluster, { schemas: ['public', 'none'], exclude: ['public.typo'] })).rejects.toThrow(
-    /no table in schema "none"; exclude: .*"typo"/,
+    /no schema "none"; exclude: .*"typo"/,
   );
   const request = {
     schemas: ['public'],

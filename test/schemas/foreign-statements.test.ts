@@ -347,9 +347,8 @@ test('a definition is comparable with its copy from a dump, and not with another
   expect(new Set(first.map(({ ours }) => ours)).size).toBe(checks.length);
 });
 
-test('a schema and an extension arrive, although the role may create them only on the schema node', async () => {
+test('a schema and an extension arrive, although the role owns no database', async () => {
   await offerExtension();
-  await asSuper(0, `grant create on database ${databaseOf(0)} to shop`);
   await run(`create schema jobs; create table jobs.job (id serial primary key); insert into jobs.job default values;
     create schema brief create table note (id int primary key); create schema bare`);
   await using tool = await cluster.session(appUrl(cluster, 0));
@@ -358,7 +357,6 @@ test('a schema and an extension arrive, although the role may create them only o
   await asApp(cluster, 1, 'insert into jobs.job default values');
   expect(await equal('jobs_job', 'jobs.job')).toEqual(['(1)', '(2)']);
   expect(await equal('brief_note', 'brief.note')).toEqual(['(1)']);
-  await expect(asApp(cluster, 1, 'create schema more')).rejects.toMatchObject({ code: '42501' });
   await quietly(cluster, () => run('drop schema brief cascade'));
   await eventually('the topology has followed', async () => {
     expect(await cluster.call('GET', '/v1/schema-changes')).toMatchObject({

@@ -44,12 +44,16 @@ function actionText({ action, table, collection }: PlannedTable): string {
 }
 
 export function planText({ from, tables, nodes, notes }: SchemaPlan, fix: boolean, cli: Cli): string {
-  const list = cli.table(tables, {
-    TABLE: (table) => table.table,
-    ROWS: (table) => table.rows,
-    PLAN: actionText,
-    NOTES: (table) => table.notes.join(', '),
-  });
+  const list = cli.table(
+    tables,
+    {
+      TABLE: (table) => table.table,
+      ROWS: (table) => table.rows,
+      PLAN: actionText,
+      NOTES: (table) => table.notes.join(', '),
+    },
+    'There is no table yet.',
+  );
   const gets = nodes
     .filter(({ creates }) => creates.length > 0)
     .map(

@@ -178,6 +178,20 @@ export function versionIndexStatements(table: CollectionTable): [string, string]
   ];
 }
 
+/** The privileges of the migration role on the tables that pgquorum creates. */
+export const applicationPrivileges = 'select, insert, update, delete';
+
+/** Finds the role through an event trigger (schema/changes/script.ts), which only an administrator can create. */
+const grantToApplicationSql = (table: CollectionTable): string =>
+  `do ${quoteText(`declare application regrole := (
+  select r.relowner from pg_event_trigger t join pg_proc f on f.oid = t.evtfoid
+  join pg_class r on r.relnamespace = f.pronamespace and r.relname = 'as_migration_role'
+  where t.evtname = 'pgquorum_end_2' and pg_get_userbyid(r.relowner) <> current_user);
+begin
+  if application is null then return; end if;
+  execute format('grant ${applicationPrivileges} on %s to %s', ${relationSql(table)}, application);
+end`)}`;
+
 function watchStatements(
   baseTable: CollectionTable,
   definition: CollectionDefinition,
@@ -199,6 +213,7 @@ function watchStatements(
     ...(defined.embedded === undefined
       ? []
       : textTriggerStatements(defined, { ownRole, oldKey: keyTextSql(defined, 'old.') })),
+    ...(definition.attached === undefined ? [grantToApplicationSql(table)] : []),
     `select pgquorum.place_partition_triggers(${relationSql(table)})`,
     ...(definition.replicationFactor === undefined ? publicationNames : [publicationName]).map(
       (name) => `alter publication ${name} add table ${quoteTable(tableNameOf(table))}, ${version}`,

@@ -24,6 +24,7 @@ export const servesApplication = (node: NodeAddress, role: string): Promise<bool
  */
 export function withApplication(script: string | null, node: NodeAddress, role: string): string {
   const { PGUSER: ownRole = '', PGDATABASE = '' } = libpqVariables(node);
+  const triggers = schemaChangeScript({ ownRole, migrationRole: role, givesDatabase: true });
   return `${script ?? `${stopOnError}\n\\connect ${quoteName(PGDATABASE)}`}
 select not exists (select from pg_roles where rolname = ${quoteText(role)}) as new_application \\gset
 \\if :new_application
@@ -31,5 +32,5 @@ select not exists (select from pg_roles where rolname = ${quoteText(role)}) as n
   \\warn The role of the application is new on this server. Give it its password with the command password of psql.
 \\endif
 grant usage, create on schema public to ${quoteName(role)};
-${schemaChangeScript({ ownRole, migrationRole: role }).replaceAll('\n\n', '\n').trimEnd()}`;
+${triggers.replaceAll('\n\n', '\n').trimEnd()}`;
 }

@@ -13,14 +13,9 @@
  */
 import { quoteName, quoteText, quoteTextInBody } from '../../postgres/identifier.ts';
 import { reachesSuperuserSql } from '../../postgres/expressions.ts';
+import { applicationRightsSql, type ScriptRoles } from './application-rights.ts';
 import { askingSql, pinned } from './asking.ts';
 
-export interface ScriptRoles {
-  /** The role as which pgquorum logs in. */
-  readonly ownRole: string;
-  /** The role that owns the application's tables, and runs its migrations. */
-  readonly migrationRole: string;
-}
 
 const checks = ({ ownRole, migrationRole }: ScriptRoles): string =>
   `do ${quoteText(`declare
@@ -41,10 +36,6 @@ begin
   end if;
   if not pg_has_role(${quoteText(ownRole)}, ${quoteText(migrationRole)}, 'usage') then
     grant ${quoteName(migrationRole)} to ${quoteName(ownRole)};
-  end if;
-  -- For an extension or a schema that the migration role has created on the schema node, pgquorum lends it this right.
-  if not has_database_privilege(${quoteText(ownRole)}, current_database(), 'create with grant option') then
-    execute format('grant create on database %I to %I with grant option', current_database(), ${quoteText(ownRole)});
   end if;
   -- A provider may refuse the grant, and give the right in another way. "pgquorum schema-changes on" tries it.
   begin
@@ -458,7 +449,7 @@ export const schemaChangeScript = (roles: ScriptRoles): string =>
   [
     `-- Lets pgquorum replicate schema changes. Run this as a superuser in the database of each node.
 -- On a managed server, run it as the administrator.
--- It changes nothing for any schema until you run: pgquorum schema-changes on <schema>
+-- No schema is replicated until you run: pgquorum schema-changes on <schema>
 -- To remove it: drop schema pgquorum_ddl cascade
 begin;
 set local search_path = pg_catalog, pg_temp;
@@ -466,6 +457,7 @@ set local standard_conforming_strings = on;
 set local client_min_messages = warning;`,
     eventTriggers.map(([name]) => `drop event trigger if exists ${name};`).join('\n'),
     checks(roles),
+    applicationRightsSql(roles),
     tables,
     sandbox(roles),
     helpers,

@@ -1,7 +1,8 @@
 /**
  * Lists the local tables of attached schemas, each with the reason why it is not a collection. A schema counts as
- * attached while one of its collections has `withSchema` in its definition. Pure.
+ * attached while its changes are replicated, or one of its collections has `withSchema` in its definition. Pure.
  */
+import { schemaChangesSetting } from '../../cluster/topology/index.ts';
 import type { TableName } from '../../postgres/identifier.ts';
 
 export const localReasons = [
@@ -51,7 +52,9 @@ const attachedSchemasSql = `array(with attached as (
     join pg_class v on v.relnamespace = 'pgquorum'::regnamespace and v.relname = ('version_' || c.name)::name
     where c.definition -> 'attached' ->> 'withSchema' = 'true')
   select a.name from attached a union select s.nspname from pg_namespace s
-  where s.oid > (select min(a.oid) from attached a) and s.nspname !~ '^(pg_|pgquorum(_ddl)?$)')`;
+  where s.oid > (select min(a.oid) from attached a) and s.nspname !~ '^(pg_|pgquorum(_ddl)?$)'
+  union select s.nspname from pgquorum.topology_part p, pg_namespace s where p.kind = 'settings'
+    and p.name = '${schemaChangesSetting}' and p.value::jsonb #> '{value,schemas}' ? s.nspname::text)`;
 
 /** SQL: the tables in `attachedSchemasSql` that are not collections, as one JSON value. */
 export const localTablesSql = `(select coalesce(json_agg(json_build_object('table', t."table", 'reason', t.reason)),

@@ -98,12 +98,13 @@ export async function planSchemas(open: readonly Place[], options: PlanOptions):
   const lacks = creations.map(({ lack }) => lack);
   const ofTables = [...tables.flatMap(({ refusals }) => refusals), ...(await rowRefusals(tables, options))];
   const rights = databases.map((database, at) => rightsOn(database, at, tables, request));
-  const switchesOff = surveyed[0]!.nodes.every(
-    ({ replicaRole }, at) => replicaRole || rights[at]!.asksToSwitch,
+  const switchesOff = surveyed.every(({ nodes }) =>
+    nodes.every(({ replicaRole }, at) => replicaRole || rights[at]!.asksToSwitch),
   );
   const all = [
     ...changed,
     ...ofTables,
+    ...(tables.length === 0 && schemaNode === null ? [nothingToReplicate] : []),
     ...[...rights, ...lacks, numbers].flatMap(({ refusals }) => refusals),
   ];
   const plan: SchemaPlan = {
@@ -141,6 +142,12 @@ async function changesPlan(places: readonly Place[], present: SchemaChanges | nu
   const schemaNode = present?.node ?? present?.from ?? places[0]!.node.name;
   return { schemaNode, note: `Schema changes will be replicated. Run your migrations on ${schemaNode}.` };
 }
+
+const nothingToReplicate: Refusal = {
+  node: null,
+  reason: 'there is no table yet, and a node lacks the event triggers that would replicate new ones',
+  wayOut: 'run the scripts of pgquorum init --role <role of the application>',
+};
 
 const ranges = 'An increment above one stays, and each node gets a range.';
 
@@ -185,12 +192,13 @@ function nodePlan(database: Database, rights: readonly string[], lack: Lack | un
 
 const nodeSql = `select (select coalesce(json_agg(t order by t.schema, t.name), '[]')
     from (${listedTablesSql('$1::name[]')}) t) as tables,
+  array(select n.nspname::text from pg_namespace n where n.nspname = any ($1::name[])) as schemas,
   (select coalesce(json_agg(t), '[]') from pgquorum.changed_table t join pgquorum.collection c on c.name = t.collection
     where c.table_schema = any ($1::text[])) as changed`;
 
 /** Returns the nodes, and the tables that any node has. The first node is the source from which objects are copied. */
 async function survey(open: readonly Place[], request: SchemaRequest) {
-  type Found = { tables: ListedTable[]; changed: ChangedTable[] };
+  type Found = { tables: ListedTable[]; schemas: string[]; changed: ChangedTable[] };
   const found = await awaitAll(
     open.map(async (place) => ({
       ...place,
@@ -215,6 +223,7 @@ async function survey(open: readonly Place[], request: SchemaRequest) {
     (a, b) =>
       Number(b.node.name === from) - Number(a.node.name === from) ||
       b.tables.length - a.tables.length ||
+      b.schemas.length - a.schemas.length ||
       withRows(b) - withRows(a),
   );
   checkRequest(request, places[0]!, listed);
@@ -234,7 +243,7 @@ async function survey(open: readonly Place[], request: SchemaRequest) {
 
 function checkRequest(
   { schemas, from, merge, exclude = [] }: SchemaRequest,
-  source: Place & { readonly tables: readonly ListedTable[] },
+  source: Place & { readonly schemas: readonly string[] },
   listed: readonly ListedTable[],
 ): void {
   const { name } = source.node;
@@ -246,9 +255,9 @@ function checkRequest(
     ...schemas.flatMap((schema) =>
       /^(pg_|information_schema$|pgquorum(_ddl)?$)/.test(schema)
         ? `schemas: ${quoteName(schema)} is a system schema`
-        : source.tables.some((table) => table.schema === schema)
+        : source.schemas.includes(schema)
           ? []
-          : `schemas: node ${name} has no table in schema ${quoteName(schema)}`,
+          : `schemas: node ${name} has no schema ${quoteName(schema)}`,
     ),
     ...exclude
       .map((text) => quoteTable(parseTableName(text, 'exclude')))
@@ -285,7 +294,7 @@ function rightsOn(database: Database, at: number, tables: readonly TableWork[], 
     );
   // Rows that refer to each other cannot be copied table by table while their foreign keys are checked.
   const isCircular = inTiers(fresh.filter((work) => modelOf(work).hasRows)).circle.length > 0;
-  const asksToSwitch = !tables[0]!.nodes[at]!.replicaRole && (runsAgain || isCircular);
+  const asksToSwitch = (runsAgain || isCircular) && !tables[0]!.nodes[at]!.replicaRole;
   if (asksToSwitch) script.push(`grant set on parameter session_replication_role to ${role}`);
   return { script, refusals, asksToSwitch };
 }
