@@ -106,6 +106,46 @@ test('attached tables come back with types, sequences and foreign keys, in a new
   expect(await shopRows(cluster)).toEqual(before);
 });
 
+const rightsSql = `select oid::regclass::text, relowner::regrole, relacl from pg_class
+    where relnamespace = 'crm'::regnamespace and relkind in ('r', 'p', 'S')
+  union all select attname, null, attacl from pg_attribute where attrelid = 'crm.lead'::regclass and attacl is not null
+  union all select typname, typowner, typacl from pg_type where typname = 'stage'
+  union all select nspname, nspowner, nspacl from pg_namespace where nspname = 'crm'`;
+
+test('a table keeps its owner and its grants through an attach, and through a restore into a new cluster', async () => {
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  await using fresh = await startCluster({ count: 1, started: 'nodes' });
+  using taking = new Taking(cluster);
+  const [owner, clerk] = [`owner_${cluster.name}`, `clerk_${cluster.name}`];
+  const prepare = `do $$ begin create role ${owner} role pgquorum; create role ${clerk};
+    exception when duplicate_object then null; end $$`;
+  await fresh.asSuper(0, prepare);
+  for (const place of cluster.places)
+    await cluster.asSuper(place, `${prepare}; create type stage as enum ('new'); alter type stage owner to ${owner}`);
+  await cluster.query(
+    0,
+    `create schema crm authorization ${owner}; set local role ${owner};
+     create table crm.lead (id int primary key, number serial, stage stage) partition by hash (id);
+     create table crm.lead_0 partition of crm.lead for values with (modulus 1, remainder 0);
+     grant usage on schema crm to ${clerk}; grant usage on crm.lead_number_seq to ${clerk};
+     grant select, update (stage) on crm.lead to ${clerk}; grant select on crm.lead_0 to ${clerk} with grant option`,
+  );
+  const rights = await lines(cluster, 0, rightsSql);
+  expect(rights).toHaveLength(6);
+  await attach(cluster, 'leads', 'crm.lead');
+  expect(await lines(cluster, 1, rightsSql)).toEqual(rights);
+  await taking.backUp();
+  expect((await restoreInto(fresh, taking)).warnings).toEqual([]);
+  expect(await lines(fresh, 0, rightsSql)).toEqual(rights);
+
+  // The schema exists here, and stays as it is. The owner is not granted to pgquorum's role.
+  await using other = await startCluster({ count: 1, started: 'nodes' });
+  await other.asSuper(0, `${prepare}; revoke ${owner} from pgquorum; create schema crm authorization pgquorum`);
+  const warnings = (await restoreInto(other, taking)).warnings.join('\n');
+  expect(warnings).toContain(`alter TABLE crm.lead owner to "${owner}" (role ${owner} is not granted to role pgquorum)`);
+  expect(await lines(other, 0, rightsSql)).toContain('(crm,pgquorum,)');
+});
+
 test('a restore neither changes other tables nor converts values without saying so', async () => {
   await using cluster = await startCluster({ count: 1, started: 'nodes' });
   using taking = new Taking(cluster);

@@ -88,6 +88,7 @@ const facts = {
   /** Schema-qualified and quoted, without the modifier. */
   sqlType: ofType<string>(`format('%s.%I', typ.typnamespace::regnamespace, typ.typname)`),
   typeOid: fact<string>('att.atttypid'),
+  acl: fact<string[] | null>('att.attacl'),
   typeCategory: ofType<string>('typ.typcategory'),
   /** See namesObjectsSql. */
   named: fact<boolean>(namesObjectsSql('att.atttypid')),

@@ -52,6 +52,7 @@ export { reconcileIndexes, type ReconcileOptions } from './indexes/reconcile.pg.
 export { correctSequences } from './tables/correct-sequences.pg.ts';
 export { checkEmbedder } from './tables/embedder.pg.ts';
 export { inspectTable, missingHere } from './tables/inspect-table.pg.ts';
+export { giveRights } from './tables/object-rights.pg.ts';
 export { countOpen, keepLosers } from './tables/losers-table.pg.ts';
 export {
   additionsOf,

@@ -19,11 +19,11 @@ export {
   tableDifferences,
   type ExistingColumn,
   type ExistingTable,
-  type NodeTable,
+  type NodeTable, type ObjectRights,
 } from './tables/existing-table.ts';
 export { keySequences, type KeySequences } from './tables/key-sequences.ts';
 export { isRanged, openEnd } from './tables/sequence-ranges.ts';
-export { createLikeStatements, notCreatable } from './tables/table-ddl.ts';
+export { createLikeStatements, notCreatable, ownerSql } from './tables/table-ddl.ts';
 export { addVectorColumnSql, dropColumnSql } from './tables/vector-columns.ts';
 
 export {

@@ -98,6 +98,10 @@ const collectionSchema = z.object({
    * They are not in the dump, because `pg_restore` would fail on them in an empty database.
    */
   additions: z.array(z.string()),
+  /** The owners of the objects in the dump, and the grants that are not in `additions`. See `ObjectRights`. */
+  rights: z
+    .array(z.object({ object: z.string(), schema: z.string().nullable(), owner: z.string().nullable(), grants: z.array(z.string()) }))
+    .optional(),
   /**
    * Only for collections that merge columns: the groups of columns that a constraint ties together. They are stored
    * here because a restore merges the dumps before it creates the constraints.

@@ -6,6 +6,7 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import { sections, type Toc, type TocEntry } from '../../postgres/dump-toc.ts';
+import type { BackupCollection } from './manifest.ts';
 
 /** The name of the data file in the table of contents. pg_restore tries it with `.gz` if this name does not exist. */
 export const rowsFile = 'rows.dat';
@@ -142,15 +143,30 @@ function rowsEntry(table: TocEntry, id: number, columns: readonly string[]): Toc
   };
 }
 
-/**
- * `columns` are the columns of the data file. The returned `additions` are the statements that were left out of the
- * dump because they need other tables or roles.
- */
+const ownedObject = /^DROP ((?:SCHEMA|TABLE|SEQUENCE|TYPE|DOMAIN|FUNCTION|COLLATION) .+?)(?: CASCADE)?;\n$/s;
+
+/** The owners of these entries, and those of the `grants` that belong to each. */
+function rightsOf(entries: readonly TocEntry[], grants: readonly TocEntry[], ownRole: string): LeftOut['rights'] {
+  return entries.flatMap(({ id, drop, schema, owner }) => {
+    const object = ownedObject.exec(drop ?? '')?.[1];
+    const rights = {
+      schema: schema || null,
+      owner: owner && owner !== ownRole ? owner : null,
+      grants: grants.flatMap(({ needs, create }) => (needs.includes(id) ? create!.trim() : [])),
+    };
+    return object === undefined || (rights.owner === null && rights.grants.length === 0) ? [] : { object, ...rights };
+  });
+}
+
+/** The parts that are left out of the dump, because they need other tables or roles. */
+export type LeftOut = Pick<BackupCollection, 'additions' | 'rights'>;
+
+/** `columns` are the columns of the data file. */
 export function tableDump(
   database: Toc,
   name: TableName,
-  columns: readonly string[],
-): { readonly toc: Toc; readonly additions: string[] } {
+  { columns, ownRole }: { readonly columns: readonly string[]; readonly ownRole: string },
+): LeftOut & { readonly toc: Toc } {
   const found = findTable(database.entries, name);
   if (found === undefined)
     throw new PgquorumError('pg_dump_failed', `pg_dump has left out the table ${quoteTable(name)}`);
@@ -177,5 +193,11 @@ export function tableDump(
     tablespace: entry.tablespace === null ? null : '',
     needs: entry.needs.filter((id) => ids.has(id)),
   }));
-  return { toc: { ...database, entries: all }, additions: left.map(({ create }) => create!.trim()) };
+  const created = [...database.entries.filter(({ id }) => ids.has(id)), ...partitionsOf(found, database.entries)];
+  const grants = entries.filter((entry) => entry.kind === 'ACL' && !left.includes(entry));
+  return {
+    toc: { ...database, entries: all },
+    additions: left.map(({ create }) => create!.trim()),
+    rights: rightsOf(created, grants, ownRole),
+  };
 }

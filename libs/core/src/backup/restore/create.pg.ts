@@ -21,11 +21,13 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import {
   changing,
   dropLoaded,
   failedOn,
+  giveRights,
   inspectTable,
   markLoaded,
   migrationRoleIn,
@@ -33,7 +35,7 @@ import {
   reconcileIndexes,
   runAll,
 } from '../../schema/index.pg.ts';
-import { keySequences, wantedIndexes } from '../../schema/index.ts';
+import { keySequences, wantedIndexes, type ObjectRights } from '../../schema/index.ts';
 import type { BackupCollection } from '../format/manifest.ts';
 import type { Stage } from './merge-stages.pg.ts';
 import type { PlannedCollection } from './restore-job.ts';
@@ -112,11 +114,13 @@ export async function loadOnNode(
 ): Promise<Map<string, number[]>> {
   const scripts: TableScript[] = [];
   const wanted: Wanted[] = [];
+  const rights: ObjectRights[] = [];
   for (const creation of creations) {
     const { name, source, table, replicas, epoch } = creation;
     const left = await readLoaded(client, name);
     if (left !== null) await dropLoaded(client, name, left);
     const script = await scriptOf(creation, from);
+    if (name === source.name) rights.push(...(await missingOf(client, source.rights ?? [])));
     await asOwnerOf(client, creation, () => runAll(client, script.before));
     await client.query(createVersionsSql(table, epoch));
     const key =
@@ -138,13 +142,28 @@ export async function loadOnNode(
     await asOwnerOf(client, creation, () => runIfRowsAllow(client, scripts[at]!.after, from));
     await completeTable(client, creation);
   }
+  for (const warning of await giveRights({ node, client }, rights)) from.warn(warning);
   for (const creation of creations)
     if (creation.name === creation.source.name) await addReferences(client, creation, { ...from, node });
   return counts;
 }
 
+/** Returns the objects that the node lacks. A schema, type or function that it has keeps its owner and its grants. */
+async function missingOf(client: pg.Client, objects: readonly ObjectRights[]): Promise<ObjectRights[]> {
+  const missing: ObjectRights[] = [];
+  for (const rights of objects) {
+    // `comment` is the one statement that finds an object of any kind by its name.
+    const trial = `savepoint trial; comment on ${rights.object} is null; rollback to savepoint trial`;
+    const failure = await attempt(client, () => client.query(trial));
+    if (hasCondition(failure, 'invalid_schema_name', 'undefined_table', 'undefined_object', 'undefined_function'))
+      missing.push(rights);
+  }
+  return missing;
+}
+
 /**
- * Runs `create` as the migration role if the schema is replicated. Otherwise no migration could change the new objects.
+ * Runs `create` as the migration role if the schema is replicated. So migrations can change the new objects, even if
+ * this cluster lacks their former owner.
  */
 async function asOwnerOf(
   client: pg.Client,

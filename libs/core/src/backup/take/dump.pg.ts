@@ -9,6 +9,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { awaitAll, inLanes } from '../../postgres/await-all.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
+import { sessionRole } from '../../postgres/rights.pg.ts';
 import { endOfRows } from '../format/backups.ts';
 import {
   dumpFolder,
@@ -18,7 +19,7 @@ import {
   type Dump,
   type DumpPart,
 } from '../format/manifest.ts';
-import { rowsFile, tableDump } from '../format/table-dump.ts';
+import { rowsFile, tableDump, type LeftOut } from '../format/table-dump.ts';
 import { writeToc } from '../../postgres/dump-toc.ts';
 import type { BackupTarget, Content } from '../targets/target.ts';
 import { countOpenConflicts, readPart, shapeOf, Tally } from './copy-table.pg.ts';
@@ -167,7 +168,7 @@ export class DumpWriter {
       table,
       definition,
       rows: counted,
-      additions: written[0]!.additions,
+      ...written[0]!.leftOut,
       ...ties,
       dumps,
     };
@@ -176,7 +177,7 @@ export class DumpWriter {
   async #dump(
     collection: CollectionRow,
     { snapshot, shards }: Holding,
-  ): Promise<{ dump: Dump; additions: string[] }> {
+  ): Promise<{ dump: Dump; leftOut: LeftOut }> {
     const node = snapshot.node.name;
     const folder = dumpFolder(this.#id, collection.name, node);
     const [first, second] = snapshot.sessions;
@@ -194,10 +195,10 @@ export class DumpWriter {
       openConflicts: await countOpenConflicts(second, collection.name),
     });
     const [rows, others] = await awaitAll([copy(first, 'rows'), copyOthers()]);
-    const { toc, additions } = tableDump(snapshot.toc, tableNameOf(collection.table), rows.columns);
+    const { toc, ...leftOut } = tableDump(snapshot.toc, tableNameOf(collection.table), { columns: rows.columns, ownRole: await sessionRole(first) });
     const dump = { node, shards, toc: `${folder}/toc.dat`, rows, ...others };
     await this.#store(dump.toc, writeToc(toc));
-    return { dump, additions };
+    return { dump, leftOut };
   }
 
   async #copy(

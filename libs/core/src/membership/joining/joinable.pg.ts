@@ -14,6 +14,7 @@ import {
   createLikeStatements,
   keySequences,
   notCreatable,
+  ownerSql,
   tableDifferences,
   type ExistingTable,
   type KeySequences,
@@ -227,7 +228,10 @@ function creation(like: ExistingTable, { created: starts }: KeySequences, node: 
       return start === undefined ? [] : [[column, start] as const];
     }),
   );
-  return createLikeStatements({ table: like, sequences, roles: [] }).join('; ');
+  const rights = like.rights
+    .slice(1)
+    .flatMap(({ object, owner, grants }) => [...(owner === null ? [] : [ownerSql(object, owner)]), ...grants]);
+  return [...createLikeStatements({ table: like, sequences }), ...rights].join('; ');
 }
 
 function sequenceProblems(target: string, { statements }: KeySequences): string[] {

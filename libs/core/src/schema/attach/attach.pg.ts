@@ -23,6 +23,7 @@ import { attempt } from '../../postgres/transaction.pg.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
 import { markReconciledSql } from '../create/reconcile-collection.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
+import { giveRights } from '../tables/object-rights.pg.ts';
 import { runAll } from '../tables/own-tables.pg.ts';
 import type { DecidedCollection } from '../../cluster/topology/index.ts';
 import { checkAttachable, type Refusal } from './attach-refusals.ts';
@@ -502,18 +503,16 @@ async function createLike(
       `there is no ${missing.join(', no ')}`,
       'create what is missing first (attach the tables that it refers to)',
     );
-  const roles = await client.query<{ name: string }>('select rolname as name from pg_roles');
   const starts = new Map<string, SequenceStart>(
     [...sequences.created].flatMap(([column, places]) => {
       const start = places.get(node.name);
       return start === undefined ? [] : [[column, start] as const];
     }),
   );
-  const names = roles.rows.map(({ name }) => name);
+  const hasSchema = (await client.query(`select from pg_namespace where nspname = $1`, [like.schema])).rowCount === 1;
   try {
-    const schema = await client.query(`select from pg_namespace where nspname = $1`, [like.schema]);
-    if (schema.rows.length === 0) await client.query(`create schema ${quoteName(like.schema)}`);
-    await runAll(client, createLikeStatements({ table: like, sequences: starts, roles: names }));
+    if (!hasSchema) await client.query(`create schema ${quoteName(like.schema)}`);
+    await runAll(client, createLikeStatements({ table: like, sequences: starts }));
     await deferIndexes(client, like, vectorIndexesIn(like));
   } catch (cause) {
     const sqlstate = sqlStateOf(cause);
@@ -524,19 +523,5 @@ async function createLike(
       'create the table here with the same definition, without rows, and repeat the request',
     );
   }
-  const role = (await client.query<{ role: string }>('select current_user::text as role')).rows[0]!.role;
-  const absent = new Set(
-    like.grants.flatMap((grant) => (grant.role !== null && !names.includes(grant.role) ? [grant.role] : [])),
-  );
-  return [
-    ...(role === like.owner
-      ? []
-      : [
-          `on node ${node.name}, ${quoteTable(like)} was created by role ${role}, but on the other nodes it ` +
-            `belongs to ${like.owner}`,
-        ]),
-    ...[...absent].map(
-      (name) => `node ${node.name} has no role ${name}, which has privileges on the table on other nodes`,
-    ),
-  ];
+  return giveRights({ node: node.name, client }, like.rights.slice(hasSchema ? 1 : 0));
 }

@@ -105,11 +105,19 @@ export interface ExistingTable extends TableName {
   readonly collection: string | null;
   readonly comment: string | null;
   readonly options: readonly string[];
-  readonly grants: readonly {
-    readonly role: string | null;
-    readonly privilege: string;
-    readonly grantable: boolean;
-  }[];
+  /** The schema, the table, and then its partitions and sequences. */
+  readonly rights: readonly ObjectRights[];
+}
+
+export interface ObjectRights {
+  /** The kind and the name, as in `alter`: `table public.item`. */
+  readonly object: string;
+  /** Null for a schema. */
+  readonly schema: string | null;
+  /** Null for pgquorum's role, which may have another name elsewhere. */
+  readonly owner: string | null;
+  /** The statements that grant its privileges. */
+  readonly grants: readonly string[];
 }
 
 /** What a node reports about a table, and what the role of pgquorum may do there. */

@@ -68,6 +68,23 @@ const partitionsSql = `(select coalesce(jsonb_agg(jsonb_build_object('schema', p
   from ${treeSql} t join pg_class p on p.oid = t.oid join pg_namespace pn on pn.oid = p.relnamespace
   join pg_class a on a.oid = t.parent join pg_namespace an on an.oid = a.relnamespace)`;
 
+const rightsSql = `(select jsonb_agg(jsonb_build_object('object', o.object, 'schema', o.schema,
+    'owner', nullif(pg_get_userbyid(o.owner), current_user),
+    'grants', array(select format('grant %s on %s to %s%s', string_agg(x.privilege_type || l.columns, ', '), o.object,
+        coalesce(nullif(x.grantee, 0)::regrole::text, 'public'), case when x.is_grantable then ' with grant option' end)
+      from (select '', o.acl union all
+        select format(' (%I)', a.name), a.acl from ${columnsFrom('acl')} a where a.relation = o.oid
+      ) l (columns, acl), aclexplode(l.acl) x
+      where x.grantee <> o.owner group by x.grantee, x.is_grantable order by x.grantee)) order by o.place, o.oid)
+  from (select 0, null::oid, format('schema %I', n.nspname), null::name, n.nspowner, n.nspacl
+    union all select case c.relkind when 'S' then 2 else 1 end, c.oid,
+      case c.relkind when 'S' then 'sequence ' else 'table ' end || c.oid::regclass, cn.nspname, c.relowner, c.relacl
+    from pg_class c join pg_namespace cn on cn.oid = c.relnamespace
+    where c.relkind in ('r', 'p', 'S') and c.oid = any (array(select t.oid from ${treeSql} t
+      union all select d.objid from pg_depend d where d.classid = 'pg_class'::regclass
+        and d.refclassid = 'pg_class'::regclass and d.refobjid = r.oid and d.deptype in ('a', 'i')))
+  ) o (place, oid, object, schema, owner, acl))`;
+
 /**
  * Parameters:
  * - $1: the schema.
@@ -114,9 +131,7 @@ const tableSql = `select jsonb_build_object(
   join pg_subscription b on b.oid = s.srsubid where s.srrelid = r.oid),
   'collection', (select c.name from ${collections} c where c.table_schema = n.nspname and c.table_name = r.relname),
   'comment', obj_description(r.oid, 'pg_class'), 'options', coalesce(to_jsonb(r.reloptions), '[]'),
-  'grants', (select coalesce(jsonb_agg(jsonb_build_object('role',
-  case when x.grantee = 0 then null else pg_get_userbyid(x.grantee) end, 'privilege', x.privilege_type, 'grantable',
-  x.is_grantable)), '[]') from aclexplode(r.relacl) x where x.grantee <> r.relowner)
+  'rights', ${rightsSql}
 ) as found from pg_class r join pg_namespace n on n.oid = r.relnamespace where n.nspname = $1 and r.relname = $2`;
 
 /**

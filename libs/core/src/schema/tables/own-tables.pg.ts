@@ -32,8 +32,8 @@ export interface Addition {
  */
 export async function tableLike(like: pg.Client, table: CollectionTable): Promise<string[]> {
   const found = await inspect(like, table);
-  const bare = { ...found, constraints: [], indexes: [], foreignKeys: [], grants: [] };
-  return createLikeStatements({ table: bare, sequences: new Map(), roles: [] });
+  const bare = { ...found, constraints: [], indexes: [], foreignKeys: [] };
+  return createLikeStatements({ table: bare, sequences: new Map() });
 }
 
 /**

@@ -1,6 +1,6 @@
 /**
- * Returns the statements that create a table as it is on another node: columns, key, constraints, indexes, sequences,
- * comments and grants. A table with triggers, rules or policies must be created by its owner. Then attach finds the
+ * Returns the statements that create a table as it is on another node: columns, key, constraints, indexes, sequences
+ * and comments. A table with triggers, rules or policies must be created by its owner. Then attach finds the
  * table and does not create it. Vector indexes are left out, because they are built when there are rows
  * (indexes/deferred.pg.ts). Pure.
  */
@@ -36,10 +36,9 @@ export interface CreateLikeOptions {
   readonly table: ExistingTable;
   /** Column -> the sequence that it needs on this node. */
   readonly sequences: ReadonlyMap<string, SequenceStart>;
-  readonly roles: readonly string[];
 }
 
-export function createLikeStatements({ table, sequences, roles }: CreateLikeOptions): string[] {
+export function createLikeStatements({ table, sequences }: CreateLikeOptions): string[] {
   const target = quoteTable(table);
   return [
     ...table.columns.flatMap((column) =>
@@ -76,15 +75,10 @@ export function createLikeStatements({ table, sequences, roles }: CreateLikeOpti
     ),
     ...(table.comment === null ? [] : [`comment on table ${target} is ${quoteText(table.comment)}`]),
     ...(table.replicaIdentity === 'f' ? [`alter table ${target} replica identity full`] : []),
-    ...table.grants
-      .filter(({ role }) => role === null || roles.includes(role))
-      .map(
-        ({ role, privilege, grantable }) =>
-          `grant ${privilege} on ${target} to ` +
-          `${role === null ? 'public' : quoteName(role)}${grantable ? ' with grant option' : ''}`,
-      ),
   ];
 }
+
+export const ownerSql = (object: string, owner: string): string => `alter ${object} owner to ${quoteName(owner)}`;
 
 const partitionBy = ({ partitionKey }: Pick<ExistingTable, 'partitionKey'>): string =>
   partitionKey === null ? '' : ` partition by ${partitionKey}`;
