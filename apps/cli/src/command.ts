@@ -5,6 +5,7 @@
  * this folder, and types. `run` imports everything else when it needs it, with `await import(…)`. catalog.ts lists the
  * commands.
  */
+import type { Collection } from '../../../libs/client/index.ts';
 import type { Cli } from './cli.ts';
 import type { Given, Options } from './options.ts';
 
@@ -19,6 +20,8 @@ type Argument<Word> = Word extends `<${infer Name}...>` | `[${infer Name}...]`
 type Arguments<Use> = Use extends `${infer First} ${infer Rest}`
   ? Argument<First> & Arguments<Rest>
   : Argument<Use>;
+
+export type NamedTable = Pick<Collection, 'name' | 'table'>;
 
 interface Described {
   /**
@@ -43,6 +46,8 @@ interface Described {
    * `--timeout`, and continues if nobody reads its output.
    */
   readonly serves?: boolean;
+  /** The collections among which the name of a table is looked up, if they are not those of the cluster. */
+  readonly collections?: (args: never, cli: Cli) => Promise<readonly NamedTable[]>;
   readonly hidden?: boolean;
   readonly commands?: readonly Command[];
 }

@@ -8,6 +8,7 @@ import { CommandError, exitCodes, Finished } from './exit.ts';
 import { explained, failureOf, printFailure } from './failure.ts';
 import { helpHint } from './help.ts';
 import type { Call } from './program.ts';
+import { withCollectionNames } from './table-names.ts';
 import { colored } from './terminal.ts';
 import { durationText, jsonLine } from './text.ts';
 
@@ -77,7 +78,8 @@ async function run({ command, path, given }: Call): Promise<number> {
     timer = setTimer(giveUp, given.timeout);
   }
   try {
-    return (await command.run!(given as never, cli)) ?? exitCodes.done;
+    const args = await withCollectionNames(command, given, cli);
+    return (await command.run!(args as never, cli)) ?? exitCodes.done;
   } catch (cause) {
     if (cause instanceof Finished) return exitCodes.done;
     clearTimer(timer);

@@ -2,6 +2,7 @@
 import { command, group } from '../command.ts';
 import { usageError } from '../exit.ts';
 import { text } from '../options.ts';
+import { collectionOf } from '../table-names.ts';
 
 const from = text('collection', 'Do nothing unless the name stands for this collection now');
 
@@ -52,12 +53,13 @@ const change = command({
     'Each change is alias=collection, or alias=from:collection. Without a collection it removes the alias.',
   examples: ['pgquorum aliases change docs=docs_v1:docs_v2 notes=notes_v2 trial='],
   run: async (args, cli) => {
-    const changes = args.changes.map((changeText) => {
-      const [, alias, before, collection] = /^(\w+)=(?:(\w+):)?(\w*)$/.exec(changeText) ?? [];
+    const resolve = (word: string) => collectionOf(word, () => cli.client.collections.list());
+    const changes = await Promise.all(args.changes.map(async (changeText) => {
+      const [, alias, before, collection] = /^(\w+)=(?:([^:=]+):)?([^:=]*)$/.exec(changeText) ?? [];
       if (alias === undefined)
         throw usageError(`${changeText} is not alias=collection or alias=from:collection`);
-      return { alias, from: before, collection: collection === '' ? null : collection! };
-    });
+      return { alias, from: before && (await resolve(before)), collection: collection ? await resolve(collection) : null };
+    }));
     const lines = changes.map(({ alias, collection }) =>
       collection === null ? `there is no alias ${alias} any more` : `${alias} stands for ${collection}`,
     );

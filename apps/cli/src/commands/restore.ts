@@ -28,6 +28,10 @@ export const restore = command({
     "pgquorum restore --to '10 minutes ago' --dry-run",
     'pgquorum restore --collection docs --as docs_old',
   ],
+  collections: async (args: { readonly target?: string; readonly backup?: string }, cli) =>
+    (await cli.client.backups.list({ target: args.target })).items
+      .filter(({ id }) => id === (args.backup ?? id))
+      .flatMap(({ collections }) => collections),
   run: async ({ to, collection: collections, as, backup, target, dryRun, allowIncomplete }, cli) => {
     // Resolves the time now, so that `10 minutes ago` does not shift while the prompt waits for the user.
     const moment =

@@ -47,11 +47,12 @@ const openWithinMs = 5000;
  */
 const probeWithinMs = 25_000;
 
-const view = ({ name, definition, createdAt }: CollectionRow) => ({
+const view = ({ name, definition, createdAt, table }: CollectionRow) => ({
   name,
   definition,
   shards: definition.shards,
   createdAt: createdAt.toISOString(),
+  ...(definition.attached && { table: { schema: table.schema, name: table.table } }),
 });
 
 /** Hides `partitioning` from tenants: its split points are row keys, which may contain the names of other tenants. */

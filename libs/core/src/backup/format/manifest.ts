@@ -11,7 +11,8 @@
  * one snapshot.
  */
 import { z } from 'zod';
-import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
+import { tableNameOf, type CollectionDefinition, type CollectionTable } from '../../collections/definition.ts';
+import type { TableName } from '../../postgres/identifier.ts';
 
 /** A backup id is the time at which the backup began, and a random part. Later backups have greater ids. */
 export const backupIdPattern = /^\d{8}T\d{9}Z-[0-9a-f]{6}$/;
@@ -184,7 +185,7 @@ export interface BackupView {
   readonly at: string;
   readonly finishedAt: string;
   readonly bytes: number;
-  readonly collections: readonly { readonly name: string; readonly rows: number }[];
+  readonly collections: readonly { readonly name: string; readonly rows: number; readonly table?: TableName }[];
   readonly nodes: readonly string[];
   readonly scheduled: boolean;
   readonly archive: boolean;
@@ -197,7 +198,7 @@ export const backupView = (manifest: Manifest): BackupView => ({
   at: manifest.nodes.map(({ at }) => at).toSorted()[0]!,
   finishedAt: manifest.finishedAt,
   bytes: manifest.files.reduce((sum, { bytes }) => sum + bytes, 0),
-  collections: manifest.collections.map(({ name, rows }) => ({ name, rows })),
+  collections: manifest.collections.map(({ name, rows, definition, table }) => ({ name, rows, ...(definition.attached && { table: tableNameOf(table) }) })),
   nodes: manifest.nodes.map(({ name }) => name),
   scheduled: manifest.isScheduled,
   archive: manifest.hasArchive,
