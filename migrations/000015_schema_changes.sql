@@ -31,7 +31,8 @@ comment on column pgquorum.schema_change.ordinal is
 comment on column pgquorum.schema_change.collections is 'The collections that it has made, changed or dropped.';
 comment on column pgquorum.schema_change.sequences is
   'The sequences that it has made, and the place of each node. With the tag SETVAL, the numbers that are used.';
-comment on column pgquorum.schema_change.schemas is 'The schemas that it has created (true) or dropped (false).';
+comment on column pgquorum.schema_change.schemas is
+  'The schemas that it has created or dropped, and whether each name is replicated afterwards.';
 comment on column pgquorum.schema_change.copies is
   'Tables whose rows on the other nodes are only old copies. True: they are deleted, and the new rows follow. False:'
   ' they are deleted if the statement fails because of them.';
@@ -693,14 +694,21 @@ comment on function pgquorum.is_joining() is
   'If false, no node begins to join in this transaction (libs/core/src/membership/joining/schema-pause.pg.ts).';
 
 create function pgquorum.made_schemas(event jsonb) returns jsonb
-  language sql stable set search_path = pg_catalog, pg_temp as $$
-  select jsonb_object_agg(o ->> 'schema', not o ? 'names') from jsonb_array_elements(event -> 'objects') o
-  where o ->> 'type' = 'schema' and case event ->> 'tag' when 'CREATE SCHEMA' then true when 'DROP SCHEMA' then
-    exists (select from pgquorum.schema_change c where c.schemas ? (o ->> 'schema')) end
+  language plpgsql stable set search_path = pg_catalog, pg_temp as $$
+begin
+  return (select jsonb_object_agg(o ->> 'schema', event ->> 'tag' = 'CREATE SCHEMA'
+      or (select c.tag from pgquorum.schema_change c where c.schemas ? (o ->> 'schema') order by c.number limit 1)
+        is distinct from 'CREATE SCHEMA'
+      or not exists (select from pgquorum_ddl.replicated_schema s
+        where not event -> 'objects' @> jsonb_build_array(jsonb_build_object('type', 'schema', 'schema', s.name))))
+    from jsonb_array_elements(event -> 'objects') o
+    where o ->> 'type' = 'schema' and case event ->> 'tag' when 'CREATE SCHEMA' then true when 'DROP SCHEMA' then
+      o ->> 'schema' in (select s.name from pgquorum_ddl.replicated_schema s) end);
+end
 $$;
 comment on function pgquorum.made_schemas(jsonb) is
-  'The value of pgquorum.schema_change.schemas. A schema change may drop only a schema that another schema change has'
-  ' created.';
+  'The value of pgquorum.schema_change.schemas. A dropped schema stays in the list if an operator has put it there, or'
+  ' if the list would become empty, which would switch the event triggers off.';
 
 create function pgquorum.check_statement(event jsonb, made jsonb) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -720,10 +728,9 @@ begin
   elsif tag like '% FOREIGN %' or tag = 'DROP OWNED' then
     perform pgquorum.refuse_schema_change(tag || ' depends on objects that each node has for itself',
       'Keep such objects in a schema that is not replicated.');
-  elsif exists (select from pgquorum_ddl.replicated_schema s where to_regnamespace(quote_ident(s.name)) is null
-    and made -> s.name is null) then
-    perform pgquorum.refuse_schema_change('it drops or renames a replicated schema',
-      'Drop its tables instead, or first run: pgquorum schema-changes off');
+  elsif event -> 'objects' @> '[{"type": "extension", "names": ["vector"]}]' then
+    perform pgquorum.refuse_schema_change('it drops the extension vector, which pgquorum needs',
+      'Drop the tables instead.');
   elsif tag not in ('GRANT', 'REVOKE') and exists (
     select from jsonb_array_elements(event -> 'objects') o where o -> 'isNamed' = 'true'
       and o ->> 'schema' not in (select s.name from pgquorum_ddl.replicated_schema s)
@@ -1133,7 +1140,7 @@ declare
   named text := format('%I.%I', here.table_schema, here.table_name);
   entry jsonb;
 begin
-  if not here.definition ? 'attached' then
+  if not here.definition ? 'attached' and (exists_now or event ->> 'tag' <> 'DROP SCHEMA') then
     if exists (select from pgquorum.changed_table t where t.collection = here.name) or key is null
       or (select count(*) from pg_attribute a where a.attrelid = of_table
         and a.attname in (coalesce(here.definition ->> 'embeddingColumn', 'embedding'), 'metadata')) < 2

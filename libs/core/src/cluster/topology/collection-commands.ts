@@ -38,6 +38,8 @@ export type CollectionChange =
       readonly epoch?: number;
       /** Set if the collection comes from a backup: the restore that has loaded its tables. */
       readonly restore?: string;
+      /** See `LiveCollection.after`. */
+      readonly after?: number;
     }
   | {
       readonly kind: 'change-collection';
@@ -134,6 +136,7 @@ function created(
     definition,
     replicas,
     restore,
+    after,
     epoch = next.epoch,
   }: Extract<CollectionChange, { kind: 'create-collection' }>,
 ): DecidedCollection {
@@ -162,7 +165,7 @@ function created(
     );
   refuseLeaving(topology, replicas.flat());
   const map = firstMap({ ...next, epoch }, replicas);
-  const live = { table, definition, map, ...(restore === undefined ? {} : { restore }) };
+  const live = { table, definition, map, ...(restore === undefined ? {} : { restore }), ...(after === undefined ? {} : { after }) };
   return { ...next, epoch, live };
 }
 

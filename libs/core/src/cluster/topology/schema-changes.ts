@@ -15,7 +15,7 @@ export interface SchemaChanges {
 export const lastSchemaNode = (changes: SchemaChanges | null | undefined): string | undefined =>
   changes?.node ?? changes?.from;
 
-/** The schemas that a schema change has created (true) or dropped (false). */
+/** The schemas that a schema change has created or dropped, and whether each name is replicated afterwards. */
 export type MadeSchemas = Readonly<Record<string, boolean>>;
 
 export const schemasAfter = (before: readonly string[], made: MadeSchemas): string[] =>

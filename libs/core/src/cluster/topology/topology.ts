@@ -70,6 +70,11 @@ export interface LiveCollection {
   readonly map: ShardMap;
   /** Set if the collection comes from a backup: the restore that has loaded its tables (schema/create/loaded.pg.ts). */
   readonly restore?: string;
+  /**
+   * Set if the schema of its table was dropped and created again: the number of that schema change. A node must run it
+   * before it creates the table, or it would drop the new table too.
+   */
+  readonly after?: number;
 }
 
 /**

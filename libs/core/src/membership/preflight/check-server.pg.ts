@@ -3,6 +3,7 @@ import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { tryReplication } from '../../postgres/rights.pg.ts';
+import { vectorShelter } from '../../schema/changes/script.ts';
 import type { ProviderId } from './facts.ts';
 import { isPgvectorTooOld, vectorIntoPublic } from './preflight.ts';
 import { howToReplicate, howToSet, providerSql } from './providers.ts';
@@ -57,7 +58,7 @@ export async function readServer(
     const way = howToReplicate(provider, '<role>');
     return found(`the role lacks REPLICATION: ${'advice' in way ? way.advice : way.statement}`);
   }
-  if (schema !== null && schema !== 'public')
+  if (schema !== null && schema !== 'public' && schema !== vectorShelter)
     return found(`pgvector is in schema ${schema}, and must be in public: ${vectorIntoPublic}`);
   const extension = server.extension ?? server.available;
   if (extension !== null && isPgvectorTooOld(extension, server.available))

@@ -122,6 +122,10 @@ create or replace function pgquorum_ddl.privileges() returns text language sql s
   ) p (acl)
 $$;
 
+create or replace function pgquorum_ddl.present_schemas() returns jsonb language sql stable ${pinned} as $$
+  select jsonb_object_agg(s.name, to_regnamespace(quote_ident(s.name))::oid) from pgquorum_ddl.replicated_schema s
+$$;
+
 create or replace function pgquorum_ddl.temporary_objects() returns text language sql stable ${pinned} as $$
   select string_agg(o.name, ' ' order by o.name)
   from pg_depend d, pg_describe_object(d.classid, d.objid, 0) o (name)
@@ -145,7 +149,7 @@ create or replace function pgquorum_ddl.noted(what text) returns jsonb language 
   select nullif(current_setting('pgquorum_ddl.' || what, true), '')::jsonb
 $$;
 
--- Any role can set these settings, so they count only for pgquorum's role.
+-- Any role can set these settings, so they count only for pgquorum's role, or for the owner of this script.
 create or replace function pgquorum_ddl.is_watching() returns boolean language plpgsql stable ${pinned} as $$
 declare
   own name;
@@ -153,6 +157,7 @@ begin
   if not exists (select from pgquorum_ddl.replicated_schema) then return false; end if;
   own := pgquorum_ddl.role_of('as_pgquorum');
   return to_regnamespace('pgquorum') is not null
+    and (pgquorum_ddl.noted('caller') ->> 'role' = current_user and pgquorum_ddl.noted('moving') = 'true') is not true
     and (session_user = own and current_setting('application_name') like 'pgquorum%') is not true
     and (pgquorum_ddl.noted('caller') ->> 'role' = own and pgquorum_ddl.noted('following') = 'true') is not true;
 end
@@ -221,6 +226,7 @@ begin
   -- Postgres does not say yet which table it is about.
   perform set_config('pgquorum_ddl.before', case
     when tg_tag in ('GRANT', 'REVOKE') then to_jsonb(pgquorum_ddl.privileges())
+    when tg_tag = 'ALTER SCHEMA' then pgquorum_ddl.present_schemas()
     when tg_tag like 'ALTER %' then (
       select jsonb_object_agg(r.oid, pgquorum_ddl.outline(r.oid))
       from pgquorum_ddl.replicated_schema s join pg_namespace n on n.nspname = s.name::name
@@ -360,14 +366,19 @@ begin
         (pg_identify_object_as_address(c.classid, c.objid, 0)).object_names[1] end))), '[]')
     into objects from pg_event_trigger_ddl_commands() c where not c.in_extension;
   objects := objects || coalesce(pgquorum_ddl.noted('dropped'), '[]');
+  if tg_tag = 'ALTER SCHEMA' and exists (select from jsonb_each(pgquorum_ddl.present_schemas()) s
+    where s.value <> pgquorum_ddl.noted('before') -> s.key)
+  then
+    raise exception 'pgquorum cannot replicate this schema change: it renames a replicated schema'
+      using errcode = 'PQ065', hint = 'First run: pgquorum schema-changes off';
+  end if;
   inside := case
+    when tg_tag = 'CREATE SCHEMA' and objects #>> '{0,schema}' = any (schemas) then true
     when tg_tag in ('GRANT', 'REVOKE') then
       pgquorum_ddl.noted('before') is distinct from to_jsonb(pgquorum_ddl.privileges())
     -- These belong to no schema. The administrator runs them on each node.
     when tg_tag in ('CREATE SCHEMA', 'CREATE EXTENSION', 'ALTER EXTENSION', 'ALTER DEFAULT PRIVILEGES') then
       objects <> '[]' and caller ->> 'role' = pgquorum_ddl.role_of('as_migration_role')
-    when tg_tag = 'ALTER SCHEMA'
-      and exists (select from unnest(schemas) s where to_regnamespace(quote_ident(s)) is null) then true
     else exists (select from jsonb_array_elements(objects) o where o ->> 'schema' = any (schemas)
       or o ->> 'catalog' = 'pg_class' and pgquorum_ddl.noted('before') ? (o ->> 'id')
       or o ->> 'tag' = 'CREATE TABLE' and exists (select from pg_class r join pg_namespace n on n.oid = r.relnamespace
@@ -393,6 +404,43 @@ begin
     set constraints pgquorum_ddl.check_keys deferred;
     insert into pgquorum_ddl.lost_key default values;
   end if;
+end
+$$;`;
+
+/** The schema that holds pgvector while there is no schema public. */
+export const vectorShelter = 'pgquorum_vector';
+
+/**
+ * Keeps pgvector through `drop schema public cascade`. The application could not create the extension again, and open
+ * sessions have the oids of its types in their prepared statements. Moving an extension runs no code of any role. This
+ * also runs on the nodes that repeat the statement.
+ */
+const keepVector = String.raw`create or replace function pgquorum_ddl.keep_vector() ${definer} as $$
+declare
+  home text := (select e.extnamespace::regnamespace from pg_extension e where e.extname = 'vector');
+  owner oid := (select n.nspowner from pg_namespace n where n.nspname = 'public');
+  context text;
+begin
+  if owner is null or pgquorum_ddl.noted('moving') = 'true' then return; end if;
+  get diagnostics context = pg_context;
+  perform set_config('pgquorum_ddl.moving', 'true', true);
+  if tg_event = 'ddl_command_end' and home = '${vectorShelter}' then
+    alter extension vector set schema public;
+    drop schema ${vectorShelter};
+  -- Postgres does not say yet which schema is dropped. If public stays, the extension returns at the end.
+  elsif tg_event = 'ddl_command_start' and home = 'public' and to_regnamespace('pgquorum') is not null
+    and concat(current_query(), ' ', context) ~* '\mpublic\M'
+    and pg_has_role(pgquorum_ddl.noted('caller') ->> 'role', owner, 'usage')
+  then
+    begin
+      create schema ${vectorShelter};
+      grant usage on schema ${vectorShelter} to public;
+      alter extension vector set schema ${vectorShelter};
+    exception when insufficient_privilege then
+      null; -- on a managed server: pgquorum.check_statement refuses the statement if it drops the extension
+    end;
+  end if;
+  perform set_config('pgquorum_ddl.moving', '', true);
 end
 $$;`;
 
@@ -434,9 +482,11 @@ const eventTriggers = [
   ['pgquorum_start_1', 'ddl_command_start', 'note_caller'],
   ['pgquorum_start_2', 'ddl_command_start', 'before_command'],
   ['pgquorum_start_3', 'ddl_command_start', 'before_reindex'],
+  ['pgquorum_start_4', `ddl_command_start when tag in ('DROP SCHEMA')`, 'keep_vector'],
   ['pgquorum_drop_1', 'sql_drop', 'note_caller'],
   ['pgquorum_drop_2', 'sql_drop', 'note_dropped'],
   ['pgquorum_rewrite', 'table_rewrite', 'note_rewrite'],
+  ['pgquorum_end_0', `ddl_command_end when tag in ('DROP SCHEMA', 'CREATE SCHEMA')`, 'keep_vector'],
   ['pgquorum_end_1', 'ddl_command_end', 'note_caller'],
   ['pgquorum_end_2', 'ddl_command_end', 'after_command'],
 ] as const;
@@ -467,6 +517,7 @@ set local client_min_messages = warning;`,
     beforeReindex,
     duringCommand,
     afterCommand,
+    keepVector,
     rights(roles),
     ...eventTriggers.map(
       ([

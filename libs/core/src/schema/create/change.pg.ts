@@ -28,14 +28,16 @@ import { lockCollections, tryLockCollections } from '../../collections/catalog.p
 import { refuseLeasedPartitions } from '../../collections/partitions.pg.ts';
 import { closeClient } from '../../postgres/connect.pg.ts';
 import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
-import { retry } from '../../platform/loops.ts';
+import { retry, until } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { readMemberStatus, storeTopology, TopologyStore } from '../../cluster/control/index.pg.ts';
 import {
   changedCollection,
   collectionNamed,
+  followedNumber,
   noTopology,
   presentNodes,
+  schemaChangesOf,
   type CollectionChange,
   type CollectionCommand,
   type Command,
@@ -84,12 +86,49 @@ export interface CreateOptions extends CollectionRequest {
   readonly place?: ((topology: Topology) => readonly (readonly string[])[]) | undefined;
 }
 
+/** How long a creation waits until all nodes have followed a `drop schema public`. */
+const resetWithinMs = 10_000;
+
+/**
+ * Returns the number of the last schema change that has dropped or created the schema public, or 0. Returns null if the
+ * topology lacks that change, and so may still list dropped collections. If a node lacks it, this returns null too, or
+ * with `leavesOut` goes on without that node.
+ */
+async function lastReset(change: OpenChange, leavesOut: boolean): Promise<number | null> {
+  if (schemaChangesOf(change.topology) === null) return 0;
+  const numbers = new Map<Open, number>();
+  await change.onEach(async (session) => {
+    const { rows } = await session.client.query<{ number: number }>(
+      `select coalesce(max(s.number), 0)::float8 as number from pgquorum.schema_change s where s.schemas ? 'public'`,
+    );
+    numbers.set(session, rows[0]!.number);
+  });
+  const last = Math.max(0, ...numbers.values());
+  const current = change.open.filter((session) => numbers.get(session) === last);
+  if (followedNumber(change.topology) < last || (current.length < change.open.length && !leavesOut)) return null;
+  change.open = current;
+  return last;
+}
+
 /** Creates the collection. `created` is false if it already exists with the same definition. */
-export function createCollection(options: CreateOptions): Promise<{ created: boolean }> {
+export async function createCollection(options: CreateOptions): Promise<{ created: boolean }> {
+  const outcome =
+    (await until(() => tryCreation(options, false), { everyMs: 200, withinMs: resetWithinMs })) ??
+    (await tryCreation(options, true));
+  if (outcome !== null) return outcome;
+  throw new PgquorumError('not_ready', 'the cluster has not recorded the last change of schema public yet: try again');
+}
+
+function tryCreation(options: CreateOptions, leavesOut: boolean): Promise<{ created: boolean } | null> {
   const { name, definition, check, place } = options;
   if (definition.replicationFactor !== undefined && place === undefined)
     throw new PgquorumError('internal', 'a collection with a replication factor needs a shard map');
   return changing(options, async (change) => {
+    const after = await lastReset(change, leavesOut);
+    if (after === null) {
+      change.discard();
+      return null;
+    }
     const { live } = change.decided;
     // A request to create a collection cannot set `readOnly`, so ignore that flag when comparing the definitions.
     const asked =
@@ -100,7 +139,7 @@ export function createCollection(options: CreateOptions): Promise<{ created: boo
     if (live !== null) return { created: false };
     await change.onEach(async ({ client }) => check?.(client, definition));
     const replicas = place?.(change.topology) ?? [];
-    await change.make({ kind: 'create-collection', table: ownTable(name, definition), definition, replicas });
+    await change.make({ kind: 'create-collection', table: ownTable(name, definition), definition, replicas, ...(after > 0 && { after }) });
     return { created: true };
   });
 }

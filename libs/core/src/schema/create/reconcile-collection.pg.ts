@@ -46,6 +46,7 @@ import { dropLoaded, openLoaded, readLoaded, type Loaded } from './loaded.pg.ts'
 import { keepLosers } from '../tables/losers-table.pg.ts';
 import { sessionRole } from '../../postgres/rights.pg.ts';
 import { createdWhileAbsent } from '../../changelog/index.pg.ts';
+import { readSchemaNumber } from '../../replication/index.pg.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { wordsOfTable } from '../../collections/indexes.ts';
 import { followEmbedder } from '../tables/embedder.pg.ts';
@@ -130,6 +131,8 @@ export async function reconcileCollection(
   // A schema change has dropped the collection here, and the topology does not record that yet.
   if (state.done.epoch > decided.epoch)
     return runAll(client, [markReconciledSql({ ...decided, epoch: state.done.epoch })]);
+  if (live?.after !== undefined && context.when !== 'joining' && (await readSchemaNumber(client)) < live.after)
+    throw new PgquorumError('not_ready', `node ${context.node} has not run schema change ${live.after} yet`);
   const dropping = await prepareDrop(client, decided, context.when, state);
   if (live === null) return runAll(client, [...dropping, markReconciledSql(decided)]);
   await runAll(client, dropping);
@@ -380,6 +383,8 @@ async function refuseRows(client: pg.Client, { name, live }: Live, node: string)
 
 function explainFailure(cause: unknown, node: string, live: LiveCollection): unknown {
   const sqlstate = sqlStateOf(cause);
+  if (isCondition(sqlstate, 'invalid_schema_name') && live.definition.attached === undefined)
+    return new PgquorumError('node_misfit', `node ${node} has no schema public: create it again`, { cause });
   if (isCondition(sqlstate, 'duplicate_table'))
     return new PgquorumError(
       'name_taken',
