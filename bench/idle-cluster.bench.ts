@@ -187,7 +187,8 @@ const footprint = (cluster: StartedCluster): Promise<Record<string, number>> =>
 
 async function attachTables(cluster: StartedCluster): Promise<void> {
   const names = Array.from({ length: tables }, (_, at) => `table_${at}`);
-  await withConnection(cluster.addresses.nodes[0]!, { application: 'bench' }, async (client) => {
+  await withConnection(cluster.addresses.nodes[0]!, { application: 'pgquorum bench' }, async (client) => {
+    // With this application name, the tables stay on this node until they are attached.
     for (const name of names) await client.query(`create table ${name} (id bigint primary key, note text)`);
   });
   const before = await footprint(cluster);

@@ -185,6 +185,8 @@ let least: Figures | undefined;
 for (const nodes of chosen(['3', '6', '12'], ['12']).map(Number)) {
   title(`${nodes} nodes`);
   await using cluster = await StartedCluster.start(nodes);
+  // Replicated schema changes connect all nodes, like a table that every node holds.
+  await new PgquorumClient({ url: cluster.addresses.http }).replication.stopSchemaChanges();
   const [sharded, withTable] = await measure(cluster);
   least ??= sharded;
   for (const [key, name] of Object.entries(labels) as [keyof Figures, string][]) {

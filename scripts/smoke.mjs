@@ -204,18 +204,21 @@ async function connected(connectionString) {
  * Waits until each node has the row with this id. Returns the names of the nodes that still lack it after the time
  * limit.
  */
-async function seenBySql(id) {
+async function seenBySql(id, table = 'smoke') {
   const deadline = Date.now() + 10_000;
   const missing = new Set(cluster().nodes.map((node) => node.name));
   while (missing.size > 0 && Date.now() < deadline) {
     for (const node of cluster().nodes.filter((candidate) => missing.has(candidate.name))) {
       const client = await connected(node.url);
-      const { rows } = await client.query(
-        `select metadata->>'from' as source,
-          (select rolsuper from pg_roles where rolname = current_user) as super
-          from public.smoke where id = $1`,
-        [id],
-      );
+      const { rows } = await client
+        .query(
+          `select (select rolsuper from pg_roles where rolname = current_user) as super from ${table} where id = $1`,
+          [id],
+        )
+        .catch((cause) => {
+          if (cause.code !== '42P01') throw cause;
+          return { rows: [] }; // the table has not arrived yet
+        });
       await client.end();
       if (rows.length === 1 && rows[0].super === false) missing.delete(node.name);
     }
@@ -246,6 +249,14 @@ async function checkWrites() {
   expect('a row is written through the SQL port', (await seenBySql('through the port')).length === 0);
 }
 
+async function checkOwnTable(what, before = '') {
+  const client = await connected(cluster().sql);
+  await client.query(`${before} create extension if not exists vector;
+    create table own (id text primary key, embedding vector(3)); insert into own values ('${what}')`);
+  await client.end();
+  expect(`${what} is on every node, with its row`, (await seenBySql(what, 'own')).length === 0);
+}
+
 async function main() {
   cpSync(projectRoot, tree, {
     recursive: true,
@@ -268,6 +279,12 @@ async function main() {
   if (account === undefined && first.readyMs >= firstStartMs.goal)
     reportSlow('the first start', firstStartMs.goal);
   await checkWrites();
+  expect(
+    'it names the role for own tables',
+    /role pgquorum creates .* replicated/.test(first.output),
+    first.output,
+  );
+  await checkOwnTable('a table of the user');
   const other = npmStart();
   await other.ended;
   expect(
@@ -285,6 +302,10 @@ async function main() {
   const third = await started('a start after kill -9 of everything');
   expectWithin('a start after kill -9 of everything', laterStartMs.max * 2, [third.readyMs]);
   expect('it finds the data again', (await seenBySql('first')).length === 0);
+  await checkOwnTable(
+    'a table after a reset of the schema',
+    'drop schema public cascade; create schema public;',
+  );
   await stopCleanly(third, 'it');
 }
 

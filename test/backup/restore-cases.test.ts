@@ -121,7 +121,10 @@ test('a table keeps its owner and its grants through an attach, and through a re
     exception when duplicate_object then null; end $$`;
   await fresh.asSuper(0, prepare);
   for (const place of cluster.places)
-    await cluster.asSuper(place, `${prepare}; create type stage as enum ('new'); alter type stage owner to ${owner}`);
+    await cluster.asSuper(
+      place,
+      `${prepare}; create type stage as enum ('new'); alter type stage owner to ${owner}`,
+    );
   await cluster.query(
     0,
     `create schema crm authorization ${owner}; set local role ${owner};
@@ -140,9 +143,14 @@ test('a table keeps its owner and its grants through an attach, and through a re
 
   // The schema exists here, and stays as it is. The owner is not granted to pgquorum's role.
   await using other = await startCluster({ count: 1, started: 'nodes' });
-  await other.asSuper(0, `${prepare}; revoke ${owner} from pgquorum; create schema crm authorization pgquorum`);
+  await other.asSuper(
+    0,
+    `${prepare}; revoke ${owner} from pgquorum; create schema crm authorization pgquorum`,
+  );
   const warnings = (await restoreInto(other, taking)).warnings.join('\n');
-  expect(warnings).toContain(`alter TABLE crm.lead owner to "${owner}" (role ${owner} is not granted to role pgquorum)`);
+  expect(warnings).toContain(
+    `alter TABLE crm.lead owner to "${owner}" (role ${owner} is not granted to role pgquorum)`,
+  );
   expect(await lines(other, 0, rightsSql)).toContain('(crm,pgquorum,)');
 });
 

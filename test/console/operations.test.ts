@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Locator, Page } from 'playwright-core';
-import { withClient } from '#embedded/database.pg.ts';
+import { allowSchemaChanges, withClient } from '#embedded/database.pg.ts';
 import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
@@ -64,6 +64,9 @@ const sql = <Row extends object>(node: string, text: string) =>
     started.nodes.find(({ name }) => name === node)!,
     text,
   );
+/** Changes the schema of one node. */
+const onlyOn = (node: string, text: string) =>
+  sql(node, `set local application_name = 'pgquorum by hand'; ${text}`);
 const valueOn = async (node: string, select: string): Promise<unknown> =>
   (await sql<{ value: unknown }>(node, `select (${select}) as value`))[0]!.value;
 const states = async (): Promise<string> => (await client.embedded.nodes()).map(({ state }) => state).join();
@@ -298,7 +301,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   test('a clash shows both rows, and is resolved', async () => {
     await client.collections.put('names', { dimension: 2, shards: 1 });
     for (const { name } of started.nodes)
-      await sql(name, `create unique index on names ((metadata ->> 'name'))`);
+      await onlyOn(name, `create unique index on names ((metadata ->> 'name'))`);
     await withClient(started.nodes[0]!.url, async (first) => {
       await first.query(`begin; insert into names values ('one', '[1,1]', '{"name": "ann"}')`);
       await sql('n2', `insert into names values ('two', '[2,2]', '{"name": "ann"}')`);
@@ -319,7 +322,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
 
   test('dead letters are shown, replayed and discarded, and a verification repairs what is missing', async () => {
     await client.collections.put('parts', { dimension: 2, shards: 4 });
-    await sql(
+    await onlyOn(
       'n2',
       `create function refuse() returns trigger language plpgsql as $$ begin raise 'not on <b>this</b> node'; end $$;
        create trigger refuse before insert on parts for each row execute function refuse();
@@ -330,7 +333,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     const { page, checkAppearance } = await visit('dead-letters');
     await row(page, 'Dead letters', 'discarded').getByText('not on <b>this</b> node').waitFor();
     await checkAppearance('dead-letters');
-    await sql('n2', 'drop trigger refuse on parts');
+    await onlyOn('n2', 'drop function refuse cascade');
     await press(row(page, 'Dead letters', 'replayed'), /^Show/);
     await dialog(page, /^Dead letter/)
       .getByText('"replayed"')
@@ -562,6 +565,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
 
   test('a database is added once it is ready, changes its role, and is removed, and so is a witness', async () => {
     await using fresh = await startServers({ count: 2, fsync: true, originPrivileges: true });
+    for (const { superUrl } of fresh.nodes) await allowSchemaChanges(superUrl);
     const url = new URL(fresh.nodes[0]!.url);
     const { page, checkAppearance } = await visit('nodes');
     await press(page, 'Add node');

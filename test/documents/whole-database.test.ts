@@ -71,6 +71,8 @@ const rowsOn = (server: TestServer) =>
       / SQL postgres:\/\/app@127.0.0.1:(\d+)\/shop/.exec(await reader.follow('pgquorum up'))![1],
     );
     expect(scriptsIn(await reader.follow())).toEqual([]);
+    const asOwner = `create schema if not exists public; alter database shop reset work_mem`;
+    for (const server of empty) await withClient(appUrl(server), (client) => client.query(asOwner));
 
     const worked = await Promise.all(
       servers.map((server) => runClients(['django_site', 'work', appUrl(server), server.name])),

@@ -63,13 +63,17 @@ export class AppProcess {
   }
 
   /** Starts the process. `more` is added to its environment this time only. */
-  start(more: Readonly<Record<string, string>> = {}, tuning: Partial<Tuning> = {}): void {
+  start(
+    more: Readonly<Record<string, string>> = {},
+    tuning: Partial<Tuning> = {},
+    flags: readonly string[] = [],
+  ): void {
     const folder = join(this.#root, `dist/apps/${this.#app}/src`);
     const entry =
       Object.keys(tuning).length === 0
         ? [join(folder, 'main.js')]
         : [tunedMain, join(folder, 'process.js'), JSON.stringify(tuning)];
-    const args = this.#app === 'cli' ? ['up'] : [];
+    const args = this.#app === 'cli' ? ['up', ...flags] : [];
     const child = spawn(node, [...entry, ...args], {
       env: cleanEnvironment({ ...this.#env, ...more }),
       stdio: ['ignore', 'pipe', 'pipe', 'ipc'],

@@ -64,21 +64,39 @@ test('the application reads and writes the collections of the API, also those fr
   ]);
 });
 
-const cli = (...args: string[]) => runCli([...args, '--url', `http://127.0.0.1:${cluster.gateway.gateway.httpPort}`]);
-const put = (id: string) => cluster.client().vectors.upsert('docs', [{ id, embedding: [1, 0, 0] }], { consistency: 'all' });
+const cli = (...args: string[]) =>
+  runCli([...args, '--url', `http://127.0.0.1:${cluster.gateway.gateway.httpPort}`]);
+const put = (id: string) =>
+  cluster.client().vectors.upsert('docs', [{ id, embedding: [1, 0, 0] }], { consistency: 'all' });
 const reset = 'drop schema public cascade; create schema public';
 
 test('the command line takes the name of a table for its collection', async () => {
-  await known((await cluster.query<{ name: string }>(0, `select name from pgquorum.collection where table_name = 'Doc'`))[0]!.name);
-  expect(await cli('backup', '--collection', 'Doc')).toMatchObject({ code: 0, stdout: expect.stringMatching(/1 row.* of doc_/) });
+  await known(
+    (
+      await cluster.query<{ name: string }>(
+        0,
+        `select name from pgquorum.collection where table_name = 'Doc'`,
+      )
+    )[0]!.name,
+  );
+  expect(await cli('backup', '--collection', 'Doc')).toMatchObject({
+    code: 0,
+    stdout: expect.stringMatching(/1 row.* of doc_/),
+  });
 });
 
 test('the schema is dropped with all collections, and is replicated again with pgvector', async () => {
   await create('parts', { shards: 2, replicationFactor: 2 });
   await put('old');
-  await asApp(cluster, 0, `${reset}; grant usage on schema public to public; create extension if not exists vector;
-    create table item (id int primary key, embedding vector(3)); insert into item values (1, '[1,2,3]')`);
-  expect((await cluster.gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } })).status).toBe(201);
+  await asApp(
+    cluster,
+    0,
+    `${reset}; grant usage on schema public to public; create extension if not exists vector;
+    create table item (id int primary key, embedding vector(3)); insert into item values (1, '[1,2,3]')`,
+  );
+  expect((await cluster.gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } })).status).toBe(
+    201,
+  );
   await put('new');
   await schemasConverged(cluster);
   expect(await equal('item')).toEqual(['(1,"[1,2,3]")']);
@@ -91,15 +109,25 @@ test('the schema is dropped with all collections, and is replicated again with p
 
 test('one node drops the schema, the programs restart, and another node creates it', async () => {
   await asApp(cluster, 1, 'drop schema if exists "public" cascade');
-  await eventually('no node has it', async () => (await cluster.everywhere(`select where to_regnamespace('public') is not null`)).flat().length === 0);
+  await eventually(
+    'no node has it',
+    async () =>
+      (await cluster.everywhere(`select where to_regnamespace('public') is not null`)).flat().length === 0,
+  );
   await cluster.replicator.stop();
   await cluster.replicator.start();
   await expect(cluster.asSuper(0, 'create schema public')).rejects.toThrow('as the migration role');
   await cluster.asSuper(0, 'create schema mine; alter schema mine rename to ours; drop schema ours');
   await asApp(cluster, 2, 'create schema public');
-  await asApp(cluster, 2, 'create extension if not exists vector; create table item (id int primary key, v vector(2))');
+  await asApp(
+    cluster,
+    2,
+    'create extension if not exists vector; create table item (id int primary key, v vector(2))',
+  );
   await asApp(cluster, 2, 'create schema brief; drop schema brief /* public stays */');
-  await expect(asApp(cluster, 2, 'alter schema public rename to old')).rejects.toMatchObject({ code: 'PQ065' });
+  await expect(asApp(cluster, 2, 'alter schema public rename to old')).rejects.toMatchObject({
+    code: 'PQ065',
+  });
   await schemasConverged(cluster);
   await asApp(cluster, 0, `insert into item values (2, '[1,2]'::public.vector)`);
   expect(await equal('item')).toEqual(['(2,"[1,2]")']);

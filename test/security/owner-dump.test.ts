@@ -98,7 +98,8 @@ test('the owner reads nothing of ours while there is a collection that it may no
     return (await granted(role, 'select')) > 0;
   };
   await cluster.create('hidden');
-  expect(await granted(role, 'select')).toBe(0);
+  expect(await obstacles()).toEqual([]);
+  expect(await after(`revoke all on hidden from ${role}`)).toBe(false);
   expect(await obstacles()).toEqual([
     { reason: `role ${role} may not read all rows of table public.hidden` },
   ]);

@@ -3,6 +3,7 @@ import { randomUUID } from 'node:crypto';
 import { chmodSync, readFileSync, renameSync, writeFileSync, existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test, afterAll } from '@jest/globals';
+import { followedSetting } from '#core/cluster/topology/index.ts';
 import { dataFolderPaths } from '#embedded/data-folder.ts';
 import { Guard } from '#embedded/guard.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
@@ -12,6 +13,7 @@ import { eventually, longWait } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { temporaryFolder } from '../backup/target-contract.ts';
 import { runCli } from '../cli/run.ts';
+import { firstSteps } from '../documents/readme-cluster.ts';
 import { AppProcess } from '../harness/processes.ts';
 import type { Env } from '../harness/program.ts';
 
@@ -22,7 +24,7 @@ afterAll(() => folder[Symbol.dispose]());
 /** The tests share this data folder, because a new one takes long to initialize. So their order matters. */
 const dataDir = join(folder.path, 'data');
 
-function startUp(more: Env = {}) {
+function startUp(more: Env = {}, ...flags: string[]) {
   const logFile = `${dataDir}.log`;
   writeFileSync(logFile, '');
   const env = {
@@ -34,7 +36,7 @@ function startUp(more: Env = {}) {
   };
   const process = new AppProcess('cli', env, logFile);
   const guard = new Guard();
-  process.start();
+  process.start({}, {}, flags);
   guard.add(process.pid!, dataDir);
   const { pid } = process;
   return {
@@ -48,12 +50,47 @@ function startUp(more: Env = {}) {
   };
 }
 
+const addresses = () => readClusterFile(dataFolderPaths(dataDir).clusterFile)!;
+const cli = (...args: string[]) => runCli(args, { env: { PGQUORUM_DATA_DIR: dataDir } });
+
+/** Creates a collection, and the table of the first steps with a foreign key to it. */
+async function createTables(): Promise<void> {
+  const { sql, nodes } = addresses();
+  expect(await cli('collections', 'create', 'docs', '--dimension', '3')).toMatchObject({ code: 0 });
+  const example = /psql "\$app" -c '(.*)'/.exec(firstSteps)![1]!;
+  await query(
+    { url: sql! },
+    `${example}; alter table "Note" add doc text references docs; insert into "Note" default values`,
+  );
+  for (const node of nodes)
+    await eventually(
+      `${node.name} has the row`,
+      async () => (await query(node, 'table "Note"')).length === 1,
+    );
+}
+
+/** The last node has joined after `createTables`. */
+async function expectJoined(): Promise<void> {
+  const { nodes } = addresses();
+  expect(nodes).toHaveLength(4);
+  const joining = `select from pgquorum.topology_node where state = 'joining'`;
+  await eventually('n4 has joined', async () => (await query(nodes[3]!, joining)).length === 0, longWait);
+  await query(
+    nodes[3]!,
+    `alter table "Note" add more int; insert into docs (id) values ('a'); insert into "Note" (doc) values ('a')`,
+  );
+  for (const node of nodes)
+    await eventually(
+      `${node.name} has both rows`,
+      async () => (await query(node, 'select more from "Note"')).length === 2,
+    );
+}
+
 test('gateways stay ready while a node is prepared for pg_upgrade, and a cancel works after a restart', async () => {
-  const cli = (...args: string[]) => runCli(args, { env: { PGQUORUM_DATA_DIR: dataDir } });
   {
     await using first = startUp();
     await first.prints('pgquorum ready');
-    const { http } = readClusterFile(dataFolderPaths(dataDir).clusterFile)!;
+    const { http } = addresses();
     expect(await cli('prepare-pg-upgrade', 'n3')).toMatchObject({ code: 0 });
     await eventually(
       'the gateway has noticed',
@@ -66,6 +103,27 @@ test('gateways stay ready while a node is prepared for pg_upgrade, and a cancel 
   await again.prints('not ready yet: n3 to n1: n3: it is prepared for pg_upgrade');
   expect(await cli('prepare-pg-upgrade', 'n3', '--cancel')).toMatchObject({ code: 0 });
   await again.prints('pgquorum ready');
+});
+
+test('own tables are replicated from the start, also to a node that a later start adds', async () => {
+  {
+    await using first = startUp();
+    await first.prints('pgquorum ready');
+    await createTables();
+    await eventually(
+      'the topology has the schema changes',
+      async () =>
+        (
+          await query(
+            addresses().nodes[0]!,
+            `select from pgquorum.topology_part where name = '${followedSetting}' and value ->> 'value' = '2'`,
+          )
+        ).length === 1,
+    );
+  }
+  await using grown = startUp({}, '--nodes=4');
+  await grown.prints('pgquorum ready');
+  await expectJoined();
 });
 
 async function starts(env: Env): Promise<void> {
@@ -94,8 +152,7 @@ test('a folder with other settings, or of a development build, is refused with w
   {
     await using accepted = startUp();
     await accepted.prints('pgquorum ready');
-    const { nodes } = readClusterFile(dataFolderPaths(dataDir).clusterFile)!;
-    for (const node of nodes)
+    for (const node of addresses().nodes)
       await query(node, `update pgquorum.migration set checksum = 'other' where number = 13`);
   }
   {

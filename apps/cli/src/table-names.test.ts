@@ -1,10 +1,12 @@
 import { expect, test } from '@jest/globals';
 import { collectionOf } from './table-names.ts';
 
-const tables = ['sales.Doc', 'public.Doc', 'sales.Bill', 'sales.Tag', 'blog.Tag', 'blog.notes'].map((text, at) => {
-  const [schema, name] = text.split('.') as [string, string];
-  return { name: `c${at}`, table: { schema, name } };
-});
+const tables = ['sales.Doc', 'public.Doc', 'sales.Bill', 'sales.Tag', 'blog.Tag', 'blog.notes'].map(
+  (text, at) => {
+    const [schema, name] = text.split('.') as [string, string];
+    return { name: `c${at}`, table: { schema, name } };
+  },
+);
 const resolve = (word: string) => collectionOf(word, () => Promise.resolve([...tables, { name: 'docs' }]));
 
 test.each([

@@ -7,7 +7,10 @@ import type { Command, NamedTable } from './command.ts';
 import { CommandError, usageError } from './exit.ts';
 
 /** Returns the collection that `word` means: `docs`, `Doc`, `"Doc"` or `sales.Doc`. */
-export async function collectionOf(word: string, list: () => Promise<readonly NamedTable[]>): Promise<string> {
+export async function collectionOf(
+  word: string,
+  list: () => Promise<readonly NamedTable[]>,
+): Promise<string> {
   if (/^[a-z][a-z0-9_]{0,47}$/.test(word)) return word;
   const plain = word.replaceAll(/"((?:[^"]|"")*)"/g, (_, name: string) => name.replaceAll('""', '"'));
   const all = (await list()).map(({ name, table = { schema: 'public', name } }) => ({
@@ -19,7 +22,8 @@ export async function collectionOf(word: string, list: () => Promise<readonly Na
   if (exact !== undefined) return exact.name;
   const found = all.filter(({ short }) => short === plain);
   const tables = [...new Set(found.map(({ long }) => long))];
-  if (tables.length > 1) throw usageError(`several tables are named ${word}`, `Write ${tables.join(' or ')}.`);
+  if (tables.length > 1)
+    throw usageError(`several tables are named ${word}`, `Write ${tables.join(' or ')}.`);
   if (found.length > 0) return found[0]!.name;
   throw new CommandError('collection_not_found', `${word} is neither a collection nor a replicated table`, {
     hint: 'The name of a collection has only lower-case letters, digits and _. pgquorum collections lists all.',
@@ -36,7 +40,9 @@ export async function withCollectionNames(
   const resolved = { ...args };
   for (const [name, value] of Object.entries(args)) {
     if ((command.options?.[name]?.value ?? name) !== 'collection' || value === undefined) continue;
-    const names = await Promise.all([value as string | string[]].flat().map((word) => collectionOf(word, list)));
+    const names = await Promise.all(
+      [value as string | string[]].flat().map((word) => collectionOf(word, list)),
+    );
     resolved[name] = Array.isArray(value) ? names : names[0];
   }
   return resolved;

@@ -12,7 +12,7 @@ import {
   shows,
   time,
 } from '../schemas.ts';
-import { attachedTable } from './collections.ts';
+import { tableOfCollection } from './collections.ts';
 
 export const backupId = z.string().regex(backupIdPattern, 'must be the id of a backup');
 export const backupTarget = filters.text
@@ -27,7 +27,11 @@ export const backup = shows<BackupView>()(
       at: time.describe('The time of the snapshot.'),
       finishedAt: time,
       bytes: z.number().describe('The size of the files, without the archive.'),
-      collections: z.array(z.object({ name: z.string(), rows: z.number(), table: attachedTable }).meta({ id: 'BackupCollection' })),
+      collections: z.array(
+        z
+          .object({ name: z.string(), rows: z.number(), table: tableOfCollection })
+          .meta({ id: 'BackupCollection' }),
+      ),
       nodes: z.array(z.string()).describe('The nodes that were dumped.'),
       scheduled: z.boolean(),
       archive: z.boolean().describe('Whether the changes after the snapshot are archived.'),

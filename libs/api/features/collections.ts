@@ -107,11 +107,20 @@ export const definition = shows<CollectionDefinition>()(
     .meta({ id: 'CollectionDefinition' }),
 );
 
-export const attachedTable = httpOnly(
-  z.object({ schema: z.string(), name: z.string() }).optional().describe('The table, if the collection is an attached one.'),
+export const tableOfCollection = httpOnly(
+  z
+    .object({ schema: z.string(), name: z.string() })
+    .optional()
+    .describe('The table, if the collection is an attached one.'),
 );
 
-const fields = { name: z.string(), definition, shards: httpOnly(z.int()), createdAt: time, table: attachedTable };
+const fields = {
+  name: z.string(),
+  definition,
+  shards: httpOnly(z.int()),
+  createdAt: time,
+  table: tableOfCollection,
+};
 export const collection = z.object(fields).meta({ id: 'Collection' });
 export const changedCollection = z
   .object({

@@ -54,12 +54,18 @@ const change = command({
   examples: ['pgquorum aliases change docs=docs_v1:docs_v2 notes=notes_v2 trial='],
   run: async (args, cli) => {
     const resolve = (word: string) => collectionOf(word, () => cli.client.collections.list());
-    const changes = await Promise.all(args.changes.map(async (changeText) => {
-      const [, alias, before, collection] = /^(\w+)=(?:([^:=]+):)?([^:=]*)$/.exec(changeText) ?? [];
-      if (alias === undefined)
-        throw usageError(`${changeText} is not alias=collection or alias=from:collection`);
-      return { alias, from: before && (await resolve(before)), collection: collection ? await resolve(collection) : null };
-    }));
+    const changes = await Promise.all(
+      args.changes.map(async (changeText) => {
+        const [, alias, before, collection] = /^(\w+)=(?:([^:=]+):)?([^:=]*)$/.exec(changeText) ?? [];
+        if (alias === undefined)
+          throw usageError(`${changeText} is not alias=collection or alias=from:collection`);
+        return {
+          alias,
+          from: before && (await resolve(before)),
+          collection: collection ? await resolve(collection) : null,
+        };
+      }),
+    );
     const lines = changes.map(({ alias, collection }) =>
       collection === null ? `there is no alias ${alias} any more` : `${alias} stands for ${collection}`,
     );

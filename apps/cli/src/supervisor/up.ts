@@ -11,14 +11,21 @@ import { openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
 import { runtimeRole } from '#embedded/database.pg.ts';
 import { isHeld, tryLock } from '#embedded/lock.ts';
 import { Regions } from '#embedded/regions.ts';
-import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { clearUninstallFlag } from '#core/postgres/uninstalled.pg.ts';
 import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
-import { clusterVersion, witnessesOf, type Topology } from '#core/cluster/topology/index.ts';
+import {
+  clusterVersion,
+  schemaChangesOf,
+  schemaChangesRevision,
+  witnessesOf,
+  type Topology,
+} from '#core/cluster/topology/index.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { openCluster, type InitOptions, type OpenedCluster } from '#core/membership/index.pg.ts';
+import { openCluster, openGrown, type GrownCluster, type InitOptions } from '#core/membership/index.pg.ts';
+import { replicateSchema } from '#core/schema/index.pg.ts';
 import { CommandError, usageError } from '../exit.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from './applications.ts';
@@ -143,9 +150,14 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, options: 
       options.model && (await prepareLocalModel({ ...options.model, print, signal: stop.signal }));
     await servers?.start();
     if (!stop.signal.aborted) {
-      const listed = servers?.nodes ?? (await listedNodes(settings, print));
-      const opening = openingOf(settings, listed, stop.signal);
-      const { nodes, topology } = await (servers ? openEmbedded(opening, folder) : openCluster(opening));
+      const opening = openingOf(
+        settings,
+        servers?.nodes ?? (await listedNodes(settings, print)),
+        stop.signal,
+      );
+      const { nodes, topology, listed } = servers
+        ? await openEmbedded({ ...opening, pgBin: servers.programs?.pgBin }, folder)
+        : { ...(await openCluster(opening)), listed: opening.nodes };
       // Start the proxies that simulate round trips only after the cluster is opened. The cluster stores the node
       // addresses that it is opened with, and must not store the addresses of the proxies.
       regions = await openRegions(settings, listed);
@@ -202,6 +214,7 @@ async function serve(
   } finally {
     await starting.close();
   }
+  if (!namesNodes(settings) && !stop.signal.aborted) await replicatePublic(nodes, topology);
   const { http, grpc } = applications.addresses;
   const watched = new Nodes(nodes, {
     poolMax: 1,
@@ -225,6 +238,27 @@ async function serve(
     await stop.requested;
   } finally {
     await watched.close();
+  }
+}
+
+/** Switches on schema changes in a new embedded cluster. If the user has switched them off, they stay off. */
+async function replicatePublic(nodes: readonly ClusterNode[], topology: Topology): Promise<void> {
+  const addresses = nodes.map(({ address }) => address);
+  try {
+    const changes =
+      schemaChangesRevision(topology) === 0
+        ? await replicateSchema(addresses, { schemas: ['public'], by: 'pgquorum up' })
+        : schemaChangesOf(topology);
+    if (changes?.schemas.includes('public') === true)
+      print(
+        `tables that role ${runtimeRole} creates in schema public are replicated; cluster.json has its password`,
+      );
+  } catch (cause) {
+    // The user can repair the nodes only while they run.
+    if (!isPgquorumError(cause)) throw cause;
+    print(
+      `warning: new tables stay on their node until you run pgquorum attach --schema public: ${cause.detail}`,
+    );
   }
 }
 
@@ -279,7 +313,10 @@ function stopSignal(): StopSignal {
  * Opens the cluster of embedded nodes, and raises the cluster version after an upgrade. That is safe because this
  * command starts all processes of the cluster, so no older release is running.
  */
-async function openEmbedded(opening: InitOptions, { root }: DataFolder): Promise<OpenedCluster> {
+async function openEmbedded(
+  opening: Parameters<typeof openGrown>[0],
+  { root }: DataFolder,
+): Promise<GrownCluster> {
   const opened = await openOrInitAgain(opening).catch((cause: unknown) => {
     if (hasCode(cause, 'node_misfit'))
       throw new CommandError(cause.code, cause.detail, {
@@ -305,9 +342,9 @@ async function openEmbedded(opening: InitOptions, { root }: DataFolder): Promise
  * Opens the cluster, or initializes a new one if pgquorum was uninstalled. Embedded nodes run only with this command,
  * so the user has no other way to allow a new installation.
  */
-const openOrInitAgain: typeof openCluster = async (opening) => {
+const openOrInitAgain: typeof openGrown = async (opening) => {
   try {
-    return await openCluster(opening);
+    return await openGrown(opening);
   } catch (cause) {
     if (!hasCode(cause, 'uninstalled')) throw cause;
     print(
@@ -315,6 +352,6 @@ const openOrInitAgain: typeof openCluster = async (opening) => {
     );
     for (const node of opening.nodes)
       await withConnection(node, { application: 'pgquorum up' }, clearUninstallFlag);
-    return openCluster(opening);
+    return openGrown(opening);
   }
 };

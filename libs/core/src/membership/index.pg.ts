@@ -5,6 +5,7 @@ export { watchReturned } from './identity/returned.pg.ts';
 
 export { addReplicaWork } from './joining/add-work.pg.ts';
 export { runFinishJoin } from './joining/finish-join.pg.ts';
+export { openGrown, type GrownCluster } from './joining/grow-stopped.pg.ts';
 
 export { refuseAnswering } from './leaving/removable.pg.ts';
 export { removeReplicaWork, type RemoveWorkOptions } from './leaving/remove-work.pg.ts';

@@ -19,7 +19,8 @@ export {
   tableDifferences,
   type ExistingColumn,
   type ExistingTable,
-  type NodeTable, type ObjectRights,
+  type NodeTable,
+  type ObjectRights,
 } from './tables/existing-table.ts';
 export { keySequences, type KeySequences } from './tables/key-sequences.ts';
 export { isRanged, openEnd } from './tables/sequence-ranges.ts';

@@ -11,7 +11,11 @@
  * one snapshot.
  */
 import { z } from 'zod';
-import { tableNameOf, type CollectionDefinition, type CollectionTable } from '../../collections/definition.ts';
+import {
+  tableNameOf,
+  type CollectionDefinition,
+  type CollectionTable,
+} from '../../collections/definition.ts';
 import type { TableName } from '../../postgres/identifier.ts';
 
 /** A backup id is the time at which the backup began, and a random part. Later backups have greater ids. */
@@ -101,7 +105,14 @@ const collectionSchema = z.object({
   additions: z.array(z.string()),
   /** The owners of the objects in the dump, and the grants that are not in `additions`. See `ObjectRights`. */
   rights: z
-    .array(z.object({ object: z.string(), schema: z.string().nullable(), owner: z.string().nullable(), grants: z.array(z.string()) }))
+    .array(
+      z.object({
+        object: z.string(),
+        schema: z.string().nullable(),
+        owner: z.string().nullable(),
+        grants: z.array(z.string()),
+      }),
+    )
     .optional(),
   /**
    * Only for collections that merge columns: the groups of columns that a constraint ties together. They are stored
@@ -185,7 +196,11 @@ export interface BackupView {
   readonly at: string;
   readonly finishedAt: string;
   readonly bytes: number;
-  readonly collections: readonly { readonly name: string; readonly rows: number; readonly table?: TableName }[];
+  readonly collections: readonly {
+    readonly name: string;
+    readonly rows: number;
+    readonly table?: TableName;
+  }[];
   readonly nodes: readonly string[];
   readonly scheduled: boolean;
   readonly archive: boolean;
@@ -198,7 +213,11 @@ export const backupView = (manifest: Manifest): BackupView => ({
   at: manifest.nodes.map(({ at }) => at).toSorted()[0]!,
   finishedAt: manifest.finishedAt,
   bytes: manifest.files.reduce((sum, { bytes }) => sum + bytes, 0),
-  collections: manifest.collections.map(({ name, rows, definition, table }) => ({ name, rows, ...(definition.attached && { table: tableNameOf(table) }) })),
+  collections: manifest.collections.map(({ name, rows, definition, table }) => ({
+    name,
+    rows,
+    ...(definition.attached && { table: tableNameOf(table) }),
+  })),
   nodes: manifest.nodes.map(({ name }) => name),
   scheduled: manifest.isScheduled,
   archive: manifest.hasArchive,

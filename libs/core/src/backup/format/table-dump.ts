@@ -146,7 +146,11 @@ function rowsEntry(table: TocEntry, id: number, columns: readonly string[]): Toc
 const ownedObject = /^DROP ((?:SCHEMA|TABLE|SEQUENCE|TYPE|DOMAIN|FUNCTION|COLLATION) .+?)(?: CASCADE)?;\n$/s;
 
 /** The owners of these entries, and those of the `grants` that belong to each. */
-function rightsOf(entries: readonly TocEntry[], grants: readonly TocEntry[], ownRole: string): LeftOut['rights'] {
+function rightsOf(
+  entries: readonly TocEntry[],
+  grants: readonly TocEntry[],
+  ownRole: string,
+): LeftOut['rights'] {
   return entries.flatMap(({ id, drop, schema, owner }) => {
     const object = ownedObject.exec(drop ?? '')?.[1];
     const rights = {
@@ -154,7 +158,9 @@ function rightsOf(entries: readonly TocEntry[], grants: readonly TocEntry[], own
       owner: owner && owner !== ownRole ? owner : null,
       grants: grants.flatMap(({ needs, create }) => (needs.includes(id) ? create!.trim() : [])),
     };
-    return object === undefined || (rights.owner === null && rights.grants.length === 0) ? [] : { object, ...rights };
+    return object === undefined || (rights.owner === null && rights.grants.length === 0)
+      ? []
+      : { object, ...rights };
   });
 }
 
@@ -193,7 +199,10 @@ export function tableDump(
     tablespace: entry.tablespace === null ? null : '',
     needs: entry.needs.filter((id) => ids.has(id)),
   }));
-  const created = [...database.entries.filter(({ id }) => ids.has(id)), ...partitionsOf(found, database.entries)];
+  const created = [
+    ...database.entries.filter(({ id }) => ids.has(id)),
+    ...partitionsOf(found, database.entries),
+  ];
   const grants = entries.filter((entry) => entry.kind === 'ACL' && !left.includes(entry));
   return {
     toc: { ...database, entries: all },

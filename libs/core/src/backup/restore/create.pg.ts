@@ -155,7 +155,15 @@ async function missingOf(client: pg.Client, objects: readonly ObjectRights[]): P
     // `comment` is the one statement that finds an object of any kind by its name.
     const trial = `savepoint trial; comment on ${rights.object} is null; rollback to savepoint trial`;
     const failure = await attempt(client, () => client.query(trial));
-    if (hasCondition(failure, 'invalid_schema_name', 'undefined_table', 'undefined_object', 'undefined_function'))
+    if (
+      hasCondition(
+        failure,
+        'invalid_schema_name',
+        'undefined_table',
+        'undefined_object',
+        'undefined_function',
+      )
+    )
       missing.push(rights);
   }
   return missing;

@@ -195,7 +195,10 @@ export class DumpWriter {
       openConflicts: await countOpenConflicts(second, collection.name),
     });
     const [rows, others] = await awaitAll([copy(first, 'rows'), copyOthers()]);
-    const { toc, ...leftOut } = tableDump(snapshot.toc, tableNameOf(collection.table), { columns: rows.columns, ownRole: await sessionRole(first) });
+    const { toc, ...leftOut } = tableDump(snapshot.toc, tableNameOf(collection.table), {
+      columns: rows.columns,
+      ownRole: await sessionRole(first),
+    });
     const dump = { node, shards, toc: `${folder}/toc.dat`, rows, ...others };
     await this.#store(dump.toc, writeToc(toc));
     return { dump, leftOut };

@@ -165,7 +165,13 @@ function created(
     );
   refuseLeaving(topology, replicas.flat());
   const map = firstMap({ ...next, epoch }, replicas);
-  const live = { table, definition, map, ...(restore === undefined ? {} : { restore }), ...(after === undefined ? {} : { after }) };
+  const live = {
+    table,
+    definition,
+    map,
+    ...(restore === undefined ? {} : { restore }),
+    ...(after === undefined ? {} : { after }),
+  };
   return { ...next, epoch, live };
 }
 

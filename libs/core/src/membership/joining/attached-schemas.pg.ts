@@ -42,9 +42,11 @@ export async function createAttachedSchemas(
   const replicates = schemaChangesOf(await readTopology(await sessions.on(model.name)))?.schemas ?? [];
   const schemas = [...new Set([...marked.map(({ table }) => table.schema), ...replicates])];
   if (schemas.length === 0) return null;
-  const tablesOf = (isAttached: boolean) =>
+  // In a replicated schema, the tables that pgquorum has created are copied like the others. Migrations may have given
+  // them triggers and grants, and views and foreign keys may need them.
+  const tablesOf = (isCopied: boolean) =>
     collections
-      .filter(({ definition }) => (definition.attached !== undefined) === isAttached)
+      .filter(({ table }) => (table.attached !== undefined || replicates.includes(table.schema)) === isCopied)
       .map(({ table }) => tableNameOf(table));
   const all = await sessions.onAll();
   const places = [all[0]!, all.at(-1)!];

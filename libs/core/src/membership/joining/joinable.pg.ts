@@ -9,7 +9,13 @@ import { listCollections, type CollectionRow } from '../../collections/catalog.p
 import { tableNameOf } from '../../collections/definition.ts';
 import { readTopology } from '../../cluster/control/index.pg.ts';
 import { schemaChangesOf } from '../../cluster/topology/index.ts';
-import { inspectTable, missingHere, tryTables, whyNoSchemaChanges } from '../../schema/index.pg.ts';
+import {
+  inspectTable,
+  migrationRoleIn,
+  missingHere,
+  tryTables,
+  whyNoSchemaChanges,
+} from '../../schema/index.pg.ts';
 import {
   createLikeStatements,
   keySequences,
@@ -81,9 +87,13 @@ async function databaseProblems(options: JoinableOptions, isServerFit: boolean):
   const members = await sessions.onAll();
   const here = { name: options.joiner.name, client };
   const found: string[] = [];
-  if (schemaChangesOf(await readTopology(members[0]!.client)) !== null) {
+  const replicates = schemaChangesOf(await readTopology(members[0]!.client))?.schemas ?? [];
+  if (replicates.length > 0) {
     const unfit = await whyNoSchemaChanges(client, here.name);
-    if (unfit !== null) found.push(unfit.detail);
+    if (unfit !== null)
+      found.push(
+        `${unfit.detail} (the migration role is ${await migrationRoleIn(members[0]!.client, replicates[0]!)})`,
+      );
   }
   const own: CollectionRow[] = [];
   const collections = await listCollections(members[0]!.client);
@@ -91,9 +101,16 @@ async function databaseProblems(options: JoinableOptions, isServerFit: boolean):
   const inspected = await awaitAll([...members, here].map((place) => inspectAll(place, collections)));
   for (const [at, collection] of collections.entries()) {
     const tables = inspected.map((ofNode) => ofNode[at]!);
-    const problems = await tableProblems(collection, tables, { client, nodesEver, allow: options.allow });
+    const isOwn =
+      collection.definition.attached === undefined && !replicates.includes(collection.table.schema);
+    const problems = await tableProblems(collection, tables, {
+      client,
+      nodesEver,
+      isOwn,
+      allow: options.allow,
+    });
     found.push(...problems);
-    if (collection.definition.attached === undefined && problems.length === 0) own.push(collection);
+    if (isOwn && problems.length === 0) own.push(collection);
   }
   if (options.isRegistered === true) return found;
   return [...found, ...(await trialProblems(here, members[0]!.client, own))];
@@ -159,13 +176,17 @@ const inspectAll = ({ name, client }: Place, collections: readonly CollectionRow
 
 /** Checks one table on the joining node. That node is the last of `inspected`, and `client` is connected to it. */
 async function tableProblems(
-  { table, definition }: CollectionRow,
+  { table }: CollectionRow,
   inspected: readonly NodeTable[],
-  { client, nodesEver, allow }: Pick<JoinableOptions, 'allow'> & { client: pg.Client; nodesEver: number },
+  {
+    client,
+    nodesEver,
+    allow,
+    isOwn,
+  }: Pick<JoinableOptions, 'allow'> & { client: pg.Client; nodesEver: number; isOwn: boolean },
 ): Promise<string[]> {
   const here = inspected.at(-1)!;
   const target = quoteTable({ schema: table.schema, name: table.table });
-  const isOwn = definition.attached === undefined;
   if (isOwn && here.table !== null && here.table.collection !== table.collection)
     return [
       `${here.node} has a relation ${target}, but the cluster has a collection with this table: rename or drop ` +
@@ -230,7 +251,10 @@ function creation(like: ExistingTable, { created: starts }: KeySequences, node: 
   );
   const rights = like.rights
     .slice(1)
-    .flatMap(({ object, owner, grants }) => [...(owner === null ? [] : [ownerSql(object, owner)]), ...grants]);
+    .flatMap(({ object, owner, grants }) => [
+      ...(owner === null ? [] : [ownerSql(object, owner)]),
+      ...grants,
+    ]);
   return [...createLikeStatements({ table: like, sequences }), ...rights].join('; ');
 }
 

@@ -509,7 +509,8 @@ async function createLike(
       return start === undefined ? [] : [[column, start] as const];
     }),
   );
-  const hasSchema = (await client.query(`select from pg_namespace where nspname = $1`, [like.schema])).rowCount === 1;
+  const hasSchema =
+    (await client.query(`select from pg_namespace where nspname = $1`, [like.schema])).rowCount === 1;
   try {
     if (!hasSchema) await client.query(`create schema ${quoteName(like.schema)}`);
     await runAll(client, createLikeStatements({ table: like, sequences: starts }));

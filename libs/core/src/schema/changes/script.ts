@@ -16,7 +16,6 @@ import { reachesSuperuserSql } from '../../postgres/expressions.ts';
 import { applicationRightsSql, type ScriptRoles } from './application-rights.ts';
 import { askingSql, pinned } from './asking.ts';
 
-
 const checks = ({ ownRole, migrationRole }: ScriptRoles): string =>
   `do ${quoteText(`declare
   wanted name;

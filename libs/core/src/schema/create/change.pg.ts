@@ -105,7 +105,8 @@ async function lastReset(change: OpenChange, leavesOut: boolean): Promise<number
   });
   const last = Math.max(0, ...numbers.values());
   const current = change.open.filter((session) => numbers.get(session) === last);
-  if (followedNumber(change.topology) < last || (current.length < change.open.length && !leavesOut)) return null;
+  if (followedNumber(change.topology) < last || (current.length < change.open.length && !leavesOut))
+    return null;
   change.open = current;
   return last;
 }
@@ -116,7 +117,10 @@ export async function createCollection(options: CreateOptions): Promise<{ create
     (await until(() => tryCreation(options, false), { everyMs: 200, withinMs: resetWithinMs })) ??
     (await tryCreation(options, true));
   if (outcome !== null) return outcome;
-  throw new PgquorumError('not_ready', 'the cluster has not recorded the last change of schema public yet: try again');
+  throw new PgquorumError(
+    'not_ready',
+    'the cluster has not recorded the last change of schema public yet: try again',
+  );
 }
 
 function tryCreation(options: CreateOptions, leavesOut: boolean): Promise<{ created: boolean } | null> {
@@ -139,7 +143,13 @@ function tryCreation(options: CreateOptions, leavesOut: boolean): Promise<{ crea
     if (live !== null) return { created: false };
     await change.onEach(async ({ client }) => check?.(client, definition));
     const replicas = place?.(change.topology) ?? [];
-    await change.make({ kind: 'create-collection', table: ownTable(name, definition), definition, replicas, ...(after > 0 && { after }) });
+    await change.make({
+      kind: 'create-collection',
+      table: ownTable(name, definition),
+      definition,
+      replicas,
+      ...(after > 0 && { after }),
+    });
     return { created: true };
   });
 }

@@ -38,7 +38,12 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { sqlStateOf, isCondition, hasCondition, type Condition } from '../../postgres/sqlstate.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
-import type { DecidedCollection, LiveCollection } from '../../cluster/topology/index.ts';
+import { readTopology } from '../../cluster/control/index.pg.ts';
+import {
+  schemaChangesOf,
+  type DecidedCollection,
+  type LiveCollection,
+} from '../../cluster/topology/index.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { wantedIndexes } from '../indexes/wanted.ts';
 import { runAll, tableLike, additionsOf, createAddition } from '../tables/own-tables.pg.ts';
@@ -131,7 +136,11 @@ export async function reconcileCollection(
   // A schema change has dropped the collection here, and the topology does not record that yet.
   if (state.done.epoch > decided.epoch)
     return runAll(client, [markReconciledSql({ ...decided, epoch: state.done.epoch })]);
-  if (live?.after !== undefined && context.when !== 'joining' && (await readSchemaNumber(client)) < live.after)
+  if (
+    live?.after !== undefined &&
+    context.when !== 'joining' &&
+    (await readSchemaNumber(client)) < live.after
+  )
     throw new PgquorumError('not_ready', `node ${context.node} has not run schema change ${live.after} yet`);
   const dropping = await prepareDrop(client, decided, context.when, state);
   if (live === null) return runAll(client, [...dropping, markReconciledSql(decided)]);
@@ -331,17 +340,33 @@ async function takeLoaded(
 async function copyTable(
   client: pg.Client,
   decided: Live,
-  { like }: ReconcileContext,
+  { like, when }: ReconcileContext,
 ): Promise<CollectionRow | null> {
   if (like === undefined) return null;
   const there = await readReconciled(like, decided.name);
   const isSame = there.epoch === decided.epoch && there.revision <= decided.revision;
   const model = isSame ? await readCollection(like, decided.name) : null;
   if (model === null) return null;
+  if (when === 'joining' && (await hasEmptyCopy(client, like, model))) return model;
   const failure = await attempt(client, async () =>
     runAll(client, await tableLike(like, decided.live.table)),
   );
   return failure === null ? model : null;
+}
+
+/** Whether a joining node has got the table with its replicated schema (membership/joining/attached-schemas.pg.ts). */
+async function hasEmptyCopy(client: pg.Client, like: pg.Client, model: CollectionRow): Promise<boolean> {
+  if (schemaChangesOf(await readTopology(like))?.schemas.includes(model.table.schema) !== true) return false;
+  const target = targetOf(model);
+  const sql = 'select pgquorum.table_fingerprint(to_regclass($1)) as hash';
+  const [here, there] = await awaitAll(
+    [client, like].map(
+      async (node) => (await node.query<{ hash: string | null }>(sql, [target])).rows[0]!.hash,
+    ),
+  );
+  if (here === null || here !== there) return false;
+  await client.query(`lock table ${target} in share row exclusive mode`);
+  return (await client.query(`select from ${target} limit 1`)).rowCount === 0;
 }
 
 /**

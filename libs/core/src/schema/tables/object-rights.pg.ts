@@ -9,7 +9,9 @@ import { ownerSql } from './table-ddl.ts';
 function changeOwnerSql({ object, schema }: ObjectRights, owner: string): string {
   const change = ownerSql(object, owner);
   const role = quoteText(owner);
-  const lending = (name: string): string => `if not has_schema_privilege(${role}, ${quoteText(name)}, 'create') then
+  const lending = (
+    name: string,
+  ): string => `if not has_schema_privilege(${role}, ${quoteText(name)}, 'create') then
     grant create on schema ${quoteName(name)} to ${quoteName(owner)};
     ${change};
     revoke create on schema ${quoteName(name)} from ${quoteName(owner)};

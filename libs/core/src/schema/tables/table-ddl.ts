@@ -78,7 +78,8 @@ export function createLikeStatements({ table, sequences }: CreateLikeOptions): s
   ];
 }
 
-export const ownerSql = (object: string, owner: string): string => `alter ${object} owner to ${quoteName(owner)}`;
+export const ownerSql = (object: string, owner: string): string =>
+  `alter ${object} owner to ${quoteName(owner)}`;
 
 const partitionBy = ({ partitionKey }: Pick<ExistingTable, 'partitionKey'>): string =>
   partitionKey === null ? '' : ` partition by ${partitionKey}`;
