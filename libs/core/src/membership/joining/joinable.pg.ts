@@ -101,8 +101,8 @@ async function databaseProblems(options: JoinableOptions, isServerFit: boolean):
   const inspected = await awaitAll([...members, here].map((place) => inspectAll(place, collections)));
   for (const [at, collection] of collections.entries()) {
     const tables = inspected.map((ofNode) => ofNode[at]!);
-    const isOwn =
-      collection.definition.attached === undefined && !replicates.includes(collection.table.schema);
+    const isCopied = replicates.includes(collection.table.schema) && tables.at(-1)!.table !== null;
+    const isOwn = collection.definition.attached === undefined && !isCopied;
     const problems = await tableProblems(collection, tables, {
       client,
       nodesEver,

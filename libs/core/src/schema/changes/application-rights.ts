@@ -10,12 +10,14 @@ export interface ScriptRoles {
   readonly ownRole: string;
   /** The role that owns the application's tables, and runs its migrations. */
   readonly migrationRole: string;
-  /** If set, the migration role becomes the owner of a database that pgquorum's role owns. */
+  /** If set, the migration role becomes the owner of an empty database that pgquorum's role owns. */
   readonly givesDatabase?: boolean;
 }
 
 const giveDatabase = `
-  if (select pg_get_userbyid(d.datdba) from pg_database d where d.datname = current_database()) = own then
+  if (select pg_get_userbyid(d.datdba) from pg_database d where d.datname = current_database()) = own
+    and not exists (select from pg_tables t where t.schemaname !~ '^(pg_|information_schema$|pgquorum)')
+  then
     execute format('alter database %I owner to %I', current_database(), application);
     execute format('grant all on database %I to %I', current_database(), own);
   end if;`;
@@ -41,7 +43,8 @@ begin${givesDatabase === true ? giveDatabase : ''}
       union all select f.tableoid, f.oid, f.proowner from pg_proc f where f.pronamespace = home.oid
       union all select t.tableoid, t.oid, t.typowner from pg_type t where t.typnamespace = home.oid
     ) o (catalog, id, owner) where pg_get_userbyid(o.owner) not in (own, application)
-      and not exists (select from pg_depend d where (d.classid, d.objid) = (o.catalog, o.id) and d.deptype in ('e', 'i'))
+      and not exists (select from pg_depend d
+        where (d.classid, d.objid) = (o.catalog, o.id) and d.deptype in ('e', 'i'))
   ) then
     execute format('alter schema public owner to %I', application);
     execute format('grant usage, create on schema public to %s with grant option', home.nspowner::regrole);
