@@ -48,9 +48,10 @@ test('an empty schema is attached, and its later tables are replicated or listed
 
 test('the application reads and writes the collections of the API, also those from before the script', async () => {
   await create('docs');
+  await asApp(cluster, 2, 'delete from docs returning id');
   await using byHand = await cluster.session(2, { application_name: 'pgquorum by hand' });
   await byHand.query('revoke all on docs from shop');
-  await prepareForMigrations(cluster.nodes[2]!);
+  for (const node of cluster.nodes) await prepareForMigrations(node);
   for (const at of cluster.places)
     await asApp(
       cluster,
