@@ -137,6 +137,7 @@ test('a table keeps its owner and its grants through an attach, and through a re
   expect(rights).toHaveLength(6);
   await attach(cluster, 'leads', 'crm.lead');
   expect(await lines(cluster, 1, rightsSql)).toEqual(rights);
+  cluster.edges.startAll();
   await taking.backUp();
   expect((await restoreInto(fresh, taking)).warnings).toEqual([]);
   expect(await lines(fresh, 0, rightsSql)).toEqual(rights);
