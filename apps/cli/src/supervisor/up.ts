@@ -12,6 +12,7 @@ import { runtimeRole } from '#embedded/database.pg.ts';
 import { isHeld, tryLock } from '#embedded/lock.ts';
 import { Regions } from '#embedded/regions.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { retry } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { clearUninstallFlag } from '#core/postgres/uninstalled.pg.ts';
@@ -247,7 +248,11 @@ async function replicatePublic(nodes: readonly ClusterNode[], topology: Topology
   try {
     const changes =
       schemaChangesRevision(topology) === 0
-        ? await replicateSchema(addresses, { schemas: ['public'], by: 'pgquorum up' })
+        ? await retry(() => replicateSchema(addresses, { schemas: ['public'], by: 'pgquorum up' }), {
+            // The new cluster may have no leader yet.
+            on: (cause) => hasCode(cause, 'replicas_unavailable', 'node_unreachable', 'not_ready'),
+            attempts: 3,
+          })
         : schemaChangesOf(topology);
     if (changes?.schemas.includes('public') === true)
       print(
