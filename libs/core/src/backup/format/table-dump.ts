@@ -91,8 +91,13 @@ function withPartitions(
   const isOfKey = ({ kind, schema, tag }: TocEntry): boolean =>
     kind === 'INDEX ATTACH' &&
     keys.some((keyEntry) => keyEntry.schema === schema && keyEntry.tag.endsWith(` ${tag}`));
+  // A partition is created with its defaults, so the sequence of a serial column must exist before it.
+  const sequences = entries.filter(
+    ({ id, kind, needs }) =>
+      kind === 'SEQUENCE' && needs.includes(table.id) && tree.some((entry) => entry.needs.includes(id)),
+  );
   const groups = [
-    [table, ...tree],
+    [table, ...sequences, ...tree],
     [key, ...keys, ...parts.filter(isOfKey)],
   ];
   const firstOf = new Map(groups.flatMap((group) => group.map(({ id }) => [id, group[0]!.id])));
