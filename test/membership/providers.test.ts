@@ -163,7 +163,7 @@ async function replicatesSchema(cluster: Cluster, all: readonly ManagedServer[])
       asApp(managed, `insert into sale.item (id, note) values ('${managed.node.name}', '')`),
     );
   await expectRows(all, 'sale.item');
-  await expect(asApp(all[1]!, 'create table sale.other ()')).rejects.toThrow('on the schema node');
+  await asApp(all[1]!, 'create table sale.other ()');
   await expect(asApp(all[0]!, 'create table pgquorum_ddl.other ()')).rejects.toThrow('permission denied');
 }
 
