@@ -155,7 +155,7 @@ function rightsOf(
   entries: readonly TocEntry[],
   grants: readonly TocEntry[],
   ownRole: string,
-): LeftOut['rights'] {
+): NonNullable<LeftOut['rights']> {
   return entries.flatMap(({ id, drop, schema, owner }) => {
     const object = ownedObject.exec(drop ?? '')?.[1];
     const rights = {
@@ -209,9 +209,10 @@ export function tableDump(
     ...partitionsOf(found, database.entries),
   ];
   const grants = entries.filter((entry) => entry.kind === 'ACL' && !left.includes(entry));
+  const rights = rightsOf(created, grants, ownRole);
   return {
     toc: { ...database, entries: all },
     additions: left.map(({ create }) => create!.trim()),
-    rights: rightsOf(created, grants, ownRole),
+    ...(rights.length > 0 && { rights }),
   };
 }
