@@ -266,7 +266,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
     where kind = 'edge' and state <> 'active'`)} as watched,
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled
     where problem is not null order by collection`)} as behind,
-  ${changedTablesSql} as "changedTables", ${childTablesSql} as children, ${localTablesSql} as local,
+  ${changedTablesSql} as "changedTables", ${childTablesSql} as children, ${localTablesSql(schemaChangesSetting)} as local,
   ${rowsSql(largeObjectsSql)} as "largeObjects", ${rowsSql(vectorIndexesSql)} as "vectorIndexes",
   ${rowsSql(plainSearchesSql)} as "plainSearches",
   array(select g.collection from pgquorum.index_edition g where g.collection is not null) as "withCodes",

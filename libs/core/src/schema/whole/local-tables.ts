@@ -2,7 +2,6 @@
  * Lists the local tables of attached schemas, each with the reason why it is not a collection. A schema counts as
  * attached while its changes are replicated, or one of its collections has `withSchema` in its definition. Pure.
  */
-import { schemaChangesSetting } from '../../cluster/topology/index.ts';
 import type { TableName } from '../../postgres/identifier.ts';
 
 export const localReasons = [
@@ -47,18 +46,22 @@ export const listedTablesSql = (schemas: string): string => `select n.nspname as
  * SQL: an array with the names of the attached schemas, and of all schemas that were created after the first schema was
  * attached.
  */
-const attachedSchemasSql = `array(with attached as (
+const attachedSchemasSql = (setting: string): string => `array(with attached as (
     select c.table_schema::name as name, v.oid from pgquorum.collection c
     join pg_class v on v.relnamespace = 'pgquorum'::regnamespace and v.relname = ('version_' || c.name)::name
     where c.definition -> 'attached' ->> 'withSchema' = 'true')
   select a.name from attached a union select s.nspname from pg_namespace s
   where s.oid > (select min(a.oid) from attached a) and s.nspname !~ '^(pg_|pgquorum(_ddl)?$)'
   union select s.nspname from pgquorum.topology_part p, pg_namespace s where p.kind = 'settings'
-    and p.name = '${schemaChangesSetting}' and p.value::jsonb #> '{value,schemas}' ? s.nspname::text)`;
+    and p.name = '${setting}' and p.value::jsonb #> '{value,schemas}' ? s.nspname::text)`;
 
-/** SQL: the tables in `attachedSchemasSql` that are not collections, as one JSON value. */
-export const localTablesSql = `(select coalesce(json_agg(json_build_object('table', t."table", 'reason', t.reason)),
-  '[]') from (${listedTablesSql(attachedSchemasSql)}) t where not exists (
+/**
+ * SQL: the tables in `attachedSchemasSql` that are not collections, as one JSON value. The caller names the `setting`
+ * for schema changes, because every command loads this file, and must not load the topology.
+ */
+export const localTablesSql = (setting: string): string =>
+  `(select coalesce(json_agg(json_build_object('table', t."table", 'reason', t.reason)),
+  '[]') from (${listedTablesSql(attachedSchemasSql(setting))}) t where not exists (
     select from pgquorum.collection c where c.table_schema = t.schema and c.table_name = t.name))`;
 
 export interface LocalTable extends Pick<ListedTable, 'table' | 'reason'> {
