@@ -176,7 +176,7 @@ export const mistakes = [
     text: 'this.#due > 0 ? tailBytesMax : 0',
     replacement: 'this.#due > 1 ? tailBytesMax : 0',
     testFile: `${core}/data/sql/answers.test.ts`,
-    test: 'in packets of any size, the client gets exactly the answers before the first unconfirmed write',
+    test: 'the rows of a write are held, also if they arrive before the end of its transaction',
   },
   {
     guarantee: 'Durable',

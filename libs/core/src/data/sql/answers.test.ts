@@ -70,3 +70,20 @@ test('in packets of any size, the client gets exactly the answers before the fir
     { numRuns: 300 },
   );
 });
+
+test('the rows of a write are held, also if they arrive before the end of its transaction', () => {
+  const received: Buffer[] = [];
+  const ignore = (): void => undefined;
+  const answers = new Answers({
+    level: 'quorum',
+    toServer: ignore,
+    onRefused: ignore,
+    toClient: (bytes) => received.push(bytes),
+    onHold: ignore,
+  });
+  const ready = frame('Z', Buffer.from('I'));
+  answers.fromServer(ready);
+  answers.fromClient(frame('Q', 'insert'));
+  answers.fromServer(Buffer.concat([report, frame('D', 'row')]));
+  expect(received).toEqual([ready]);
+});
