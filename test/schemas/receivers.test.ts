@@ -12,6 +12,7 @@ import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import {
   asApp,
+  atOnce,
   healthSays,
   quietly,
   rowsConverged,
@@ -95,6 +96,35 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
     await asApp(cluster, 2, `insert into piece values (3, 3); insert into maker values ('far')`);
     await rowsConverged(cluster);
     expect(await sum(0, 'code', 'piece')).toBe(6);
+  });
+
+  test('a row that capture must read again is not looked for in a later table of the same name', async () => {
+    // The WAL has only the oid of a regclass, so capture reads such rows from the table.
+    const createSql = 'create table memo (id int primary key, about regclass)';
+    await asApp(cluster, 0, createSql);
+    await quietly(cluster, () =>
+      whileStopped(async () => {
+        await asApp(cluster, 0, `insert into memo values (1, 'item'), (2, 'item')`);
+        await asApp(cluster, 0, `drop table memo; ${createSql}`);
+        await asApp(cluster, 0, `insert into memo values (2, 'piece')`);
+      }),
+    );
+    await rowsConverged(cluster);
+    expect(await sum(2, 'id', 'memo')).toBe(2);
+    expect(cluster.replicator.log).not.toMatch(/changes of memo did not become visible/);
+  });
+
+  byWal('a table is dropped although changes of it are parked', async () => {
+    await asApp(cluster, 0, 'create table seat (id int primary key, guest text unique)');
+    await rowsConverged(cluster);
+    await atOnce(cluster, `insert into seat values (1, 'ann')`, `insert into seat values (2, 'ann')`);
+    await eventually(
+      'n2 parks the row',
+      async () => (await cluster.query(1, 'table pgquorum.parked')).length > 0,
+    );
+    await asApp(cluster, 0, 'drop table seat');
+    await rowsConverged(cluster);
+    expect(cluster.replicator.log).not.toMatch(/earlier changes of seat/);
   });
 
   test('a transaction that is too large for memory brings its rows as they were between its statements', async () => {

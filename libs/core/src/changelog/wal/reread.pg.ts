@@ -12,6 +12,7 @@
  */
 import type pg from 'pg';
 import { columnsFingerprintSql } from '../../postgres/expressions.ts';
+import { collectionEpochOf, epochSql } from '../../collections/epoch.ts';
 import { hasGivenKeySql, inVersions, keyedBy } from '../../collections/key-sql.ts';
 import { isKeyedSql } from '../../collections/trigger.ts';
 import {
@@ -97,8 +98,8 @@ export async function rereadWrites(
     missing = invisible;
     if (missing.length === 0) return true;
     signal.throwIfAborted(); // throw, because a partial result would look complete
-    if (missing.some((reread) => !states.has(keyText(reread.key))) && !(await isSameTable(client, source)))
-      return true;
+    missing = await withoutDropped(client, source, missing);
+    if (missing.length === 0) return true;
     missing = await withoutPurged(client, source, missing);
     if (await visible.isReached(missing.some((reread) => !states.has(keyText(reread.key))))) {
       const gone = await findCleaned(client, source, { missing, states });
@@ -246,10 +247,19 @@ async function findCleaned(
   return gone.filter((reread) => cleaned.has(keyText(reread.key)));
 }
 
-/** Returns false if the table was dropped, even if a new table has its name. */
-async function isSameTable(client: pg.Client, source: PublishedCollection): Promise<boolean> {
-  const rows = await client.query(`select from pg_class where oid = $1`, [source.versionsOid]);
-  return rows.rows.length > 0;
+/** Removes the changes of a table that was dropped. `source` is that table, or a later one with its name. */
+async function withoutDropped(
+  client: pg.Client,
+  source: PublishedCollection,
+  wanted: readonly Reread[],
+): Promise<readonly Reread[]> {
+  const { rows } = await client.query<{ epoch: string }>(
+    `select ${epochSql('$2')}::text as epoch from pg_class where oid = $1`,
+    [source.versionsOid, source.collection],
+  );
+  return rows.flatMap(({ epoch }) =>
+    wanted.filter(({ version }) => collectionEpochOf(version) >= BigInt(epoch)),
+  );
 }
 
 export function withRequest(state: WriteChange, { version }: Reread): WriteChange {
@@ -466,8 +476,12 @@ class Base64Blocks {
   }
 }
 
-/** Whether the commit of the change is visible. The key's `seen` only grows, and covers every committed dot. */
+/**
+ * Whether the commit of the change is visible. The key's `seen` only grows, and covers every committed dot. A later
+ * collection of the same name has other writes, so the epochs must match.
+ */
 export function isVisible(state: WriteChange, { version, seen }: Reread): boolean {
+  if (collectionEpochOf(state.version) !== collectionEpochOf(version)) return false;
   const now = state.seen ?? state.version.clock;
   return covers(now, version.dot) && (seen === null || includes(now, seen));
 }

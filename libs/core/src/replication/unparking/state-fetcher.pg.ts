@@ -15,7 +15,6 @@ import {
   requireConfirmedOn,
   withRequest,
 } from '../../changelog/index.pg.ts';
-import { collectionEpochOf } from '../../collections/epoch.ts';
 import { changeBytes, keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -157,17 +156,10 @@ async function readAt(
     });
     left = read?.left ?? [];
     for (const state of read?.states ?? []) {
-      const covered = byKey.get(keyText(state.key))!.filter((change) => replaces(state, change));
+      const covered = byKey.get(keyText(state.key))!.filter((change) => isVisible(state, change));
       for (const change of covered) search.states.set(change, withRequest(state, change));
       if (covered.length > 0) search.bytesLeft -= changeBytes(state);
     }
   }
   return true;
 }
-
-/**
- * Whether the state can be applied in place of the change. The epochs must match, because a collection that was created
- * again under the same name has other writes.
- */
-const replaces = (state: WriteChange, change: WriteChange): boolean =>
-  collectionEpochOf(state.version) === collectionEpochOf(change.version) && isVisible(state, change);
