@@ -40,7 +40,7 @@ export async function installed(name: string, commands: string): Promise<string>
  * Installs Python packages, and returns the folder of their programs. Dependencies are resolved as of `day`, because
  * later releases break these packages.
  */
-async function pythonPrograms(name: string, day: string, packages: string): Promise<string> {
+export async function pythonPrograms(name: string, day: string, packages: string): Promise<string> {
   const found = await pythonWith('uv', ['uv==0.13.15']);
   if (found.kind === 'unavailable') throw new Error(found.reason);
   const uv = `${join(dirname(found.python), 'uv')} --native-tls --quiet`;
