@@ -21,10 +21,11 @@ export const featuresOf = {
 export const writerNames = ['sql', 'reinserts', 'upserts', 'patches', 'transactions', 'port'] as const;
 
 /**
- * A delay between the zones, a schedule of backups, a node that is busy when the embedders are switched on, and the
- * workload `searches`. Conditions are drawn last, so a new one at the end changes nothing else that a seed draws.
+ * A delay between the zones, a schedule of backups, a node that is busy when the embedders are switched on, the
+ * workload `searches`, and schema changes from all nodes during each fault. Conditions are drawn last, so a new one at
+ * the end changes nothing else that a seed draws.
  */
-export const conditionNames = ['distance', 'backups', 'late embedder', 'searches'] as const;
+export const conditionNames = ['distance', 'backups', 'late embedder', 'searches', 'schema changes'] as const;
 
 /** The weight of each fault. The fixed acts of the chaos run also play those with the weight 1. */
 const faultWeights = {
@@ -105,7 +106,7 @@ export function draw(seed: number | string, without: readonly string[] = []): Co
     tables,
     writers: writers.length > 0 ? writers : ['sql'],
     faults: [...new Set(faults)],
-    conditions: subset(conditionNames, 40),
+    conditions: conditionNames.flatMap((name) => subset([name], name === 'schema changes' ? 55 : 40)),
   };
 }
 

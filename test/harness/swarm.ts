@@ -34,6 +34,7 @@ import { createPortRole, sqlPortEnv } from './sql-port.ts';
 import { archiveHas } from './workloads/backups.ts';
 import { hasLateEmbedder, makeTables, type Table } from './workloads/drawn-tables.ts';
 import { hasty, Writers } from './workloads/drawn.ts';
+import { SchemaChangers } from './workloads/schema-changes.ts';
 import { searches } from './workloads/searches.ts';
 
 const places = [0, 1, 2];
@@ -125,13 +126,14 @@ async function startStage(
   const spare = Number(configuration.faults.includes('resize'));
   // A child process costs seconds, so a program is one only if a fault kills it, freezes it or sets its clock.
   const hasFault = (pattern: RegExp) => configuration.faults.some((name) => pattern.test(name));
+  const changesSchema = configuration.conditions.includes('schema changes');
   const cluster = stack.use(
     await startChaosCluster({
       spare,
       log: askedLog,
       shape: (regions) =>
         regions.shape({ roundTripMs: configuration.conditions.includes('distance') ? 60 : 0 }),
-      children: hasFault(/^(clock|replicator)/) ? 'replicators' : undefined,
+      children: changesSchema || hasFault(/^(clock|replicator)/) ? 'replicators' : undefined,
       gateways: 0,
       started: 'nodes',
       // All processes share one machine. A busy moment should not start an election.
@@ -158,13 +160,16 @@ async function startStage(
   await Promise.all([...cluster.replicators, ...cluster.gateways].map((program) => program.start()));
   await Promise.all([cluster.ready(), createPortRole(cluster)]);
   const writers = cluster.use(new Writers(cluster, await makeTables(cluster, configuration)));
+  const changers = new SchemaChangers(cluster);
+  if (changesSchema) await changers.prepare();
   if (configuration.conditions.includes('backups')) await startBackups(cluster);
   const workloads = [...configuration.writers, 'notes' as const].map((name) => writers.workload(name));
   if (configuration.conditions.includes('searches'))
     workloads.push((run) => searches(run, { hasRestores: configuration.faults.includes('node restored') }));
+  if (changesSchema) workloads.push(changers.workload);
   const faults: Partial<Record<FaultName, Fault>> = {
     'gateway loses a link': ({ place }) => partition([linksTo[place]!]),
-    'node restored': snapshotRestored(writers),
+    'node restored': snapshotRestored([changers, writers]),
     'writer moved': writerMoved,
     'writer killed ahead': writerKilledAhead,
     migration: columnAdded(writers.tables),

@@ -47,14 +47,15 @@ async function discardLostChanges(cluster: Cluster, { origin, position }: Confir
  * node before its replicator returns.
  */
 export const snapshotRestored =
-  (writers: Writers): Fault =>
+  (clients: readonly Pick<Writers, 'keptFrom'>[]): Fault =>
   async (target) => {
     const { run, cluster, place, server, replicator } = target;
     const snapshot = `${server.dataDir}-snapshot`;
     await baseBackup(server, snapshot, []);
     await run.goesOn(undefined, 2);
     // A commit in direct SQL that no other node has may be lost with its node. The SQL port goes on.
-    using _ = await writers.keptFrom(place);
+    using kept = new DisposableStack();
+    for (const client of clients) kept.use(await client.keptFrom(place));
     const confirmed = await confirmOnAll(cluster, place);
     // With Kafka, this replicator must send the last writes of the node.
     const renumbered = await nodeRestored(snapshot, () => replicator.stop())(target);

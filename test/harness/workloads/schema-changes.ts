@@ -1,0 +1,225 @@
+/**
+ * Schema changes from all nodes at once, without `pgquorum migrate`, while all nodes write. They run during each fault
+ * of a drawn configuration, in the schema `live`. The columns of the table `kept` come and go. The table `reborn` is
+ * dropped and created again, and each of its rows names the generation of the table into which it was written.
+ */
+import { randomBytes } from 'node:crypto';
+import { expect } from '@jest/globals';
+import { sqlStateOf } from '#core/postgres/sqlstate.ts';
+import { eventually, longWait } from '#testing/wait.ts';
+import { asApp, migrationRole, prepareForMigrations } from '../../schemas/application.ts';
+import type { Cluster } from '../cluster.ts';
+import { isExplained, surely, type Client, type Fault, type Run, type Workload } from '../run.ts';
+
+type Row = Record<string, number | null>;
+
+/** A statement that fails with one of these must have changed nothing: lock timeout, serialization failure, deadlock. */
+const refusals = ['55P03', '40001', '40P01'];
+/** Postgres stores this text out of line, so the WAL omits it from an update. */
+const largeText = randomBytes(2400).toString('base64');
+
+const rebornSql = (generation: number): string =>
+  `create table live.reborn (id int primary key, generation int default ${generation}, n int, large text)`;
+
+/** Each node repeats these statements, with a new number each time. */
+const cycle: readonly ((number: number) => string)[] = [
+  (number) => `alter table live.kept add column added_${number} int`,
+  (number) => `alter table live.kept rename column added_${number} to renamed_${number}`,
+  (number) => `create table live.made_${number} (id serial primary key)`,
+  (number) => `create index concurrently index_${number} on live.kept ((id + ${number}))`,
+  (number) => `drop table live.reborn; ${rebornSql(number)}`,
+  (number) => `alter table live.kept drop column renamed_${number}`,
+];
+/** The nodes begin this many statements apart, and run at least as many. So each run has all statements. */
+const share = 2;
+
+const objectsSql = `select r.relname, pgquorum.table_fingerprint(r.oid), pg_get_indexdef(r.oid), i.indisvalid
+  from pg_class r left join pg_index i on i.indexrelid = r.oid where r.relnamespace = 'live'::regnamespace order by 1`;
+const closedSql = `select state from pgquorum.quiesce
+  union all select 'closed to writes' where pg_sequence_last_value('pgquorum.closed') > 0`;
+
+export class SchemaChangers {
+  readonly #cluster: Cluster;
+  /** For each node, the statements that it has committed. A comment makes the text of each attempt unique. */
+  readonly #committed: string[][] = [[], [], []];
+  /** The acknowledged rows. */
+  readonly #rows = { kept: [] as Row[], reborn: [] as Row[] };
+  readonly #avoided = new Set<number>();
+  /** The place of each running statement. */
+  readonly #busy: number[] = [];
+  #highestNumber = 2;
+  #ids = 0;
+  #hasKilled = false;
+
+  constructor(cluster: Cluster) {
+    this.#cluster = cluster;
+  }
+
+  async prepare(): Promise<void> {
+    const cluster = this.#cluster;
+    for (const [place, node] of cluster.nodes.entries()) {
+      await prepareForMigrations(node);
+      await cluster.asSuper(place, `create schema live authorization ${migrationRole}`);
+    }
+    await surely('schema changes are replicated', () =>
+      cluster.client().replication.replicateSchemaChanges({ schemas: ['live'] }),
+    );
+    const keptSql = 'create table live.kept (id int primary key, renamed_1 int, renamed_2 int)';
+    await asApp(cluster, 0, `${keptSql}; ${rebornSql(-1)}`);
+    await eventually('all nodes have the tables', () => cluster.everywhere('table live.reborn'));
+  }
+
+  readonly workload: Workload = () =>
+    Promise.resolve({
+      steps: { 'writes under schema changes': (client) => this.#write(client) },
+      clients: 3,
+      pauseMs: 200,
+      faults: { 'schema changes': this.#fault },
+      check: () => this.#check(),
+    });
+
+  /** Keeps all statements away from a node, until the result is disposed. */
+  async keptFrom(place: number): Promise<Disposable> {
+    this.#avoided.add(place);
+    await eventually('the schema changes have left the node', () => !this.#busy.includes(place), longWait);
+    return { [Symbol.dispose]: () => void this.#avoided.delete(place) };
+  }
+
+  async #on(place: number, sql: string): Promise<Row[]> {
+    this.#busy.push(place);
+    try {
+      return await asApp<Row>(this.#cluster, place, sql);
+    } finally {
+      this.#busy.splice(this.#busy.indexOf(place), 1);
+    }
+  }
+
+  /** Each client stays on one node. It writes the id into each column that `kept` has there at that moment. */
+  async #write({ id: client, choice }: Client): Promise<boolean> {
+    const place = client % this.#committed.length;
+    if (this.#avoided.has(place)) return false;
+    const id = (this.#ids += 1);
+    const fields = Array.from(
+      { length: this.#highestNumber + 1 },
+      (_, number) => `"added_${number}": ${id}, "renamed_${number}": ${id}`,
+    );
+    const statements = {
+      kept: `insert into live.kept
+        select * from json_populate_record(null::live.kept, '{"id": ${id}, ${fields.join()}}') returning *`,
+      reborn: `with updated as (update live.reborn set n = ${id} where id = (select max(id) from live.reborn))
+        insert into live.reborn (id, large) values (${id}, '${largeText}') returning id, generation`,
+    };
+    const table = choice.of(['kept', 'reborn'] as const);
+    this.#rows[table].push(...(await this.#on(place, statements[table])));
+    return true;
+  }
+
+  /** The first time, this also kills the replicator of a node that has closed another one. */
+  readonly #fault: Fault = async ({ run, cluster }) => {
+    let isOver = false;
+    const changing = this.#committed.map((committed, place) =>
+      run.guard('schema changes', async () => {
+        while (!isOver || committed.length < share) await this.#change(run, place);
+      }),
+    );
+    if (!this.#hasKilled) {
+      this.#hasKilled = true;
+      const findCloser = async () => {
+        const states = await cluster.everywhere<{ state: string }>('select state from pgquorum.quiesce');
+        const closer = states.findIndex((rows) => rows.some(({ state }) => state !== 'closed'));
+        return states.flat().length > 1 && cluster.replicators[closer];
+      };
+      const replicator = await eventually('a node has closed another one', findCloser, longWait);
+      run.say(`  ${replicator.name} is killed`);
+      await replicator.kill();
+      await replicator.start();
+    }
+    return () => {
+      isOver = true;
+      return Promise.all(changing);
+    };
+  };
+
+  /** Repeats the next statement of the node until it has committed. */
+  async #change(run: Run, place: number): Promise<void> {
+    const committed = this.#committed[place]!;
+    const turn = place * share + committed.length;
+    const number = Math.floor(turn / cycle.length) * this.#committed.length + place;
+    const statement = cycle[turn % cycle.length]!(number);
+    const { name } = this.#cluster.nodes[place]!;
+    this.#highestNumber = Math.max(this.#highestNumber, number);
+    const attempt = async (): Promise<string> => {
+      await eventually(`${name} may be used`, () => !this.#avoided.has(place), longWait);
+      const sql = `${statement} /* attempt ${(this.#ids += 1)} */`;
+      try {
+        // As on one Postgres, a concurrent build that fails leaves an invalid index.
+        if (sql.includes('concurrently')) await this.#on(place, `drop index if exists live.index_${number}`);
+        await this.#on(place, sql);
+      } catch (cause) {
+        run.say(`  ${name} fails: ${statement.slice(0, 60)}: ${String(cause)}`);
+        const isInDoubt = isExplained(cause) && !refusals.includes(sqlStateOf(cause) ?? '');
+        if (!isInDoubt || !(await this.#hasCommitted(place, sql))) throw cause;
+      }
+      return sql;
+    };
+    committed.push(await surely(`${name} changes the schema`, attempt, ...refusals));
+    run.say(`  ${name}: ${statement.slice(0, 60)}`);
+  }
+
+  async #hasCommitted(place: number, sql: string): Promise<boolean> {
+    const ask = () =>
+      this.#cluster.query(place, 'select from pgquorum.schema_change where query = $1', [sql]);
+    return (await surely('the node answers again', ask)).length > 0;
+  }
+
+  /** Waits until all nodes return the same rows, and returns them. */
+  #agreed<R extends object>(sql: string): Promise<R[]> {
+    return eventually(`all nodes agree on: ${sql}`, async () => {
+      const found = await this.#cluster.everywhere<R>(sql);
+      for (const rows of found) expect(rows).toEqual(found[0]);
+      return found[0]!;
+    });
+  }
+
+  async #check(): Promise<void> {
+    const cluster = this.#cluster;
+    await eventually(
+      'no node is closed',
+      async () => (await cluster.everywhere(closedSql)).flat().length === 0,
+    );
+    const history = await this.#agreed<{ node: string; query: string; ordinal: number }>(
+      'select number, node, query, ordinal, signature from pgquorum.schema_change order by number',
+    );
+    const attempts = history.filter(({ query, ordinal }) => query.includes('/* attempt') && ordinal === 1);
+    for (const [place, committed] of this.#committed.entries()) {
+      const own = attempts.filter(({ node }) => node === cluster.nodes[place]!.name);
+      expect(own.map(({ query }) => query)).toEqual(committed);
+    }
+    const objects = await this.#agreed<{ relname: string; indisvalid: boolean | null }>(objectsSql);
+    const usable = objects.filter(({ indisvalid }) => indisvalid !== false).map(({ relname }) => relname);
+    const statements = attempts.map(({ query }) => query).join();
+    expect(usable).toEqual(expect.arrayContaining(statements.match(/(made|index)_\d+/g)!));
+
+    const kept = new Map(
+      (await this.#agreed<Row>('table live.kept order by id')).map((row) => [row['id'], row]),
+    );
+    const nameNow = (column: string) =>
+      statements.includes(`rename column ${column} `) ? column.replace('added', 'renamed') : column;
+    for (const row of this.#rows.kept) {
+      const columns = Object.keys(row)
+        .map(nameNow)
+        .filter((column) => !statements.includes(`drop column ${column} `));
+      expect(kept.get(row['id'])).toMatchObject(
+        Object.fromEntries(columns.map((column) => [column, row['id']])),
+      );
+    }
+
+    await this.#agreed('select id, n, md5(large) from live.reborn order by id');
+    const reborn = await this.#agreed<Row>('select id, generation from live.reborn order by id');
+    const last = Number(statements.match(/(?<=generation int default )\d+/g)!.at(-1));
+    expect(reborn.filter((row) => row['generation'] !== last)).toEqual([]);
+    expect(reborn).toEqual(
+      expect.arrayContaining(this.#rows.reborn.filter((row) => row['generation'] === last)),
+    );
+  }
+}
