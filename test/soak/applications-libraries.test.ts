@@ -5,7 +5,7 @@
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { EmbeddingEndpoint, endpointKey } from '#testing/embedding-endpoint.ts';
-import { replicasAreEqual } from '../harness/checkers/cluster.ts';
+import { tablesOf } from '../harness/checkers/cluster.ts';
 import { asApp, migrationRole, schemasConverged } from '../schemas/application.ts';
 import { libraries, steps } from './libraries.ts';
 import { pgquorum, shell, startRegions } from './regions.ts';
@@ -26,6 +26,7 @@ test.each(Object.entries(libraries))(
         `grant create on database ${new URL(url).pathname.slice(1)} to ${migrationRole}`,
       );
     await pgquorum(cluster, 'schema-changes', 'on', 'public');
+    // The comparison of the nodes needs a table.
     await asApp(cluster, 0, 'create table other (id int primary key)');
     for (const first of [1, 2, 0])
       for (const [at, step] of steps.entries()) {
@@ -35,7 +36,10 @@ test.each(Object.entries(libraries))(
         await cluster.caughtUp();
         if (step === 'create') continue;
         await schemasConverged(cluster);
-        await replicasAreEqual({ cluster });
+        for (const table of (await tablesOf(cluster)).values()) {
+          const found = await cluster.everywhere(`select t::text from ${table} t order by 1`);
+          expect(found).toEqual(found.map(() => found[0]));
+        }
         expect((await cluster.query(place, hnswSql)).length > 0).toBe(step === 'alter');
       }
     await cluster.healthy();

@@ -35,7 +35,7 @@ export const healthHasNoProblem: Checker = async (run) => {
   await run.cluster.healthy({ everyMs: 1000 });
 };
 
-export const replicasAreEqual = async ({ cluster }: { readonly cluster: Cluster }): Promise<void> => {
+export const replicasAreEqual: Checker = async ({ cluster }) => {
   await cluster.caughtUp();
   for (const collection of (await tablesOf(cluster)).keys()) await cluster.converged(collection);
 };
