@@ -243,6 +243,22 @@ test('a snapshot from before a move must retry, on the new schema node and on th
   expect(await outcome(old.query('create view unseen as select'))).toMatch(/^40001/);
 });
 
+test('the old schema node does not take the role back from a node that is catching up', async () => {
+  await run(0, 'create table turn (id int primary key)');
+  await rowsConverged(cluster);
+  await using reader = await session(1);
+  await reader.query('begin; table turn');
+  await run(0, 'alter table turn add a int');
+  const fetching = outcome(run(1, 'create sequence asked_first'));
+  const hasRoleSql = 'select from pgquorum_ddl.replicated_schema where is_here';
+  await eventually('n1 has lost the role', async () => (await cluster.query(0, hasRoleSql)).length === 0);
+  const returning = outcome(run(0, 'create sequence asked_second'));
+  await obstacleOn(0, 'another node is fetching');
+  await reader.query('commit');
+  expect([await fetching, await returning]).toEqual(['done', 'done']);
+  await rowsConverged(cluster);
+});
+
 test('a transaction that blocks an earlier schema change cannot fetch the role', async () => {
   await using reader = await session(2);
   await reader.query('begin; select from item');

@@ -89,6 +89,8 @@ export const locks = {
   joining: keyOf('joining'),
   /** Held by the replicator that serves the schema changes that wait on this node. */
   schemaAsks: keyOf('schema asks'),
+  /** Shared by those who move the role of the schema node away from this node. Taken without waiting. */
+  schemaMove: keyOf('schema move'),
   /** Shared by backups while they have a snapshot. `pgquorum migrate` takes it exclusively. Taken without waiting. */
   snapshots: keyOf('snapshots'),
   /** For migrating the schema. */

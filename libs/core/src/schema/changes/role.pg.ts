@@ -6,11 +6,17 @@
  * first decision, and the new schema node has caught up with the old one. If a move ends in between, the next move
  * completes it. Of two moves at once, one fails at a decision, and begins again.
  */
-import { followedNumber, lastSchemaNode, schemaChangesOf } from '../../cluster/topology/index.ts';
+import {
+  followedNumber,
+  lastSchemaNode,
+  schemaChangesOf,
+  schemaChangesRevision,
+} from '../../cluster/topology/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
-import { retry } from '../../platform/loops.ts';
+import { retry, until } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
+import { locks } from '../../postgres/locks.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { logsOf, reachedOn, readSchemaNumber } from '../../replication/index.pg.ts';
 import { drain } from '../../replication/index.ts';
@@ -74,7 +80,7 @@ async function tryMove(cluster: SchemaCluster, { node, by, ...move }: Move): Pro
   else if (old !== target) {
     await takeRoleFrom(cluster, old, by);
     await catchUp(cluster, { old, target });
-  }
+  } else if (before!.node === null) await giveWay(cluster, old);
 
   // Other nodes count too, because the old schema node may have been restored from a backup.
   const last = Math.max(...(await awaitAll(live.map(({ client }) => readSchemaNumber(client)))));
@@ -101,6 +107,7 @@ const usersSql = `${holdersSql('pgquorum_ddl.wants_role', 'ShareLock')}
 async function takeRoleFrom(cluster: SchemaCluster, old: Session, by: string | undefined): Promise<void> {
   const { schemas, node } = schemaChangesOf(cluster.topology)!;
   const isChanging = `a transaction on node ${old.name} is changing the schema`;
+  await old.client.query(`select pg_try_advisory_lock_shared(${locks.schemaMove})`);
   if (node !== null) {
     await hasPermit(old);
     await cluster.outwait(old, usersSql, isChanging);
@@ -112,6 +119,24 @@ async function takeRoleFrom(cluster: SchemaCluster, old: Session, by: string | u
   }
   await cluster.place([old], placeRole);
   await cluster.wait(isChanging, async () => !(await hasPermit(old)));
+}
+
+/** The other move may be stuck, or its process frozen. */
+const giveWayMs = 15_000;
+
+/**
+ * Lets a move to another node finish. The old schema node has nothing to catch up with, so it would win every race for
+ * the second decision, and keep the role for as long as it has statements.
+ */
+async function giveWay({ waiting, topology }: SchemaCluster, { client }: Session): Promise<void> {
+  const isOverSql = `select where pg_try_advisory_xact_lock(${locks.schemaMove})
+    or exists (select from pgquorum_ddl.replicated_schema s where s.revision > $1 and s.schema_node is not null)`;
+  const isOver = async (): Promise<boolean> => {
+    if ((await client.query(isOverSql, [schemaChangesRevision(topology)])).rowCount === 1) return true;
+    await waiting.onObstacle?.('another node is fetching the role');
+    return false;
+  };
+  await until(isOver, { ...waiting, everyMs: 100, withinMs: giveWayMs });
 }
 
 const rowsWithinMs = 5000;
