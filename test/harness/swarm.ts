@@ -54,6 +54,7 @@ interface Stage {
   readonly configuration: Configuration;
   readonly run: Run;
   readonly writers: Writers;
+  readonly changers: SchemaChangers;
   readonly faults: Readonly<Record<string, Fault | undefined>>;
 }
 
@@ -102,6 +103,7 @@ async function play(seed: number, configuration: Configuration): Promise<void> {
     await run.require('embedders', () => startEmbeddersLate(stage));
   for (const act of actsOf(configuration.faults))
     busyMoments.push(...(await run.require('faults', () => playAct(stage, act))));
+  await stage.changers.ended();
   await checkUnderLoad(stage);
 
   const viewed = writers.tables.filter((table) => table.kind === 'attached' && table.has('embedder'));
@@ -175,7 +177,7 @@ async function startStage(
     migration: columnAdded(writers.tables),
   };
   const run = await Run.start(cluster, workloads, { seed: String(seed) });
-  return { configuration, run, writers, faults: { ...commonFaults, ...faults } };
+  return { configuration, run, writers, changers, faults: { ...commonFaults, ...faults } };
 }
 
 async function startEmbeddersLate({ configuration, run, writers }: Stage): Promise<void> {

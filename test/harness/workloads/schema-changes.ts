@@ -19,13 +19,15 @@ const refusals = ['55P03', '40001', '40P01'];
 const largeText = randomBytes(2400).toString('base64');
 
 const rebornSql = (generation: number): string =>
-  `create table live.reborn (id int primary key, generation int default ${generation}, n int, large text)`;
+  `create table live.reborn (id int primary key, generation int default ${generation}, n int, large text);
+  insert into live.reborn (id) values (0)`;
 
 /** Each node repeats these statements, with a new number each time. */
 const cycle: readonly ((number: number) => string)[] = [
   (number) => `alter table live.kept add column added_${number} int`,
   (number) => `alter table live.kept rename column added_${number} to renamed_${number}`,
-  (number) => `create table live.made_${number} (id serial primary key)`,
+  (number) =>
+    `create table live.made_${number} (id serial primary key); insert into live.made_${number} default values`,
   (number) => `create index concurrently index_${number} on live.kept ((id + ${number}))`,
   (number) => `drop table live.reborn; ${rebornSql(number)}`,
   (number) => `alter table live.kept drop column renamed_${number}`,
@@ -47,6 +49,7 @@ export class SchemaChangers {
   readonly #avoided = new Set<number>();
   /** The place of each running statement. */
   readonly #busy: number[] = [];
+  #loops: Promise<void>[] = [];
   #highestNumber = 2;
   #ids = 0;
   #hasKilled = false;
@@ -114,14 +117,23 @@ export class SchemaChangers {
     return true;
   }
 
-  /** The first time, this also kills the replicator of a node that has closed another one. */
+  /** Resolves when the statements that the faults have begun are committed. */
+  async ended(): Promise<void> {
+    await Promise.all(this.#loops);
+  }
+
+  /**
+   * The first time, this also kills the replicator of a node that has closed another one. Its end waits for no
+   * statement, so the next fault may hit that too.
+   */
   readonly #fault: Fault = async ({ run, cluster }) => {
     let isOver = false;
-    const changing = this.#committed.map((committed, place) =>
-      run.guard('schema changes', async () => {
+    this.#loops = this.#committed.map(async (committed, place) => {
+      await this.#loops[place];
+      await run.guard('schema changes', async () => {
         while (!isOver || committed.length < share) await this.#change(run, place);
-      }),
-    );
+      });
+    });
     if (!this.#hasKilled) {
       this.#hasKilled = true;
       const findCloser = async () => {
@@ -134,10 +146,7 @@ export class SchemaChangers {
       await replicator.kill();
       await replicator.start();
     }
-    return () => {
-      isOver = true;
-      return Promise.all(changing);
-    };
+    return () => (isOver = true);
   };
 
   /** Repeats the next statement of the node until it has committed. */
@@ -148,6 +157,7 @@ export class SchemaChangers {
     const statement = cycle[turn % cycle.length]!(number);
     const { name } = this.#cluster.nodes[place]!;
     this.#highestNumber = Math.max(this.#highestNumber, number);
+    const failures = new Set<string>();
     const attempt = async (): Promise<string> => {
       await eventually(`${name} may be used`, () => !this.#avoided.has(place), longWait);
       const sql = `${statement} /* attempt ${(this.#ids += 1)} */`;
@@ -156,7 +166,8 @@ export class SchemaChangers {
         if (sql.includes('concurrently')) await this.#on(place, `drop index if exists live.index_${number}`);
         await this.#on(place, sql);
       } catch (cause) {
-        run.say(`  ${name} fails: ${statement.slice(0, 60)}: ${String(cause)}`);
+        if (!failures.has(String(cause))) run.say(`  ${name}: ${String(cause)}`);
+        failures.add(String(cause));
         const isInDoubt = isExplained(cause) && !refusals.includes(sqlStateOf(cause) ?? '');
         if (!isInDoubt || !(await this.#hasCommitted(place, sql))) throw cause;
       }
