@@ -8,7 +8,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { installed, pythonPrograms } from './applications.ts';
 import { pgBin } from './regions.ts';
 
-/** The first two steps also fill and index the tables. The last two begin with a search for the rows of earlier ones. */
+/** The first two steps also fill and index the tables. The last two search for the rows of earlier ones. */
 export const steps = ['create', 'alter', 'drop'] as const;
 type Step = (typeof steps)[number];
 
@@ -77,7 +77,8 @@ const drizzleSchemas = {
       id: pg.serial().primaryKey(), title: pg.text().notNull().unique(), views: pg.bigint({ mode: 'number' }),
       embedding: pg.vector({ dimensions: 3 }),
     }, (table) => [pg.index('doc_embedding').using('hnsw', table.embedding.op('vector_l2_ops'))]);
-    export const note = pg.pgTable('note', { id: pg.uuid().primaryKey(), doc: pg.integer().references(() => doc.id) });`,
+    export const note = pg.pgTable('note',
+      { id: pg.uuid().primaryKey(), doc: pg.integer().references(() => doc.id) });`,
   drop: '',
 };
 

@@ -13,7 +13,7 @@ import { isExplained, surely, type Client, type Fault, type Run, type Workload }
 
 type Row = Record<string, number | null>;
 
-/** A statement that fails with one of these must have changed nothing: lock timeout, serialization failure, deadlock. */
+/** After these errors, a statement must have changed nothing: lock timeout, serialization failure, deadlock. */
 const refusals = ['55P03', '40001', '40P01'];
 /** Postgres stores this text out of line, so the WAL omits it from an update. */
 const largeText = randomBytes(2400).toString('base64');
