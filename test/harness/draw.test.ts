@@ -22,10 +22,8 @@ test('200 seeds have each fault, and each pair of features that pgquorum accepts
   expect(pairs.filter((pair) => !met.has(pair))).toEqual(['created counters factor']);
 });
 
-test('the usual seed has the SQL port, a leased table, a failover, a move of the writer and schema changes', () => {
-  expect(printConfiguration(draw(usualSeed))).toMatch(
-    /leased.*port.*writer killed ahead,writer moved.*schema changes/,
-  );
+test('the usual seed has the SQL port, a leased table, a failover and a move of the writer', () => {
+  expect(printConfiguration(draw(usualSeed))).toMatch(/leased.*port.*writer killed ahead,writer moved/);
 });
 
 test('a seed and a printed configuration both repeat the configuration', () => {

@@ -106,7 +106,7 @@ export function draw(seed: number | string, without: readonly string[] = []): Co
     tables,
     writers: writers.length > 0 ? writers : ['sql'],
     faults: [...new Set(faults)],
-    conditions: conditionNames.flatMap((name) => subset([name], name === 'schema changes' ? 55 : 40)),
+    conditions: subset(conditionNames, 40),
   };
 }
 

@@ -76,7 +76,7 @@ export class SchemaChangers {
     Promise.resolve({
       steps: { 'writes under schema changes': (client) => this.#write(client) },
       clients: 3,
-      pauseMs: 200,
+      pauseMs: 600,
       faults: { 'schema changes': this.#fault },
       check: () => this.#check(),
     });
