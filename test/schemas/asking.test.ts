@@ -278,6 +278,19 @@ test('a node that was restored to a time when it had the role does not trust it'
   expect(await cluster.call('GET', '/v1/schema-changes')).toMatchObject({ node: 'n1' });
 });
 
+test('the error names a node that goes down during the wait', async () => {
+  await using writer = await session(2);
+  await using administrator = await cluster.session(cluster.nodes[2]!.superUrl);
+  await writer.query('begin; insert into log default values');
+  const dropped = outcome(run(0, 'alter table item drop b'));
+  await obstacleOn(0, 'a transaction on node n3 has written');
+  await whileDown(2, async () => {
+    await administrator.query(`select pg_terminate_backend(pid) from pg_stat_activity
+      where datname = current_database() and application_name like 'pgquorum schema changes%'`);
+    expect(await dropped).toMatch(/^55P03 .* node n3 is down/);
+  });
+});
+
 test('while a node is down, adding and dropping tables work, unless it is the schema node', async () => {
   await whileDown(2, async () => {
     await run(1, 'alter table item add f int; drop table once');

@@ -7,8 +7,9 @@
  */
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { every, until, type Schedule } from '../../platform/loops.ts';
+import { every, retry, until, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
@@ -87,13 +88,20 @@ async function serve(client: pg.Client, options: AsksOptions, stop: AbortSignal)
     onObstacle: (text) =>
       client.query('update pgquorum_ddl.answer set obstacle = $1 where obstacle is distinct from $1', [text]),
   };
-  try {
+  const attempt = async (): Promise<void> => {
     const peers = options.nodes.flatMap(({ name }) => (name === node.name ? [] : name));
     await waiting.onObstacle!(`the answer of node ${peers.join(' or ')} is outstanding`);
     const addresses = options.nodes.map(({ address }) => address);
     await using cluster = await SchemaCluster.open(addresses, { waiting, answerWithinMs });
     if (need === 'role') await moveRole(cluster, { node: node.name }).then(() => answer(null));
     else await quiesceForStatements(cluster, node.name, () => answer(null).then(() => watching));
+  };
+  try {
+    // The error of a lost connection names no node. The second attempt names it, or succeeds without it.
+    await retry(attempt, {
+      on: (cause) => isUnreachable(cause) && !isAnswered && !unwanted.signal.aborted,
+      attempts: 2,
+    });
     logger.info({ need }, 'served a schema change');
   } catch (cause) {
     logger.warn({ err: cause, need }, 'could not serve a schema change');

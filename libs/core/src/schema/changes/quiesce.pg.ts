@@ -153,7 +153,13 @@ async function quiesce<T>(run: Run, work: (permit: Permit) => Promise<T>): Promi
   const { withinMs, stop, onObstacle } = cluster.waiting;
   const all = [origin, ...peers];
   const logs = logsOf(await reachedOn(all));
-  const collections = await listCollections(origin.client);
+  // The topology may still lack a schema that was just created.
+  const { rows: schemas } = await origin.client.query<{ name: string }>(
+    'select s.name from pgquorum_ddl.replicated_schema s',
+  );
+  const collections = (await listCollections(origin.client)).filter(({ table }) =>
+    schemas.some(({ name }) => name === table.schema),
+  );
   const behind = ([lag]: readonly Lag[]): string =>
     `changes of ${lag!.origin} have not reached ${lag!.target}: pgquorum status says why`;
   return cutover({
