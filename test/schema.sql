@@ -296,8 +296,7 @@ begin
     return found;
   end if;
   if failure <> '' then raise lock_not_available using message = failure; end if;
-  lock table pgquorum_ddl.wants_permit in share mode;
-  perform pgquorum_ddl.ask(has_it, 'close the other nodes to writes', '^pgquorum (schema change|apply|parked|resync)');
+  perform pgquorum_ddl.ask_for_permit(has_it);
   return true;
 end
 $$;
@@ -584,7 +583,7 @@ declare
   named text := format('%I.%I', here.table_schema, here.table_name);
   entry jsonb;
 begin
-  if not here.definition ? 'attached' then
+  if not here.definition ? 'attached' and (exists_now or event ->> 'tag' <> 'DROP SCHEMA') then
     if exists (select from pgquorum.changed_table t where t.collection = here.name) or key is null
       or (select count(*) from pg_attribute a where a.attrelid = of_table
         and a.attname in (coalesce(here.definition ->> 'embeddingColumn', 'embedding'), 'metadata')) < 2
@@ -901,10 +900,9 @@ begin
   elsif tag like '% FOREIGN %' or tag = 'DROP OWNED' then
     perform pgquorum.refuse_schema_change(tag || ' depends on objects that each node has for itself',
       'Keep such objects in a schema that is not replicated.');
-  elsif exists (select from pgquorum_ddl.replicated_schema s where to_regnamespace(quote_ident(s.name)) is null
-    and made -> s.name is null) then
-    perform pgquorum.refuse_schema_change('it drops or renames a replicated schema',
-      'Drop its tables instead, or first run: pgquorum schema-changes off');
+  elsif event -> 'objects' @> '[{"type": "extension", "names": ["vector"]}]' then
+    perform pgquorum.refuse_schema_change('it drops the extension vector, which pgquorum needs',
+      'Drop the tables instead.');
   elsif tag not in ('GRANT', 'REVOKE') and exists (
     select from jsonb_array_elements(event -> 'objects') o where o -> 'isNamed' = 'true'
       and o ->> 'schema' not in (select s.name from pgquorum_ddl.replicated_schema s)
@@ -2142,7 +2140,7 @@ COMMENT ON COLUMN pgquorum.schema_change.sequences IS 'The sequences that it has
 -- Name: COLUMN schema_change.schemas; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.schema_change.schemas IS 'The schemas that it has created (true) or dropped (false).';
+COMMENT ON COLUMN pgquorum.schema_change.schemas IS 'The schemas that it has created or dropped, and whether each name is replicated afterwards.';
 
 --
 -- Name: COLUMN schema_change.copies; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -2448,7 +2446,11 @@ CREATE FUNCTION pgquorum.end_permit(of_id uuid) RETURNS boolean
     AS $$
 declare
   permit pgquorum.quiesce;
+  has_script boolean := to_regnamespace('pgquorum_ddl') is not null;
 begin
+  -- A statement that has seen the permit at its start locks the row only at its end.
+  perform from pgquorum.quiesce q where q.id = of_id and q.is_asked and q.state = 'quiesced';
+  if found and has_script then lock table pgquorum_ddl.wants_permit in exclusive mode; end if;
   -- Sending the sequences needs this lock. A transaction may take it before or after it has locked the permit, so wait
   -- for neither while holding the other.
   loop
@@ -2462,12 +2464,13 @@ begin
   end loop;
   delete from pgquorum.keyless_table k where k.permit = of_id;
   delete from pgquorum.quiesce q where q.id = of_id;
-  if permit.positions is not null and to_regnamespace('pgquorum_ddl') is not null then
+  if permit.positions is not null and has_script then
     perform pgquorum.send_sequences(array(
       select s.seqrelid from jsonb_each_text(pgquorum.sequence_positions()) p
       join pg_sequence s on s.seqrelid = p.key::oid
       where p.value::numeric > coalesce((permit.positions ->> p.key)::numeric, s.seqstart - 1)));
   end if;
+  if permit.state = 'quiesced' and has_script then update pgquorum_ddl.answer set permit = null; end if;
   return not permit.is_asked
     or exists (select from pgquorum.schema_change c where c.number > permit.last_change and c.tag = 'SET MERGE');
 end
@@ -3655,19 +3658,26 @@ COMMENT ON FUNCTION pgquorum.lose_key(here pgquorum.collection) IS 'Checks that 
 --
 
 CREATE FUNCTION pgquorum.made_schemas(event jsonb) RETURNS jsonb
-    LANGUAGE sql STABLE
+    LANGUAGE plpgsql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
-  select jsonb_object_agg(o ->> 'schema', not o ? 'names') from jsonb_array_elements(event -> 'objects') o
-  where o ->> 'type' = 'schema' and case event ->> 'tag' when 'CREATE SCHEMA' then true when 'DROP SCHEMA' then
-    exists (select from pgquorum.schema_change c where c.schemas ? (o ->> 'schema')) end
+begin
+  return (select jsonb_object_agg(o ->> 'schema', event ->> 'tag' = 'CREATE SCHEMA'
+      or (select c.tag from pgquorum.schema_change c where c.schemas ? (o ->> 'schema') order by c.number limit 1)
+        is distinct from 'CREATE SCHEMA'
+      or not exists (select from pgquorum_ddl.replicated_schema s
+        where not event -> 'objects' @> jsonb_build_array(jsonb_build_object('type', 'schema', 'schema', s.name))))
+    from jsonb_array_elements(event -> 'objects') o
+    where o ->> 'type' = 'schema' and case event ->> 'tag' when 'CREATE SCHEMA' then true when 'DROP SCHEMA' then
+      o ->> 'schema' in (select s.name from pgquorum_ddl.replicated_schema s) end);
+end
 $$;
 
 --
 -- Name: FUNCTION made_schemas(event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.made_schemas(event jsonb) IS 'The value of pgquorum.schema_change.schemas. A schema change may drop only a schema that another schema change has created.';
+COMMENT ON FUNCTION pgquorum.made_schemas(event jsonb) IS 'The value of pgquorum.schema_change.schemas. A dropped schema stays in the list if an operator has put it there, or if the list would become empty, which would switch the event triggers off.';
 
 --
 -- Name: mark_transaction(uuid, text, double precision, smallint, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5450,18 +5460,13 @@ CREATE FUNCTION pgquorum.run_as_migration_role(change pgquorum.schema_change, st
     AS $$
 declare
   migration_role name := pgquorum_ddl.role_of('as_migration_role');
-  -- The role has this right on the schema node. Here the database may have another owner.
-  is_lent boolean := change.tag in ('CREATE SCHEMA', 'CREATE EXTENSION', 'ALTER EXTENSION')
-    and not has_database_privilege(migration_role, current_database(), 'create');
 begin
-  if is_lent then execute format('grant create on database %I to %I', current_database(), migration_role); end if;
   -- Functions that check their caller look at the setting "role", and otherwise at the role that has logged in.
   insert into pgquorum_ddl.pending values ('as_migration_role', change.settings, statement);
   perform set_config('role', migration_role, true);
   refresh materialized view pgquorum_ddl.as_migration_role;
   perform set_config('role', 'none', true);
   delete from pgquorum_ddl.pending p where p.view = 'as_migration_role';
-  if is_lent then execute format('revoke create on database %I from %I', current_database(), migration_role); end if;
 end
 $$;
 

@@ -15,6 +15,8 @@ export interface Collection {
   readonly definition: CollectionDefinition;
   readonly shards: number;
   readonly createdAt: string;
+  /** The table, if the collection is an attached one. */
+  readonly table?: { readonly schema: string; readonly name: string };
 }
 
 export interface CollectionDefinition {
@@ -114,6 +116,8 @@ export interface SizedCollection {
   readonly definition: CollectionDefinition;
   readonly shards: number;
   readonly createdAt: string;
+  /** The table, if the collection is an attached one. */
+  readonly table?: { readonly schema: string; readonly name: string };
   /** The size of one copy. It is missing while the table is locked, and for tenants. */
   readonly size?: CollectionSize;
 }
@@ -130,6 +134,8 @@ export interface MeasuredCollection {
   readonly definition: CollectionDefinition;
   readonly shards: number;
   readonly createdAt: string;
+  /** The table, if the collection is an attached one. */
+  readonly table?: { readonly schema: string; readonly name: string };
   /** Counted on one node. A tenant gets the number of its own rows. */
   readonly rows: number;
   /** A tenant gets 0. */
@@ -300,6 +306,8 @@ export interface ChangedCollection {
   readonly definition: CollectionDefinition;
   readonly shards: number;
   readonly createdAt: string;
+  /** The table, if the collection is an attached one. */
+  readonly table?: { readonly schema: string; readonly name: string };
   /** The job that builds the indexes, if the change needs any. */
   readonly job?: { readonly id: string; readonly state: JobState; readonly progress: JobProgress };
 }
@@ -1852,6 +1860,8 @@ export interface Backup {
 export interface BackupCollection {
   readonly name: string;
   readonly rows: number;
+  /** The table, if the collection is an attached one. */
+  readonly table?: { readonly schema: string; readonly name: string };
 }
 
 export interface BackupVerifyRequest {

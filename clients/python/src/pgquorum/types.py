@@ -163,11 +163,19 @@ class CollectionDefinition(TypedDict):
 
 
 @final
+class CollectionTable(TypedDict):
+    schema: str
+    name: str
+
+
+@final
 class Collection(TypedDict):
     name: str
     definition: CollectionDefinition
     shards: int
     createdAt: str
+    table: NotRequired[CollectionTable]
+    """The table, if the collection is an attached one."""
 
 
 @final
@@ -190,6 +198,8 @@ class SizedCollection(TypedDict):
     definition: CollectionDefinition
     shards: int
     createdAt: str
+    table: NotRequired[CollectionTable]
+    """The table, if the collection is an attached one."""
     size: NotRequired[CollectionSize]
     """The size of one copy. It is missing while the table is locked, and for tenants."""
 
@@ -239,6 +249,8 @@ class MeasuredCollection(TypedDict):
     definition: CollectionDefinition
     shards: int
     createdAt: str
+    table: NotRequired[CollectionTable]
+    """The table, if the collection is an attached one."""
     rows: int
     """Counted on one node. A tenant gets the number of its own rows."""
     bytes: int
@@ -411,6 +423,8 @@ class ChangedCollection(TypedDict):
     definition: CollectionDefinition
     shards: int
     createdAt: str
+    table: NotRequired[CollectionTable]
+    """The table, if the collection is an attached one."""
     job: NotRequired[ChangedCollectionJob]
     """The job that builds the indexes, if the change needs any."""
 
@@ -2183,6 +2197,8 @@ class BackupQuery(TypedDict):
 class BackupCollection(TypedDict):
     name: str
     rows: float
+    table: NotRequired[CollectionTable]
+    """The table, if the collection is an attached one."""
 
 
 @final
