@@ -116,7 +116,8 @@ test('a table keeps its owner and its grants through an attach, and through a re
   await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await using fresh = await startCluster({ count: 1, started: 'nodes' });
   using taking = new Taking(cluster);
-  const [owner, clerk] = [`owner_${cluster.name}`, `clerk_${cluster.name}`];
+  const owner = `owner_${cluster.name}`;
+  const clerk = `clerk_${cluster.name}`;
   const prepare = `do $$ begin create role ${owner} role pgquorum; create role ${clerk};
     exception when duplicate_object then null; end $$`;
   await fresh.asSuper(0, prepare);

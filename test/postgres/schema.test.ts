@@ -16,8 +16,8 @@ test('test/schema.sql is the dump of the migrated schema', async () => {
 test('functions take the locks of postgres/locks.ts', () => {
   const schema = readFileSync(join(projectRoot, 'test/schema.sql'), 'utf8');
   expect(schema).toContain(`perform pg_advisory_xact_lock(${locks.unconfirmed});`);
-  expect(schema.split(`perform pg_advisory_xact_lock(${locks.collections});`)).toHaveLength(5);
-  expect(schema).toContain(`pg_try_advisory_xact_lock(${locks.collections})`);
+  expect(schema.split(`perform pg_advisory_xact_lock(${locks.collections});`)).toHaveLength(4);
+  expect(schema.split(`pg_try_advisory_xact_lock(${locks.collections})`)).toHaveLength(3);
   expect(schema).toContain(`pg_advisory_xact_lock(${locks.sequences})`);
   expect(schema).toContain(`pg_try_advisory_xact_lock(${locks.sequences})`);
   expect(schema).toContain(`pg_try_advisory_xact_lock_shared(${locks.joining})`);

@@ -51,7 +51,11 @@ async function whileDown(place: number, work: () => Promise<void>): Promise<void
       `alter database ${url.pathname.slice(1)} allow_connections ${value}`,
     );
   await allow(false);
-  await work().finally(() => allow(true));
+  try {
+    await work();
+  } finally {
+    await allow(true);
+  }
 }
 
 test('the text of a statement says what to ask for before it takes its locks', async () => {

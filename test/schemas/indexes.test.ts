@@ -87,7 +87,11 @@ test('during a build, writers, commits through the port, schema changes and back
 /** The objects that health compares. Health itself keeps them for a while. */
 async function schemaOn(place: number): Promise<unknown> {
   const pool = new pg.Pool({ connectionString: cluster.nodes[place]!.url });
-  return eventually('the schema is read', () => readNodeSchema(pool)).finally(() => pool.end());
+  try {
+    return await eventually('the schema is read', () => readNodeSchema(pool));
+  } finally {
+    await pool.end();
+  }
 }
 
 /** The statements that a backup from this node has for the table. */
@@ -99,7 +103,11 @@ async function backupOn(place: number): Promise<Set<string | null>> {
     pgBin: (await testInstallation(18)).folder,
     signal: new AbortController().signal,
   });
-  const { toc } = tableDump(snapshot.toc, { schema: 'public', name: 'item' }, ['id']);
+  const { toc } = tableDump(
+    snapshot.toc,
+    { schema: 'public', name: 'item' },
+    { columns: ['id'], ownRole: 'pgquorum' },
+  );
   return new Set(toc.entries.map(({ create }) => create));
 }
 

@@ -12,7 +12,7 @@ export {
   type ParkedRow,
 } from './apply/parking/parking.pg.ts';
 
-export { catchUp as runMissedSchemaChanges } from './apply/schema/catch-up.pg.ts';
+export { runMissedSchemaChanges } from './apply/schema/catch-up.pg.ts';
 export { readSchemaNumber, schemaNumberSql } from './apply/schema/run.pg.ts';
 export { shareSigningKeys } from './apply/schema/signature.pg.ts';
 

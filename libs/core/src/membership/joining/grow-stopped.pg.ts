@@ -31,7 +31,9 @@ export async function openGrown(
       (await whyNotNow(opened)) ??
       (await createAttachedSchemas({ ...options, joiner, nodes: opened.nodes }, true));
     if (problems !== null) {
-      options.onWaiting?.(`node ${joiner.name} does not join before the next start: ${problems.join('; ')}`);
+      await options.onWaiting?.(
+        `node ${joiner.name} does not join before the next start: ${problems.join('; ')}`,
+      );
       continue;
     }
     listed.push(joiner);

@@ -43,7 +43,7 @@ import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { recordMissed } from '../apply/parking/parking.pg.ts';
-import { catchUp } from '../apply/schema/catch-up.pg.ts';
+import { runMissedSchemaChanges } from '../apply/schema/catch-up.pg.ts';
 import { NodeCopy, type CopyStep } from '../copy/copy.pg.ts';
 import { copySetAside } from '../copy/set-aside.pg.ts';
 import { MissedCollections, ofCollection } from './missed-collections.pg.ts';
@@ -161,7 +161,7 @@ class Copier {
 
     const wentBack = await this.#wentBack();
     if (wentBack) await this.#options.ownTopicApplied?.(signal);
-    await catchUp({ ...this.#options, control: this.#control, signal });
+    await runMissedSchemaChanges({ ...this.#options, control: this.#control, signal });
     await using copy = await this.#open(signal);
     await copyRecords(copy.client, this.#control, signal);
     if (wentBack) await this.#copySetAside(signal);

@@ -298,7 +298,7 @@ async function takingPart(
   if (down.length > 0)
     throw refused(
       `node ${down.join(', ')} is down, and may have writes that no other node has: start it, or use ` +
-        `pgquorum migrate --without ${down.join(',')}; its writes that do not fit the new schema then become dead letters`,
+        `pgquorum migrate --without ${down.join(',')}; its writes that do not fit the new schema become dead letters`,
     );
   return { cluster, id: randomId(), origin, peers: live.filter((session) => session !== origin) };
 }

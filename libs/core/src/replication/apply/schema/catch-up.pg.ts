@@ -46,7 +46,10 @@ const pageChanges = 100;
 const otherEdge = { everyMs: 50, withinMs: 15_000 };
 
 /** Returns when the target has the schema changes that the origin has, up to this number. */
-export async function catchUp(options: CatchUpOptions, upTo = Number.MAX_SAFE_INTEGER): Promise<void> {
+export async function runMissedSchemaChanges(
+  options: CatchUpOptions,
+  upTo = Number.MAX_SAFE_INTEGER,
+): Promise<void> {
   const { origin, control } = options;
   const { rows } = await control.query<{ isJoining: boolean }>(
     `select n.joining_since is not null as "isJoining" from pgquorum.node n
@@ -89,7 +92,8 @@ export async function obtain(change: SchemaChangeRow, options: CatchUpOptions): 
     if (await until(() => hasSchemaChange(control, change), { ...otherEdge, signal })) return;
     throw awaited(change, `the edge from node ${change.node}`);
   }
-  if ((await readSchemaNumber(control)) < change.number - 1) await catchUp(options, change.number - 1);
+  if ((await readSchemaNumber(control)) < change.number - 1)
+    await runMissedSchemaChanges(options, change.number - 1);
   const session = await openSchemaSession({ node: target.address });
   try {
     await beginSchemaTransaction(session.client);

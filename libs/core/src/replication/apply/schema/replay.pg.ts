@@ -24,7 +24,7 @@ import type { ApplyCounts } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { applyTransaction } from '../transaction/transaction.pg.ts';
 import { writeProgress } from '../transaction/write-progress.pg.ts';
-import { catchUp, obtain, type CatchUpOptions } from './catch-up.pg.ts';
+import { runMissedSchemaChanges, obtain, type CatchUpOptions } from './catch-up.pg.ts';
 import {
   awaited,
   beginSchemaTransaction,
@@ -95,7 +95,7 @@ export class SchemaReplay {
    * has missed.
    */
   async start(): Promise<void> {
-    if (this.#options.start.source.state === 'resync') await catchUp(this.#options);
+    if (this.#options.start.source.state === 'resync') await runMissedSchemaChanges(this.#options);
   }
 
   /** Whether the batch belongs to a transaction with a schema change. */
@@ -136,7 +136,7 @@ export class SchemaReplay {
    */
   async #begin({ number }: SchemaChangeRow): Promise<void> {
     if ((await readSchemaNumber(this.#options.control)) < number - 1)
-      await catchUp(this.#options, number - 1);
+      await runMissedSchemaChanges(this.#options, number - 1);
     await this.#transaction();
   }
 
