@@ -140,7 +140,7 @@ async function changesPlan(places: readonly Place[], present: SchemaChanges | nu
       note: 'Schema changes will not be replicated: see docs/operating/schema-changes.md.',
     };
   const schemaNode = present?.node ?? present?.from ?? places[0]!.node.name;
-  return { schemaNode, note: `Schema changes will be replicated. Run your migrations on ${schemaNode}.` };
+  return { schemaNode, note: 'Schema changes will be replicated. Run your migrations on any node.' };
 }
 
 const nothingToReplicate: Refusal = {
