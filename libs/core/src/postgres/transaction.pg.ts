@@ -170,10 +170,11 @@ export async function attempt(client: Client, work: () => Promise<unknown>): Pro
   await client.query('savepoint attempt');
   try {
     await work();
+    await client.query('release savepoint attempt');
     return null;
   } catch (cause) {
     if (isConnectionError(cause)) throw cause;
-    await client.query('rollback to savepoint attempt');
+    await client.query('rollback to savepoint attempt; release savepoint attempt');
     return cause;
   }
 }
