@@ -249,7 +249,7 @@ export class ReplicaWaits implements AsyncDisposable {
     if (this.#isBeginning || this.#failure !== undefined) return;
     clearTimer(this.#timer);
     if (this.#waiters.quorum.size + this.#waiters.all.size === 0) {
-      this.#timer = setTimer(() => this.#running.add(this.#connections[Symbol.asyncDispose]()), idleMs);
+      this.#timer = setTimer(() => this.#track(this.#connections[Symbol.asyncDispose]()), idleMs);
       return;
     }
     const last = this.#lastRound;
@@ -281,12 +281,11 @@ export class ReplicaWaits implements AsyncDisposable {
       this.#answer();
       this.#schedule();
     };
-    this.#running.add(
-      work()
-        .catch(explain)
-        .then(finish)
-        .catch((cause: unknown) => this.#fail(cause as Error)),
-    );
+    this.#track(work().catch(explain).then(finish));
+  }
+
+  #track(work: Promise<void>): void {
+    this.#running.add(work.catch((cause: unknown) => this.#fail(cause as Error)));
   }
 
   async #begin(): Promise<string | null> {
