@@ -170,7 +170,7 @@ groups:
           runbook_url: docs/operating/verify.md#differences-in-health
 
       - alert: PgquorumSchemaTrouble
-        expr: cluster_code:pgquorum_problems:max{code=~"schemas_differ|node_closed"} > 0
+        expr: cluster_code:pgquorum_problems:max{code=~"schemas_differ|node_closed|index_invalid"} > 0
         for: 10m
         labels: { severity: warning }
         annotations:
