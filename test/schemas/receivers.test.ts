@@ -153,16 +153,20 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
   test('the topology, the gateway and verification know the collections that statements have made', async () => {
     await cluster.healthy();
     const decided = `select name, value #>> '{live,table,table}' as table from pgquorum.topology_part
-      where kind = 'collections' order by 1`;
-    await eventually('the topology follows', async () => (await cluster.query(1, decided)).length === 4);
+      where kind = 'collections' and value -> 'live' <> 'null' order by 1`;
+    await eventually(
+      'the topology follows',
+      async () => (await cluster.query(1, decided)).at(4)?.['name'] === 'stock',
+    );
     expect(await cluster.query(1, decided)).toEqual([
       { name: 'item', table: 'item' },
       { name: 'maker', table: 'maker' },
+      { name: 'memo', table: 'memo' },
       { name: 'part', table: 'piece' },
       { name: 'stock', table: 'stock' },
     ]);
     const { items } = await cluster.call<{ items: { name: string }[] }>('GET', '/v1/collections');
-    expect(items.map(({ name }) => name)).toEqual(['item', 'maker', 'part', 'stock']);
+    expect(items.map(({ name }) => name)).toEqual(['item', 'maker', 'memo', 'part', 'stock']);
     const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/verify', { deep: true });
     expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
     await schemasConverged(cluster);

@@ -110,16 +110,12 @@ test('own tables are replicated from the start, also to a node that a later star
     await using first = startUp();
     await first.prints('pgquorum ready');
     await createTables();
-    await eventually(
-      'the topology has the schema changes',
-      async () =>
-        (
-          await query(
-            addresses().nodes[0]!,
-            `select from pgquorum.topology_part where name = '${followedSetting}' and value ->> 'value' = '2'`,
-          )
-        ).length === 1,
-    );
+    const followed = `select from pgquorum.topology_part where name = '${followedSetting}' and value ->> 'value' = '2'`;
+    for (const node of addresses().nodes)
+      await eventually(
+        'the topology has the schema changes',
+        async () => (await query(node, followed)).length === 1,
+      );
   }
   await using grown = startUp({}, '--nodes=4');
   await grown.prints('pgquorum ready');
