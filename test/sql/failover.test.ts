@@ -149,3 +149,18 @@ test('commits go on if the writer fails after a migration that only one other no
   await cluster.healthy(longWait);
   for (const place of cluster.places) await hasAll(place);
 });
+
+test('commits go on if another node fails after a migration that only the writer has', async () => {
+  await asApp(cluster, 1, 'create table shop.bins (id int primary key)');
+  await cluster.caughtUp();
+  await stopLog(cluster.servers[1]!, cluster.servers[2]!);
+  await asApp(cluster, 1, 'alter table shop.bins add size int; insert into shop.bins values (1, 1)');
+  await cluster.query(1, 'call pgquorum.await_replicas(timeout_ms => 120000)');
+  await cluster.servers[1]!.kill9();
+  using wire = await Wire.open(portUrl(cluster));
+  expect(await wire.query('insert into shop.bins values (2, 2)').upTo('ready I')).toContain('INSERT 0 1');
+  await eventually(
+    'the third node has both rows',
+    async () => (await asApp(cluster, 2, 'select from shop.bins where size = id')).length === 2,
+  );
+});

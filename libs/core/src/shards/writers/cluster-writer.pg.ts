@@ -9,11 +9,12 @@
 import type pg from 'pg';
 import { ControlConnections, sendProposal } from '../../cluster/control/index.pg.ts';
 import type { LeaseStore, WriterLease } from '../../cluster/leases/index.ts';
-import { livenessOf, nodeNamed, type Lease, type Topology } from '../../cluster/topology/index.ts';
+import { livenessOf, nodeNamed, downNodes, type Lease, type Topology } from '../../cluster/topology/index.ts';
 import { groupText, writerLease, writerSetting } from '../../collections/writers.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { PendingWork } from '../../platform/pending-work.ts';
 import { monotonicMs, pause, randomId, wallClockText } from '../../platform/runtime.ts';
+import { readSchemaNumber } from '../../replication/index.pg.ts';
 import {
   followerGroups,
   isHandedOver,
@@ -25,7 +26,13 @@ import {
 import { failOver } from './failover.pg.ts';
 import { openShards, transferLease, type WriterOptions } from './handover.pg.ts';
 import { advanceSequencesSql, closePortSql, moveWriterTo } from './move.pg.ts';
-import { positionsIn, ownPositions, spreadWrites, type PositionContext } from './positions.pg.ts';
+import {
+  hasStrandedChange,
+  positionsIn,
+  ownPositions,
+  spreadWrites,
+  type PositionContext,
+} from './positions.pg.ts';
 import {
   withKnownEnd,
   withOpened,
@@ -71,7 +78,10 @@ interface Tenure {
     string,
     { readonly done: Promise<void>; readonly stop: AbortController; readonly needs: readonly string[] }
   >;
-  readonly failures: Map<string, { readonly reason: string; readonly retryAtMs: number }>;
+  readonly failures: Map<
+    string,
+    { readonly reason: string; readonly sinceMs: number; readonly retryAtMs: number }
+  >;
   /** The groups whose acknowledged writes the node has, by their `groupText`. */
   readonly groups: Map<string, { readonly name: string; isOpen: boolean }>;
   /** Where the earlier terms end. Set once the node has their commits. */
@@ -79,6 +89,8 @@ interface Tenure {
   /** The node will not pass the lease on in a moment, so the groups may open. */
   isStaying?: boolean;
   mustSpread?: boolean;
+  /** The number of the last schema change and the failed nodes, when `#spread` last found nothing more to do. */
+  spreadAt?: string;
   isOpen?: boolean;
   problem?: string | null;
   /** How often the writer has closed for the move that is asked for now, and how often it has tried. */
@@ -308,11 +320,7 @@ export class ClusterWriter {
     }
     if (tenure.isOpen === true && !isRecorded)
       return this.#propose(withOpened(setting, { node: name, epoch: lease.epoch }, tenure.ends!));
-    if (tenure.isOpen === true && tenure.mustSpread === true)
-      this.#start(tenure, 'copy the last writes', async (context) => {
-        await spreadWrites(context);
-        tenure.mustSpread = false;
-      });
+    if (tenure.isOpen === true) await this.#spread(tenure);
     const asked = setting.move?.epoch === lease.epoch ? setting.move.node : undefined;
     if (asked === undefined && isFit) tenure.closings = tenure.attempts = 0;
     if ((tenure.closings ?? 0) >= moveMax.closings || (tenure.attempts ?? 0) >= moveMax.attempts)
@@ -324,6 +332,21 @@ export class ClusterWriter {
     if (tenure.ends === undefined) this.#pass(tenure, to);
     else if (isRecorded && !isOpening)
       this.#start(tenure, 'hand over', (context) => this.#handOver(tenure, context, to));
+  }
+
+  /** Passes on the last writes of a failed writer, or of any failed node whose schema change would hold up commits. */
+  async #spread(tenure: Tenure): Promise<void> {
+    // One lost probe is not enough: the node's own log brings a schema change in order with its rows.
+    const failed = downNodes(this.#now.topology).filter((name) => !this.#isUp(name));
+    const number = failed.length > 0 ? await readSchemaNumber(this.#client) : 0;
+    const state = [number, ...failed].join();
+    if (tenure.mustSpread !== true && (number === 0 || tenure.spreadAt === state)) return;
+    this.#start(tenure, 'copy the last writes', async (context) => {
+      tenure.mustSpread ||= await hasStrandedChange(context, failed);
+      if (tenure.mustSpread) await spreadWrites(context);
+      tenure.mustSpread = false;
+      tenure.spreadAt = state;
+    });
   }
 
   /** The nodes to which the lease can be transferred now, the best one first. */
@@ -441,21 +464,23 @@ export class ClusterWriter {
     const stop = new AbortController();
     const signal = AbortSignal.any([tenure.stop.signal, stop.signal]);
     const needs = nodes.map((node) => node.name).filter(isUp);
+    const sinceMs = failures.get(name)?.sinceMs ?? monotonicMs();
     const onFailure = async (err: unknown): Promise<void> => {
       if (signal.aborted) return;
       const reason = isPgquorumError(err) ? err.detail : String(err);
       const level = failures.get(name)?.reason === reason ? 'debug' : 'warn';
       logger[level]({ err }, `the writer cannot ${name} yet, and will try again`);
       // These two may compare all tables, so their pauses grow. Anti-entropy makes the copy in the end.
-      const heldMs = monotonicMs() - tenure.sinceMs;
-      const grownMs = { 'copy the last writes': heldMs, 'catch up': Math.min(heldMs / 4, 5000) }[name] ?? 0;
+      const failingMs = monotonicMs() - sinceMs;
+      const grownMs =
+        { 'copy the last writes': failingMs, 'catch up': Math.min(failingMs / 4, 5000) }[name] ?? 0;
       const pauseMs = grownMs + (name === 'hand over' ? retryPauseMs.handOver : retryPauseMs.other);
-      failures.set(name, { reason, retryAtMs: monotonicMs() + pauseMs });
+      failures.set(name, { reason, sinceMs, retryAtMs: monotonicMs() + pauseMs });
       if (name === 'catch up' || name === 'hand over') await this.#note(tenure, reason);
     };
     const { topology } = this.#now;
     const done = work({ ...this.#options, topology, connections: this.#connections, isUp, signal })
-      .catch(onFailure)
+      .then(() => void failures.delete(name), onFailure)
       .catch((err: unknown) => logger.warn({ err }, 'the writer cannot store what it waits for'))
       .finally(() => {
         tasks.delete(name);

@@ -196,8 +196,21 @@ export async function mergeInto(context: PositionContext, { target, sources, onl
   if (refusals.length > 0) throw new PgquorumError('not_ready', refusals.toSorted()[0]!);
 }
 
+/** Whether this node has a schema change of a failed node, and a node that is up lacks it. */
+export async function hasStrandedChange(
+  context: PositionContext,
+  failed: readonly string[],
+): Promise<boolean> {
+  const { node, connections, isUp } = context;
+  const peers = countedPeers(context).filter(({ name }) => isUp(name));
+  const numbers = await awaitAll(peers.map(({ address }) => connections.on(address).then(readSchemaNumber)));
+  const sql = 'select from pgquorum.schema_change s where s.number > any ($1) and s.node = any ($2) limit 1';
+  const own = await connections.on(node.address);
+  return (await own.query(sql, [numbers, failed])).rowCount === 1;
+}
+
 /**
- * Copies the last schema changes and writes of a failed writer to the nodes that lack them. Anti-entropy would wait for
+ * Copies the last schema changes and writes of a failed node to the nodes that lack them. Anti-entropy would wait for
  * its return. So would the edges from this node, at such a schema change, and then no commit would get its majority.
  */
 export async function spreadWrites(context: PositionContext): Promise<void> {
