@@ -26,13 +26,13 @@ test.each(Object.entries(libraries))(
         `grant create on database ${new URL(url).pathname.slice(1)} to ${migrationRole}`,
       );
     await pgquorum(cluster, 'schema-changes', 'on', 'public');
-    // The comparison of the nodes needs a table.
-    await asApp(cluster, 0, 'create table other (id int primary key)');
     for (const first of [1, 2, 0])
       for (const [at, step] of steps.entries()) {
         const place = (first + at) % cluster.nodes.length;
         await shell(cluster, place, `${settings}; ${commandOf(step)}`);
         expect(await cluster.query(place, lastChangeSql)).toEqual([{ node: cluster.nodes[place]!.name }]);
+        // The comparison of the nodes needs a table that stays. Prisma begins only with an empty schema.
+        await asApp(cluster, place, 'create table if not exists other (id int primary key)');
         await cluster.caughtUp();
         if (step === 'create') continue;
         await schemasConverged(cluster);
