@@ -158,9 +158,10 @@ test('commits go on if another node fails after a migration that only the writer
   await cluster.query(1, 'call pgquorum.await_replicas(timeout_ms => 120000)');
   await cluster.servers[1]!.kill9();
   using wire = await Wire.open(portUrl(cluster));
-  expect(await wire.query('insert into shop.bins values (2, 2)').upTo('ready I')).toContain('INSERT 0 1');
+  wire.query('insert into shop.bins values (2, 2)');
   await eventually(
     'the third node has both rows',
     async () => (await asApp(cluster, 2, 'select from shop.bins where size = id')).length === 2,
   );
+  expect(await wire.upTo('ready I')).toContain('INSERT 0 1');
 });
