@@ -13,3 +13,10 @@ import { configurationTimeoutMs, playSeed, seedsOf } from '../harness/swarm.ts';
 const seeds = seedsOf(1, askedRuns === undefined ? seedOr(usualSeed) : undefined);
 
 test.each(seeds)('the promises hold in the configuration of seed %i', playSeed, configurationTimeoutMs);
+
+if (seeds[0] === usualSeed)
+  test(
+    'the promises hold while all nodes change the schema, and a replicator and a server are killed',
+    () => playSeed(1, 'attached/sql,port/server killed/schema changes'),
+    configurationTimeoutMs,
+  );

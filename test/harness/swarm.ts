@@ -63,8 +63,8 @@ export const seedsOf = (usualCount: number, first = Number(firstSeed)): number[]
   Array.from({ length: askedRuns ?? usualCount }, (_, at) => first + at);
 
 /** Throws if the configuration of the seed has a finding. Shrinking takes minutes, so CI and series of runs omit it. */
-export async function playSeed(seed: number): Promise<void> {
-  const drawn = askedDraw === undefined ? draw(seed) : parseConfiguration(askedDraw);
+export async function playSeed(seed: number, printed = askedDraw): Promise<void> {
+  const drawn = printed === undefined ? draw(seed) : parseConfiguration(printed);
   const canPlay = (name: FaultName) =>
     !skipped.has(name) && !(isClockFault(name) && clockFaults.length === 0);
   const configuration = { ...drawn, faults: drawn.faults.filter(canPlay) };
