@@ -13,8 +13,8 @@ import { isExplained, surely, type Client, type Fault, type Run, type Workload }
 
 type Row = Record<string, number | null>;
 
-/** After these errors, a statement must have changed nothing: lock timeout, serialization failure, deadlock. */
-const refusals = ['55P03', '40001', '40P01'];
+/** After these errors, a statement must have changed nothing: lock timeout, serialization, deadlock, a join. */
+const refusals = ['55P03', '40001', '40P01', 'PQ063'];
 /** Postgres stores this text out of line, so the WAL omits it from an update. */
 const largeText = randomBytes(2400).toString('base64');
 
@@ -113,8 +113,17 @@ export class SchemaChangers {
         insert into live.reborn (id, large) values (${id}, '${largeText}') returning id, generation`,
     };
     const table = choice.of(['kept', 'reborn'] as const);
-    this.#rows[table].push(...(await this.#on(place, statements[table])));
-    return true;
+    try {
+      this.#rows[table].push(...(await this.#on(place, statements[table])));
+      return true;
+    } catch (cause) {
+      if (table !== 'reborn' || sqlStateOf(cause) !== '42P01') throw cause;
+      // A resync commits each missed statement by itself, because the next one may need copied rows.
+      await eventually('a resync has dropped the table', () =>
+        this.#cluster.replicators[place]!.log.includes('ran a schema change that this node had missed'),
+      );
+      return false;
+    }
   }
 
   /** Resolves when the statements that the faults have begun are committed. */
