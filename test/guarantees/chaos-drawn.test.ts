@@ -7,8 +7,8 @@
  */
 import { test } from '@jest/globals';
 import { askedRuns, seedOr } from '#testing/variables.ts';
-import { usualSeed } from '../harness/draw.ts';
-import { configurationTimeoutMs, playSeed, seedsOf } from '../harness/swarm.ts';
+import { parseConfiguration, usualSeed } from '../harness/draw.ts';
+import { configurationTimeoutMs, playConfiguration, playSeed, seedsOf } from '../harness/swarm.ts';
 
 const seeds = seedsOf(1, askedRuns === undefined ? seedOr(usualSeed) : undefined);
 
@@ -17,6 +17,6 @@ test.each(seeds)('the promises hold in the configuration of seed %i', playSeed, 
 if (seeds[0] === usualSeed)
   test(
     'the promises hold while all nodes change the schema, and a replicator and a server are killed',
-    () => playSeed(1, 'attached/sql,port/server killed/schema changes'),
+    () => playConfiguration(1, parseConfiguration('attached/sql,port/server killed/schema changes')),
     configurationTimeoutMs,
   );

@@ -62,9 +62,11 @@ interface Stage {
 export const seedsOf = (usualCount: number, first = Number(firstSeed)): number[] =>
   Array.from({ length: askedRuns ?? usualCount }, (_, at) => first + at);
 
-/** Throws if the configuration of the seed has a finding. Shrinking takes minutes, so CI and series of runs omit it. */
-export async function playSeed(seed: number, printed = askedDraw): Promise<void> {
-  const drawn = printed === undefined ? draw(seed) : parseConfiguration(printed);
+export const playSeed = (seed: number): Promise<void> =>
+  playConfiguration(seed, askedDraw === undefined ? draw(seed) : parseConfiguration(askedDraw));
+
+/** Throws if the configuration has a finding. Shrinking takes minutes, so CI and series of runs omit it. */
+export async function playConfiguration(seed: number, drawn: Configuration): Promise<void> {
   const canPlay = (name: FaultName) =>
     !skipped.has(name) && !(isClockFault(name) && clockFaults.length === 0);
   const configuration = { ...drawn, faults: drawn.faults.filter(canPlay) };
