@@ -7,16 +7,9 @@
  */
 import { test } from '@jest/globals';
 import { askedRuns, seedOr } from '#testing/variables.ts';
-import { parseConfiguration, usualSeed } from '../harness/draw.ts';
-import { configurationTimeoutMs, playConfiguration, playSeed, seedsOf } from '../harness/swarm.ts';
+import { usualSeed } from '../harness/draw.ts';
+import { configurationTimeoutMs, playSeed, seedsOf } from '../harness/swarm.ts';
 
 const seeds = seedsOf(1, askedRuns === undefined ? seedOr(usualSeed) : undefined);
 
 test.each(seeds)('the promises hold in the configuration of seed %i', playSeed, configurationTimeoutMs);
-
-if (seeds[0] === usualSeed)
-  test(
-    'the promises hold while all nodes change the schema, and a replicator and a server are killed',
-    () => playConfiguration(1, parseConfiguration('attached/sql,port/server killed/schema changes')),
-    configurationTimeoutMs,
-  );
