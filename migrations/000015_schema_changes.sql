@@ -1028,9 +1028,8 @@ begin
     perform pgquorum.require_quiesced(reason);
   -- Late changes of a dropped table are discarded by their epoch. That loses rows only if the table was copied before:
   -- the transaction has then read it, and has written to another one.
-  elsif (select bool_or(l.relation = here.relation and l.mode = 'AccessShareLock')
-      and bool_or(l.relation <> here.relation and l.mode = 'RowExclusiveLock')
-    from pg_locks l join pgquorum.collection c on c.relation = l.relation where l.pid = pg_backend_pid())
+  elsif pgquorum_ddl.has_written() and exists (select from pg_locks l
+    where l.pid = pg_backend_pid() and l.relation = here.relation and l.mode = 'AccessShareLock')
   then
     perform pgquorum.require_quiesced(format('it drops %I.%I, whose rows it may have copied', here.table_schema,
       here.table_name));

@@ -156,6 +156,11 @@ test.each([
     'insert into late select gen_random_uuid() from "Day Book"; drop table "Day Book"',
     'drops public."Day Book"',
   ],
+  ['create temp table kept as table bill; drop table bill; rollback', 'drops public.bill'],
+  [
+    'create table kept (id int); insert into kept select id from bill; drop table bill; rollback',
+    'drops public.bill',
+  ],
   ['alter table item drop constraint item_pkey cascade', 'changes the primary key'],
   ['alter table item rename to thing', 'renames table'],
   ['alter index item rename to thing', 'renames table'],

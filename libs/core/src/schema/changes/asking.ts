@@ -179,10 +179,18 @@ create or replace function pgquorum_ddl.has_default_partition(of_table oid) retu
   select exists (select from pg_partitioned_table p where p.partrelid = of_table and p.partdefid <> 0)
 $$;
 
--- Whether this transaction has used the table, and has written to a replicated one.
+-- Whether this transaction may have put rows into a table of the application, also a temporary or a keyless one.
+create or replace function pgquorum_ddl.has_written() returns boolean language sql stable ${pinned} as $$
+  select exists (select from pg_locks l join pg_class r on r.oid = l.relation and r.relkind in ('r', 'p')
+    join pg_namespace n on n.oid = r.relnamespace and n.nspname not in ('pg_catalog', 'pgquorum', 'pgquorum_ddl')
+    where l.pid = pg_backend_pid()
+      and (l.mode = 'RowExclusiveLock' or l.mode = 'AccessExclusiveLock' and r.relpersistence = 't'))
+$$;
+
+-- Whether this transaction has used the replicated table, and has written to any table.
 create or replace function pgquorum_ddl.may_have_copied(of_table oid) returns boolean
   language sql stable ${pinned} as $$
-  select bool_or(l.relation = of_table) and bool_or(l.mode = 'RowExclusiveLock')
+  select bool_or(l.relation = of_table) and pgquorum_ddl.has_written()
   from pg_locks l join pg_trigger g on g.tgrelid = l.relation and g.tgname = 'pgquorum_wait'
   where l.pid = pg_backend_pid()
 $$;

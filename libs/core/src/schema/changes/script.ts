@@ -468,8 +468,8 @@ grant insert, update, delete on pgquorum_ddl.replicated_schema, pgquorum_ddl.pen
 grant update on pgquorum_ddl.wants_role, pgquorum_ddl.wants_permit, pgquorum_ddl.answer, pgquorum_ddl.asked,
   pgquorum_ddl.answered, pgquorum_ddl.asked_too_late to ${quoteName(ownRole)};
 grant execute on function pgquorum_ddl.incarnation, pgquorum_ddl.has_role, pgquorum_ddl.keep_role, pgquorum_ddl.blocks,
-  pgquorum_ddl.wait_ms, pgquorum_ddl.ask, pgquorum_ddl.ask_for_permit, pgquorum_ddl.require_role
-  to ${quoteName(ownRole)};
+  pgquorum_ddl.wait_ms, pgquorum_ddl.ask, pgquorum_ddl.ask_for_permit, pgquorum_ddl.require_role,
+  pgquorum_ddl.has_written to ${quoteName(ownRole)};
 -- Without a superuser, a new owner needs this right for a moment. Nobody else sees it before the commit.
 grant create on schema pgquorum_ddl to public;
 alter materialized view pgquorum_ddl.as_pgquorum owner to ${quoteName(ownRole)};
