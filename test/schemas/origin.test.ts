@@ -144,6 +144,8 @@ test.each([
   `create type mood as enum ('a'); create view cheap as select id from item; comment on table item is 'x'`,
   `alter type mood add value 'b'`,
   'grant select on item to public',
+  `create temp table t (id int); create temp table u (like t); create table draft (like late /* , like t */);
+    drop table t, u; drop table draft`,
   'create table draft (id int primary key, a int); alter table draft drop a; drop table draft',
 ])('what only adds is free: %s', async (sql) => {
   expect(await outcome(asApp(cluster, 0, sql))).toBe('done');
@@ -182,6 +184,12 @@ test.each([
 test.each([
   ['create table copy as select * from item', 'rows of its own'],
   ['create table odd (id point, at interval primary key)', 'its key has other types'],
+  ['create temp table t (); drop table t, bill; rollback', 'not replicated'],
+  ['create temp table t (id int); create table odd (a int, like t); rollback', 'temporary object t'],
+  [
+    'create function pg_temp.f() returns int return 1; alter table bill alter number type int using pg_temp.f(); abort',
+    'temporary object pg_temp.f',
+  ],
   ['create table odd (id int primary key deferrable)', 'deferrable'],
   ['alter table bill alter id set cycle', 'the same numbers'],
   ['create table odd (__clock int primary key)', 'begins with "__"'],

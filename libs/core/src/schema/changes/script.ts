@@ -322,7 +322,7 @@ begin
   perform set_config('pgquorum_ddl.dropped', jsonb_agg(jsonb_build_object('type', d.object_type, 'id', d.objid,
     'part', d.objsubid, 'names', d.address_names, 'isNamed', d.original, 'schema', coalesce(d.schema_name,
       case when d.object_type in ('schema', 'trigger', 'policy', 'rule') then d.address_names[1] end)))::text, true)
-  from pg_event_trigger_dropped_objects() d where not d.is_temporary;
+  from pg_event_trigger_dropped_objects() d where d.original or not d.is_temporary;
 end
 $$;
 
@@ -384,6 +384,8 @@ begin
         where r.oid = pg_partition_root((o ->> 'id')::oid) and n.nspname = any (schemas)))
   end;
   if inside is not true then return; end if;
+  perform pgquorum_ddl.refuse_temporary(tg_tag, case context when '' then current_query()
+    else split_part(substring(context from '^SQL statement "(.*)'), e'"\nPL/pgSQL', 1) end);
   perform pgquorum_ddl.require_right();
   perform pgquorum_ddl.call_pgquorum(format('select pgquorum.record_schema_change(%L)', jsonb_build_object(
     'tag', tg_tag, 'query', current_query(), 'context', context, 'ordinal', ordinal, 'objects', objects,
