@@ -21,7 +21,8 @@ test('functions take the locks of postgres/locks.ts', () => {
   expect(schema).toContain(`pg_advisory_xact_lock(${locks.sequences})`);
   expect(schema).toContain(`pg_try_advisory_xact_lock(${locks.sequences})`);
   expect(schema).toContain(`pg_try_advisory_xact_lock_shared(${locks.joining})`);
-  expect(schema.match(/advisory_\w*lock\w*\((?!lock_key\))/g)).toHaveLength(9);
+  expect(schema).toContain('pg_try_advisory_xact_lock_shared(pgquorum.port_lock_key())');
+  expect(schema.match(/advisory_\w*lock\w*\((?!lock_key\))/g)).toHaveLength(10);
 });
 
 test('text columns have the collation "C", so that an index serves every comparison between them', () => {
