@@ -57,6 +57,9 @@ const cli = (...args: string[]) => runCli(args, { env: { PGQUORUM_DATA_DIR: data
 async function createTables(): Promise<void> {
   const { sql, nodes } = addresses();
   expect(await cli('collections', 'create', 'docs', '--dimension', '3')).toMatchObject({ code: 0 });
+  await expect(
+    query({ url: sql! }, 'set search_path = "$user", public; create table astray ()'),
+  ).rejects.toMatchObject({ code: 'PQ065' });
   const example = /psql "\$app" -c '(.*)'/.exec(firstSteps)![1]!;
   await query(
     { url: sql! },

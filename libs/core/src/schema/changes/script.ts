@@ -371,6 +371,13 @@ begin
     raise exception 'pgquorum cannot replicate this schema change: it renames a replicated schema'
       using errcode = 'PQ065', hint = 'First run: pgquorum schema-changes off';
   end if;
+  -- The migration role may be named pgquorum, and "$user" in its search path then stands for our schema.
+  if tg_tag like 'CREATE %' and caller ->> 'role' = pgquorum_ddl.role_of('as_migration_role')
+    and 'pgquorum' = all (array[caller #>> '{path,0}', objects #>> '{0,schema}'])
+  then
+    raise exception 'pgquorum cannot replicate this schema change: it creates an object in schema pgquorum'
+      using errcode = 'PQ065', hint = 'Run: set search_path = public';
+  end if;
   inside := case
     when tg_tag = 'CREATE SCHEMA' and objects #>> '{0,schema}' = any (schemas) then true
     when tg_tag in ('GRANT', 'REVOKE') then
