@@ -89,8 +89,8 @@ interface Tenure {
   /** The node will not pass the lease on in a moment, so the groups may open. */
   isStaying?: boolean;
   mustSpread?: boolean;
-  /** The number of the last schema change and the failed nodes, when `#spread` last found nothing more to do. */
-  spreadAt?: string;
+  /** `#spread` begins again when `state` changes: the last schema change, and which nodes are up or have failed. */
+  spread?: { readonly state: string; isDone: boolean };
   isOpen?: boolean;
   problem?: string | null;
   /** How often the writer has closed for the move that is asked for now, and how often it has tried. */
@@ -339,13 +339,20 @@ export class ClusterWriter {
     // One lost probe is not enough: the node's own log brings a schema change in order with its rows.
     const failed = downNodes(this.#now.topology).filter((name) => !this.#isUp(name));
     const number = failed.length > 0 ? await readSchemaNumber(this.#client) : 0;
-    const state = [number, ...failed].join();
-    if (tenure.mustSpread !== true && (number === 0 || tenure.spreadAt === state)) return;
-    this.#start(tenure, 'copy the last writes', async (context) => {
+    const task = 'copy the last writes';
+    if (tenure.tasks.has(task)) return;
+    const state = [number, ...failed, ...this.#options.nodes.map(({ name }) => this.#isUp(name))].join();
+    if (state !== tenure.spread?.state) {
+      tenure.spread = { state, isDone: number === 0 && tenure.mustSpread !== true };
+      tenure.failures.delete(task);
+    }
+    const { spread } = tenure;
+    if (spread.isDone) return;
+    this.#start(tenure, task, async (context) => {
       tenure.mustSpread ||= await hasStrandedChange(context, failed);
       if (tenure.mustSpread) await spreadWrites(context);
       tenure.mustSpread = false;
-      tenure.spreadAt = state;
+      spread.isDone = true;
     });
   }
 
