@@ -58,6 +58,8 @@ test('statements that change nothing run on any node, and are not recorded', asy
   expect(await cluster.query(1, `select from pgquorum.schema_change where node = 'n2'`)).toHaveLength(
     changes.length,
   );
+  // Until then, n1 may have an invalid index, and refuses to reindex its table.
+  await schemasConverged(cluster);
   await asApp(
     cluster,
     0,
