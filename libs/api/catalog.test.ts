@@ -10,13 +10,13 @@ test('a collection in the path of a route is what its rights look at', () => {
   }
 });
 
-test('what changes something and is neither a write of vectors by id nor a renewal is audited', () => {
+test('exports are audited, and all changes except writes of vectors by id and renewals', () => {
   for (const { id, method, tag, audit, needs, rpc } of allOperations) {
     const reads =
       method === 'get' ||
       (/^(vectors|search)$/.test(tag) && !/^(delete|patch)Vectors$/.test(id)) ||
       /^(importVectors|callMcp|renewLease|(begin|commit|rollback)Transaction)$/.test(id);
-    expect([id, audit !== undefined]).toEqual([id, !reads]);
+    expect([id, audit !== undefined]).toEqual([id, !reads || id === 'exportVectors']);
     if (needs === 'no key') expect(rpc).toBeUndefined();
   }
 });

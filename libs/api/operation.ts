@@ -68,7 +68,7 @@ export interface Declaration {
    * because the filter would lose a condition.
    */
   readonly writesByFilter?: true;
-  /** This is an administrative call. The audit log shows it under this action, with these fields of the request. */
+  /** The audit log shows the call under this action, with these fields of the request. */
   readonly audit?: {
     readonly action: string;
     readonly fields: readonly string[];
@@ -145,8 +145,8 @@ export function operations<const T extends Record<string, Declaration>>(
  * Whether the operation refuses a request that names a lease. A write that cannot check a lease refuses such a request,
  * because the caller would otherwise think that the lease was checked.
  */
-export const refusesLease = ({ audit, fenced, tag }: Operation): boolean =>
-  (audit !== undefined || tag === 'transactions') && fenced !== true;
+export const refusesLease = ({ audit, fenced, tag, method }: Operation): boolean =>
+  ((audit !== undefined && method !== 'get') || tag === 'transactions') && fenced !== true;
 
 /** The name of a header in the input of a method, and in messages: `If-Match` becomes `ifMatch`. */
 export const fieldOfHeader = (header: string): string =>

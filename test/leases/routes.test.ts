@@ -198,6 +198,7 @@ describe('a lease over HTTP', () => {
     const lines = other.log.map((line) => JSON.parse(line) as { audit?: true });
     expect(lines.filter(({ audit }) => audit)).toMatchObject([
       { action: 'leases.acquire', outcome: 'permission_denied' },
+      { action: 'leases.acquire', outcome: 'begun' },
       { action: 'leases.acquire', outcome: 'ok', target: { resource: 'guarded', holder: 'a' } },
     ]);
   });

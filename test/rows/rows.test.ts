@@ -492,8 +492,13 @@ test('gRPC has the same operations, and the audit log shows those that write by 
     gateway.log
       .slice(logged)
       .flatMap((line) =>
-        line.includes('"transport":"grpc"') ? ((JSON.parse(line) as { action?: string }).action ?? []) : [],
+        line.includes('"outcome":"begun","transport":"grpc"')
+          ? ((JSON.parse(line) as { action?: string }).action ?? [])
+          : [],
       );
-  await eventually('the last call is logged', () => audited().length >= 4);
-  expect(audited()).toEqual(['patch', 'patch', 'delete', 'delete'].map((verb) => `vectors.${verb}-where`));
+  await eventually('the last call is logged', () => audited().length >= 5);
+  expect(audited()).toEqual([
+    'vectors.export',
+    ...['patch', 'patch', 'delete', 'delete'].map((verb) => `vectors.${verb}-where`),
+  ]);
 });

@@ -1,5 +1,6 @@
 /** What callers with certain capabilities may do over HTTP and gRPC, what they see, and what the audit log records. */
 import { createHash } from 'node:crypto';
+import { connect } from 'node:net';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { freshGateway } from '../harness/cluster.ts';
@@ -289,6 +290,12 @@ test('a key as a digest is not itself a key', async () => {
     );
 });
 
+const auditedSince = (before: number, { log } = gateway) =>
+  log
+    .slice(before)
+    .map((line) => JSON.parse(line) as Record<string, unknown>)
+    .filter(({ audit }) => audit === true);
+
 test('administrative calls are in the audit log, without bodies, whatever the level', async () => {
   const before = gateway.log.length;
   await http('owner', 'PUT', '/v1/collections/own_two', { dimension: 1 });
@@ -299,10 +306,9 @@ test('administrative calls are in the audit log, without bodies, whatever the le
   await http('root', 'POST', '/v1/replication/replicas', { name: 'n9', url: 'mysql://u:planted@h/d' });
   await gateway.send('DELETE', '/v1/collections/docs');
   await http('reader', 'GET', '/v1/collections/docs');
-  const lines = gateway.log
-    .slice(before)
-    .map((line) => JSON.parse(line) as Record<string, unknown>)
-    .filter(({ audit }) => audit === true);
+  const lines = auditedSince(before).filter(
+    ({ action, outcome }) => action !== 'login' && outcome !== 'begun',
+  );
   expect(lines).toMatchObject([
     {
       principal: 'key:owner',
@@ -330,4 +336,52 @@ test('administrative calls are in the audit log, without bodies, whatever the le
   ]);
   for (const { requestId } of lines) expect(requestId).toEqual(expect.any(String));
   expect(JSON.stringify(lines)).not.toMatch(/planted/);
+});
+
+const client = '127.0.0.1';
+
+test('a caller who hangs up leaves both lines in the audit log', async () => {
+  await http('root', 'PUT', '/v1/collections/hasty', { dimension: 1 });
+  const before = gateway.log.length;
+  const socket = connect(gateway.gateway.httpPort, client);
+  socket.write('DELETE /v1/collections/hasty HTTP/1.1\r\nhost: localhost\r\nx-api-key: root-key\r\n\r\n');
+  await eventually('the work begins', () => auditedSince(before).length > 0, { everyMs: 1 });
+  socket.destroy();
+  await eventually('the work ends', () => auditedSince(before).length > 1);
+  expect(auditedSince(before)).toMatchObject(
+    ['begun', 'ok'].map((outcome) => ({ action: 'collections.drop', outcome, client })),
+  );
+});
+
+test('an export is in the audit log', async () => {
+  const before = gateway.log.length;
+  const url = `http://${client}:${gateway.gateway.httpPort}/v1/collections/docs/export`;
+  await (await fetch(url, { headers: as('reader') })).text();
+  await eventually('the export ends', () => auditedSince(before).length > 1);
+  const exported = {
+    principal: 'key:reader',
+    action: 'vectors.export',
+    target: { collection: 'docs' },
+    client,
+  };
+  expect(auditedSince(before)).toMatchObject(['begun', 'ok'].map((outcome) => ({ ...exported, outcome })));
+});
+
+test('failed logins are in the audit log, but cannot flood it', async () => {
+  const attacked = await freshGateway({ count: 1, env: { PGQUORUM_API_KEYS: keys.join() } });
+  {
+    await using _ = attacked;
+    using stranger = new GrpcClient(attacked.gateway.grpcPort, 'guessed-key');
+    await expect(stranger.call('Collections', 'Get', { name: 'docs' })).rejects.toMatchObject({ code: 16 });
+    await attacked.send('GET', '/healthz');
+    for (const path of ['/readyz', '/v1/collections'])
+      for (let turn = 0; turn < 7; turn++) await attacked.send('GET', path, { headers: as('guessed') });
+  }
+  const failed = { action: 'login', client, reason: 'the API key is not known' };
+  expect(auditedSince(0, attacked)).toMatchObject([
+    { ...failed, transport: 'grpc' },
+    ...Array.from({ length: 9 }, () => ({ ...failed, transport: 'http' })),
+    { action: 'login', client, count: 5 },
+  ]);
+  expect(attacked.log.join()).not.toContain('guessed');
 });

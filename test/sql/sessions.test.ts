@@ -67,7 +67,9 @@ test.each<[string, Record<string, string>, string, RegExp]>([
 
 test('a wrong password gets the error of the server, and no password is logged', async () => {
   await expect(cluster.session(changed({ password: 'barley' }))).rejects.toMatchObject({ code: '28P01' });
-  expect(cluster.gateways[0]!.log).toContain('password authentication failed');
+  expect(cluster.gateways[0]!.log).toMatch(
+    /"action":"login".*"sql","client":"127.0.0.1".*password authentication failed/,
+  );
   expect(cluster.gateways[0]!.log).not.toMatch(new RegExp(`barley|${portPassword}`));
 });
 

@@ -195,7 +195,9 @@ describe('over HTTP', () => {
     const { id: transaction } = await call('Begin', {});
     await call('Execute', { transaction, operation: { op: 'delete', collection: 'notes', all: true } });
     await call('Rollback', { transaction });
-    const lines = gateway.log.slice(from).filter((line) => line.includes('transactions.delete-where'));
+    const lines = gateway.log
+      .slice(from)
+      .filter((line) => /transactions\.delete-where.*"outcome":"ok"/.test(line));
     expect(lines.map((line) => JSON.parse(line) as object)).toMatchObject([
       { principal: 'key:writer', target: { collection: 'docs' }, outcome: 'ok' },
       { principal: 'key:both' },

@@ -118,10 +118,14 @@ async function listen({
       host: settings.host,
       httpPort,
       grpcPort: grpc.port,
-      sqlPort: await app.get(SqlPort).listen(certificates && tlsOptions(certificates)),
+      sqlPort: await app
+        .get(SqlPort)
+        .listen(certificates && tlsOptions(certificates), (client, reason) =>
+          access.audit.writeFailedLogin({ transport: 'sql', client }, reason),
+        ),
       routes,
       tooOld: opened.tooOld,
-      close: (options) => closeAll(app, opened, options?.graceMs ?? 0),
+      close: (options) => closeAll(app, opened, options?.graceMs ?? 0).finally(() => access.audit.flush()),
     };
   } catch (cause) {
     await app.close();

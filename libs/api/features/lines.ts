@@ -118,6 +118,7 @@ export const lineOperations = operations('streams', {
         'if all vectors were sent.',
     },
     client: { byHand: 'vectors.export' },
+    audit: { action: 'vectors.export', fields: ['collection'] },
     needs: ['vectors:read'],
     on: 'collection',
     tenants: true,

@@ -20,7 +20,7 @@ import {
   type Capability,
 } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { isOfTenant } from '#core/collections/tenants.ts';
 import type { Identity } from './identity.ts';
 import { looksLikeJwt, acceptsJwts, JwtVerifier, type JwtSettings } from './jwt.ts';
@@ -50,6 +50,9 @@ export interface GuardOptions {
     id: string,
   ) => Promise<{ readonly collection: string; readonly key: string; readonly hasTenants: boolean }>;
 }
+
+/** Called with the reason when a caller cannot be authenticated. */
+type OnFailedLogin = (reason: string) => void;
 
 type Headers = Readonly<Record<string, string | string[] | undefined>>;
 
@@ -97,21 +100,31 @@ export class Guard {
    * Identifies the caller of an HTTP request. `operation` is undefined if there is no such route. Only authenticated
    * callers learn that a route does not exist.
    */
-  async identifyHttp(headers: Headers, operation: Operation | undefined): Promise<Identity> {
+  async identifyHttp(
+    headers: Headers,
+    operation: Operation | undefined,
+    onFailed?: OnFailedLogin,
+  ): Promise<Identity> {
     if (!this.#asks) checkOwnPage(headers, operation);
     const credentials = {
       authorization: headers['authorization'],
       apiKey: headers['x-api-key'],
       tenant: headers['pgquorum-tenant'],
     };
-    if (operation?.needs !== 'no key') return this.identify(credentials);
+    if (operation?.needs !== 'no key') return this.identify(credentials, onFailed);
     // This operation needs no API key (health, for example). A caller without valid credentials is served too, but sees
     // no node names.
-    return this.identify(credentials).catch(() => nobody);
+    const hasTried = (credentials.apiKey ?? credentials.authorization) !== undefined;
+    return this.identify(credentials, hasTried ? onFailed : undefined).catch(() => nobody);
   }
 
-  async identify(credentials: Credentials): Promise<Identity> {
-    return actingAs(await this.#authenticate(credentials), credentials.tenant);
+  async identify(credentials: Credentials, onFailed?: OnFailedLogin): Promise<Identity> {
+    try {
+      return actingAs(await this.#authenticate(credentials), credentials.tenant);
+    } catch (cause) {
+      if (hasCode(cause, 'unauthenticated')) onFailed?.(cause.detail);
+      throw cause;
+    }
   }
 
   async #authenticate({ authorization, apiKey }: Credentials): Promise<Identity> {

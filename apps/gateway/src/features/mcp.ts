@@ -121,6 +121,7 @@ class McpController {
         headers: {
           ...Object.fromEntries(headers),
           'x-request-id': request.id,
+          'x-forwarded-for': request.source.client ?? 'unknown',
           ...(payload === undefined ? {} : { 'content-type': 'application/json' }),
         },
         ...(payload === undefined ? {} : { payload }),

@@ -15,6 +15,7 @@ import { operationOfMethod } from '#api/catalog.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { clearTimer, setTimer, type Timer } from '#core/platform/runtime.ts';
 import type { Access } from '../access/access.ts';
+import type { Source } from '../access/audit.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
 import type { HeldSlot } from '../access/limits.ts';
 import { limitMessages } from './private-parts.ts';
@@ -38,6 +39,13 @@ const messageWithinMs = 120_000;
 export interface Admitted {
   readonly identity: Identity;
   readonly slot: HeldSlot;
+  readonly source: Source;
+}
+
+interface Arrival {
+  readonly source: Source;
+  readonly gone: AbortSignal;
+  readonly refuse: (cause: unknown) => void;
 }
 
 interface Waiting extends Admitted {
@@ -61,6 +69,7 @@ export class Admission {
   readonly interceptor: ServerInterceptor = ({ path }, call) => {
     if (path.startsWith('/grpc.')) limitMessages(call, openMessageBytesMax);
     if (path.startsWith('/grpc.health.')) return new ServerInterceptingCall(call);
+    const source: Source = { transport: 'grpc', client: call.getPeer().replace(/:\d+$/, '') };
     const gone = new AbortController();
     const refuse = (cause: unknown): void => {
       const { code, details, metadata } = this.#refuse(path.slice(1), cause);
@@ -70,7 +79,7 @@ export class Admission {
       start: (next) =>
         next({
           onReceiveMetadata: (metadata, proceed) => {
-            this.#admit(path.slice(1), metadata, { gone: gone.signal, refuse }).then(
+            this.#admit(path.slice(1), metadata, { source, gone: gone.signal, refuse }).then(
               () => proceed(metadata),
               refuse,
             );
@@ -80,17 +89,15 @@ export class Admission {
     });
   };
 
-  async #admit(
-    path: string,
-    metadata: Metadata,
-    { gone, refuse }: { readonly gone: AbortSignal; readonly refuse: (cause: unknown) => void },
-  ): Promise<void> {
-    const { guard, limits } = this.#access;
+  async #admit(path: string, metadata: Metadata, { source, gone, refuse }: Arrival): Promise<void> {
+    const { guard, limits, audit } = this.#access;
     const [authorization] = metadata.get('authorization');
     const [apiKey] = metadata.get('x-api-key');
     const tenants = metadata.get('pgquorum-tenant');
     const tenant = tenants.length === 0 ? undefined : tenants.join(',');
-    const identity = await guard.identify({ authorization, apiKey, tenant });
+    const identity = await guard.identify({ authorization, apiKey, tenant }, (reason) =>
+      audit.writeFailedLogin(source, reason),
+    );
     const operation = operationOfMethod(path);
     // Calls that continue a transaction are rate-limited later, in call.ts. A refusal must roll the transaction back,
     // but the transaction id is in the message, which has not been read yet.
@@ -106,7 +113,7 @@ export class Admission {
       () => refuse(new PgquorumError('timeout', `no message arrived within ${messageWithinMs} ms`)),
       messageWithinMs,
     );
-    this.#waiting.set(metadata, { identity, slot, timer });
+    this.#waiting.set(metadata, { identity, slot, source, timer });
     const onGone = (): void => {
       if (this.#waiting.has(metadata)) this.take(metadata).slot.leave();
     };

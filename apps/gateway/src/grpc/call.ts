@@ -1,4 +1,4 @@
-/** One gRPC call, from its admission to its status: its deadline, its answer, its metrics and its audit line. */
+/** One gRPC call, from its admission to its status: its deadline, its answer, its metrics and its audit lines. */
 import { once } from 'node:events';
 import {
   Metadata,
@@ -188,19 +188,18 @@ export class RpcCall {
   }
 
   #end(code: string, outcome: string): void {
-    const { metrics, access } = this.#parts;
+    const { metrics } = this.#parts;
     metrics.observeCall({ method: this.#path, code }, (monotonicMs() - this.#startedAt) / 1000);
     if (this.#admitted === undefined) return;
     this.#admitted.slot.leave();
-    access.audit.write({
-      operation: this.operation,
-      principal: this.#admitted.identity.principal,
-      tenant: this.#admitted.identity.rights.tenant,
-      requestId: this.#requestId,
-      transport: 'grpc',
-      fields: [this.request],
-      outcome,
-    });
+    this.audit(outcome);
+  }
+
+  audit(outcome: string): void {
+    const { operation, request } = this;
+    const { identity, source } = this.#admitted!;
+    const requestId = this.#requestId;
+    this.#parts.access.audit.write({ operation, identity, fields: [request], outcome, ...source, requestId });
   }
 }
 

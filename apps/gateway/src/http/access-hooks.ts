@@ -1,7 +1,8 @@
 /**
  * Checks each request before its body is read: who is calling, and whether they may. After the handler, removes what
- * the caller may not see from the answer, and writes the line of the audit log.
+ * the caller may not see from the answer, and writes the lines of the audit log.
  */
+import { finished } from 'node:stream';
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
 import { operationOfRoute } from '#api/catalog.ts';
 import type { Operation } from '#api/operation.ts';
@@ -9,7 +10,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Leave, AdmissionQueue } from '#core/platform/requests/admission-queue.ts';
 import type { Claimant } from '#core/platform/requests/shares.ts';
 import type { Access } from '../access/access.ts';
-import type { AuditLog } from '../access/audit.ts';
+import type { AuditLog, Source } from '../access/audit.ts';
 import { nobody } from '../access/guard.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
 import type { HeldSlot, Limits } from '../access/limits.ts';
@@ -18,6 +19,10 @@ import type { RightsGuard } from '../serving/rights.guard.ts';
 
 declare module 'fastify' {
   interface FastifyRequest {
+    /** Noted at once, because a closed socket has no address. */
+    source: Source;
+    /** Set when the audit log has the outcome. */
+    isAudited?: true;
     /** Undefined until the caller is known. */
     identity?: Identity;
     /** Undefined if there is no such route. */
@@ -37,7 +42,7 @@ declare module 'fastify' {
 /**
  * The remote address of the requests that the gateway sends to itself for an MCP tool call. No real connection has this
  * address. Such requests skip the certificate check, the rate limit and the admission queue, because the MCP request
- * has passed them already.
+ * has passed them already. Their header X-Forwarded-For has the address of the agent.
  */
 export const ownAddress = 'the gateway';
 
@@ -52,10 +57,17 @@ export function installAccess(
     request.route = url;
     request.operation = url === undefined ? undefined : operationOfRoute(request.method, url);
     const isOwn = request.socket.remoteAddress === ownAddress;
+    request.source = isOwn
+      ? { transport: 'mcp', client: request.headers['x-forwarded-for']?.toString() }
+      : { transport: 'http', client: request.socket.remoteAddress };
+    const onFailed = (reason: string): void => audit.writeFailedLogin(request.source, reason);
     const lacksCertificate = needsCertificate && !isOwn && !presentsCertificate(request.socket);
-    if (lacksCertificate && request.operation?.needs !== 'no key')
-      throw new PgquorumError('unauthenticated', 'the request needs a client certificate');
-    const identity = await guard.identifyHttp(request.headers, request.operation);
+    if (lacksCertificate && request.operation?.needs !== 'no key') {
+      const reason = 'the request needs a client certificate';
+      onFailed(reason);
+      throw new PgquorumError('unauthenticated', reason);
+    }
+    const identity = await guard.identifyHttp(request.headers, request.operation, onFailed);
     // If the required client certificate is missing, ignore the API key. Otherwise anybody could try out API keys on
     // the routes that need no certificate, such as health.
     request.identity = lacksCertificate ? nobody : identity;
@@ -72,16 +84,23 @@ export function installAccess(
     await rights.checkHttp(request, request.operation);
     if (isLimited) await acquireSlot(request, reply, limits);
   });
-  instance.addHook('preValidation', (request, _reply, done) => {
+  instance.addHook('preValidation', (request, reply, done) => {
     request.slot?.arrived();
+    writeLine(audit, request, 'begun');
+    // An export writes its answer itself, so the hook below does not run.
+    if (request.operation?.audit !== undefined && request.operation.method === 'get')
+      finished(reply.raw, (broken) =>
+        writeLine(audit, request, broken ? 'cancelled' : (request.refusal ?? 'ok')),
+      );
     done();
   });
-  // When an answer is sent, the handler has finished.
+  // When an answer is sent, the handler has finished. This hook runs also if the caller has hung up.
   instance.addHook('onSend', (request, _reply, payload, done) => {
     const { answered } = request;
     request.answered = undefined; // if writing the answer fails, this hook runs again
     answered?.();
     const { operation, identity, refusal, params } = request;
+    writeLine(audit, request, refusal ?? 'ok');
     const mayBeOpen = refusal !== undefined && refusal !== 'transaction_aborted';
     if (!mayBeOpen || identity === undefined || operation?.inTransaction !== 'continues')
       return done(null, payload);
@@ -91,10 +110,6 @@ export function installAccess(
   instance.addHook('preSerialization', (request, _reply, payload, done) =>
     done(null, request.identity === undefined ? payload : gate.show(payload, request.identity)),
   );
-  instance.addHook('onResponse', (request, _reply, done) => {
-    writeLine(audit, request);
-    done();
-  });
 }
 
 /**
@@ -136,17 +151,9 @@ async function waitForSlot(reply: FastifyReply, queue: AdmissionQueue, caller: C
   return leave;
 }
 
-/** Writes the audit line. Unauthenticated calls are not logged, because anybody could fill the log with them. */
-function writeLine(audit: AuditLog, request: FastifyRequest): void {
-  const { operation, identity, params, query, body, id, refusal } = request;
-  if (operation === undefined || identity === undefined) return;
-  audit.write({
-    operation,
-    principal: identity.principal,
-    tenant: identity.rights.tenant,
-    requestId: id,
-    transport: 'http',
-    fields: [params, query, body],
-    outcome: refusal ?? 'ok',
-  });
+function writeLine(audit: AuditLog, request: FastifyRequest, outcome: string): void {
+  const { operation, identity, params, query, body, id, source, isAudited } = request;
+  if (operation?.audit === undefined || identity === undefined || isAudited) return;
+  if (outcome !== 'begun') request.isAudited = true;
+  audit.write({ operation, identity, fields: [params, query, body], outcome, ...source, requestId: id });
 }

@@ -85,6 +85,7 @@ export class RightsGuard implements CanActivate {
     checkLease(identity, request['lease'] ?? (request['options'] as WriteOptionsMessage | null)?.lease);
     if (metadata.get('lease').length > 0)
       throw notSupported('lease', 'name the lease in the field lease of the request, not in the metadata');
+    call.audit('begun');
     return true;
   }
 }

@@ -84,7 +84,9 @@ export class LinesHttpController {
         rows += page.length;
       }
     } catch (cause) {
-      return answer.write(lastLine(rows, problemOf(request.explain(cause))));
+      const error = request.explain(cause);
+      request.refusal = error.code;
+      return answer.write(lastLine(rows, problemOf(error)));
     }
     return answer.write(lastLine(rows, null));
   }

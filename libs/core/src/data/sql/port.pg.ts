@@ -38,6 +38,8 @@ export interface SqlPortOptions extends RoutesOptions {
   readonly logger: Logger;
 }
 
+type OnFailedLogin = (client: string | undefined, reason: string) => void;
+
 /** A client has this time to send its password. */
 const greetingMs = 10_000;
 /** Beyond this, the oldest connection that has sent no password is closed. So silent ones cannot keep clients out. */
@@ -101,13 +103,13 @@ export class SqlPort {
   }
 
   /** Returns the number of the port. Without roles, the port stays closed. */
-  async listen(tls: TlsOptions | null): Promise<number | undefined> {
+  async listen(tls: TlsOptions | null, onFailedLogin: OnFailedLogin): Promise<number | undefined> {
     const { nodes, logger, settings } = this.#options;
     const { sqlRoles: roles, sqlPort, host } = settings;
     if (roles === undefined) return undefined;
     const databases = (): string[] => nodes.all.map(({ address }) => loginOf(address).database);
     this.#server.on('connection', (socket) =>
-      this.#serving.add(this.#serve(ignoringErrors(socket), { roles, databases, tls })),
+      this.#serving.add(this.#serve(ignoringErrors(socket), { roles, databases, tls }, onFailedLogin)),
     );
     await once(this.#server.listen(sqlPort, host), 'listening').catch((cause: unknown) => {
       const detail = `PGQUORUM_SQL_PORT: cannot listen on port ${sqlPort} (${connectionProblem(cause)})`;
@@ -136,7 +138,7 @@ export class SqlPort {
     return [...this.#sessions].filter(({ heldMs }) => heldMs > this.#options.settings.sqlCommitLateMs);
   }
 
-  async #serve(socket: Socket, admission: Admission): Promise<void> {
+  async #serve(socket: Socket, admission: Admission, onFailedLogin: OnFailedLogin): Promise<void> {
     const { logger } = this.#options;
     const { remoteAddress: client } = socket;
     const greeting = new Greeting(socket, admission);
@@ -154,7 +156,8 @@ export class SqlPort {
     } catch (err) {
       if (err instanceof SessionError) {
         this.#ends.inc({ outcome: 'refused' });
-        logger.info({ client, reason: err.message }, 'the SQL port refused a connection');
+        if (err.isFailedLogin) onFailedLogin(client, err.message);
+        else logger.info({ client, reason: err.message }, 'the SQL port refused a connection');
       } else
         logger[greeting.socket.readable ? 'error' : 'debug'](
           { client, err },
