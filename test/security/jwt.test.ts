@@ -8,9 +8,12 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { exportJWK, SignJWT, UnsecuredJWT } from 'jose';
 import { loadSettings } from '#core/platform/config/settings.ts';
+import type { Tuning } from '#core/platform/config/tuning.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
+import { eventually } from '#testing/wait.ts';
 import { Guard } from '../../apps/gateway/src/access/guard.ts';
 import { freshGateway } from '../harness/cluster.ts';
+import { followAdvice } from '../health/health-fixture.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { operationOfRoute } from '#api/catalog.ts';
@@ -43,8 +46,11 @@ const jwt = ({ alg = 'HS256', key = hs256, kid, claims = {} }: JwtParts = {}): P
     .setProtectedHeader({ alg, ...(kid === undefined ? {} : { kid }) })
     .sign(key);
 
-const guardOf = (env: Record<string, string>): Guard =>
-  new Guard(loadSettings(env), { findConflict: () => Promise.reject(new Error('not asked')) });
+const guardOf = (env: Record<string, string>, tuning: Partial<Tuning> = {}): Guard =>
+  new Guard(
+    { ...loadSettings(env), ...tuning },
+    { findConflict: () => Promise.reject(new Error('not asked')) },
+  );
 
 /** Returns the principal, or the code and detail of the error. */
 const identify = (guard: Guard, bearer: string): Promise<string> =>
@@ -76,6 +82,8 @@ describe('a secret', () => {
     ['that never ends', () => jwt({ claims: { exp: undefined } }), /claim exp .*missing/],
     ['of nobody', () => jwt({ claims: { sub: undefined } }), /claim sub .*missing/],
     ['of somebody without a name', () => jwt({ claims: { sub: '' } }), /claim sub/],
+    ['whose subject is null', () => jwt({ claims: { sub: null } }), /claim sub/],
+    ['whose subject is an object', () => jwt({ claims: { sub: {} } }), /claim sub/],
     ['of another algorithm', () => jwt({ alg: 'HS512', key: new Uint8Array(64) }), /algorithm/],
     ['with a public key', () => jwt({ alg: 'RS256', key: rsa.privateKey }), /algorithm/],
     ['that nobody signed', () => new UnsecuredJWT(good()).encode(), /algorithm/],
@@ -173,6 +181,8 @@ describe('a file with a public key', () => {
 describe('a key set', () => {
   let server: Server;
   let asked = 0;
+  let isDown = false;
+  let url: string;
   let keys: readonly [kid: string, key: KeyObject][] = [
     ['r', rsa.publicKey],
     ['e', ec.publicKey],
@@ -182,17 +192,22 @@ describe('a key set', () => {
   beforeAll(async () => {
     server = createServer((_request, response) => {
       asked += 1;
+      if (isDown) return void response.writeHead(500).end();
       void Promise.all(keys.map(async ([kid, key]) => ({ ...(await exportJWK(key)), kid }))).then((set) =>
         response.setHeader('content-type', 'application/json').end(JSON.stringify({ keys: set })),
       );
     });
     await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
-    guard = guardAt(`http://127.0.0.1:${(server.address() as AddressInfo).port}/keys`);
+    url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/keys`;
+    guard = guardAt(url);
   });
   afterAll(() => void server.close());
 
-  const guardAt = (url: string): Guard =>
-    guardOf({ PGQUORUM_JWT_JWKS_URL: url, PGQUORUM_JWT_AUDIENCE: 'pgquorum' });
+  const envOf = (address: string) => ({ PGQUORUM_JWT_JWKS_URL: address, PGQUORUM_JWT_AUDIENCE: 'pgquorum' });
+  const guardAt = (address: string): Guard => guardOf(envOf(address));
+  const signed = (kid: string) =>
+    jwt({ alg: 'ES256', key: ec.privateKey, kid, claims: { pgquorum: '*', exp: nowS() + 600 } });
+  const eager = { keySetFreshMs: 0, keySetPauseMs: 0 };
 
   test('is fetched once, and takes JWTs of its keys', async () => {
     for (let turn = 0; turn < 3; turn++) {
@@ -214,6 +229,39 @@ describe('a key set', () => {
       );
     expect(asked).toBe(1);
     expect(await identify(guard, await jwt({ kid: 'r' }))).toMatch(/^unauthenticated.*algorithm/);
+  });
+
+  test('serves with the last good keys during an outage, and health says so', async () => {
+    await using gateway = await freshGateway({ count: 1, env: envOf(url), tuning: eager });
+    const headers = { authorization: `Bearer ${await signed('e')}` };
+    const send = (method: string, path: string) => gateway.send(method, path, { headers });
+    expect((await send('GET', '/v1/collections')).status).toBe(200);
+    isDown = true;
+    const { what } = await followAdvice({ send }, { code: 'jwks_unavailable' }, () => (isDown = false));
+    expect(what).toMatch(/old keys, for 3\d\d more minutes/);
+  });
+
+  test('gives up keys that are too old, or that the provider has withdrawn', async () => {
+    const brief = guardOf(envOf(url), { ...eager, keySetKeptMs: 1000 });
+    const token = await signed('e');
+    expect(await identify(brief, token)).toBe('jwt:alice');
+    isDown = true;
+    await eventually('the keys expire', async () =>
+      /^identity_unavailable/.test(await identify(brief, token)),
+    );
+    isDown = false;
+    expect(await identify(brief, token)).toBe('jwt:alice');
+    keys = keys.filter(([kid]) => kid !== 'e');
+    expect(await identify(brief, token)).toMatch(/^unauthenticated/);
+  });
+
+  test('is not fetched for each forged JWT during an outage', async () => {
+    const cut = guardAt(url);
+    const before = asked;
+    isDown = true;
+    for (const kid of 'abcdefgh')
+      expect(await identify(cut, await signed(kid))).toMatch(/^identity_unavailable/);
+    expect(asked - before).toBe(1);
   });
 
   test('that can not be had refuses JWTs for now, and no keys', async () => {

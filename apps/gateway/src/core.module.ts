@@ -39,6 +39,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares, transactionsAtOnce } from '#core/postgres/connection-shares.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';
+import type { KeySet } from './access/key-set.ts';
 import { GatewayMetrics } from './metrics.ts';
 
 export interface AppParts {
@@ -47,6 +48,7 @@ export interface AppParts {
   readonly aliases: Aliases;
   readonly metrics: GatewayMetrics;
   readonly logger: Logger;
+  readonly keySet?: KeySet | null;
   /**
    * Asks `pgquorum up` to list, stop or start the embedded nodes. Set only if `pgquorum up` runs this gateway beside
    * embedded nodes.
@@ -60,6 +62,7 @@ type ProviderKey<T> = InjectionToken &
 export const SETTINGS: ProviderKey<Settings> = Symbol('settings');
 export const LOGGER: ProviderKey<Logger> = Symbol('logger');
 export const SUPERVISOR: ProviderKey<AskSupervisor | null> = Symbol('supervisor');
+export const KEY_SET: ProviderKey<KeySet | null> = Symbol('key set');
 
 /** Declares a Nest provider. The compiler checks the parameters of the factory against what is injected. */
 export const provide = <T, const Parts extends readonly unknown[]>(
@@ -141,11 +144,12 @@ const shared = [
 @Global()
 @Module({})
 export class CoreModule {
-  static with({ settings, nodes, aliases, metrics, logger, supervisor }: AppParts): DynamicModule {
+  static with({ settings, nodes, aliases, metrics, logger, supervisor, keySet }: AppParts): DynamicModule {
     const providers = [
       { provide: SETTINGS, useValue: settings },
       { provide: LOGGER, useValue: logger },
       { provide: SUPERVISOR, useValue: supervisor ?? null },
+      { provide: KEY_SET, useValue: keySet ?? null },
       { provide: Nodes, useValue: nodes },
       { provide: Aliases, useValue: aliases },
       { provide: GatewayMetrics, useValue: metrics },

@@ -99,7 +99,7 @@ async function listen({
   const metrics = new GatewayMetrics(settings.cluster);
   const { adapter, sendError, routes } = createHttpAdapter({ settings, access, rights, metrics, logger });
   const app = await NestFactory.create<NestFastifyApplication>(
-    AppModule.with({ settings, nodes, aliases, metrics, logger, supervisor }),
+    AppModule.with({ settings, nodes, aliases, metrics, logger, supervisor, keySet: guard.keySet }),
     adapter,
     { bodyParser: false, logger: false, abortOnError: false },
   );

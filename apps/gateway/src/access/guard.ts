@@ -24,6 +24,7 @@ import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { isOfTenant } from '#core/collections/tenants.ts';
 import type { Identity } from './identity.ts';
 import { looksLikeJwt, acceptsJwts, JwtVerifier, type JwtSettings } from './jwt.ts';
+import type { KeySet } from './key-set.ts';
 
 /** The parts of a request that identify its caller. */
 export interface Credentials {
@@ -94,6 +95,10 @@ export class Guard {
     this.#keys = (settings.apiKeys ?? []).map(parseApiKey);
     this.#jwtVerifier = acceptsJwts(settings) ? new JwtVerifier(settings) : null;
     this.#options = options;
+  }
+
+  get keySet(): KeySet | null {
+    return this.#jwtVerifier?.keySet ?? null;
   }
 
   /**

@@ -6,19 +6,18 @@
 import { createPublicKey, createSecretKey, type KeyObject } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import {
-  createRemoteJWKSet,
   decodeProtectedHeader,
   errors,
   jwtVerify,
   type CryptoKey,
   type JWTHeaderParameters,
   type JWTPayload,
-  type FlattenedJWSInput,
 } from 'jose';
 import { GrantMistake, rightsOfClaim, type Rights } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
+import { KeySet, type KeySetTimes } from './key-set.ts';
 
 export type JwtSettings = Pick<
   Settings,
@@ -29,19 +28,13 @@ export type JwtSettings = Pick<
   | 'jwtAudience'
   | 'jwtClaim'
   | 'jwtTenantClaim'
+  | keyof KeySetTimes
 >;
 
 const clockToleranceS = 30;
 const subjectCharactersMax = 200;
-/**
- * The shortest time between two fetches of the key set (JWKS). The set is cached for ten minutes, but is fetched
- * earlier if a JWT names an unknown key.
- */
-const keySetCooldownMs = 30_000;
-const keySetTimeoutMs = 5_000;
-const keySetAgeMaxMs = 600_000;
 
-type FindKey = (header: JWTHeaderParameters, jwt: FlattenedJWSInput) => Promise<KeyObject | CryptoKey>;
+type FindKey = (header: JWTHeaderParameters) => Promise<KeyObject | CryptoKey>;
 
 export const acceptsJwts = ({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl }: JwtSettings): boolean =>
   jwtSecret !== undefined || jwtPublicKeyFile !== undefined || jwtJwksUrl !== undefined;
@@ -50,13 +43,15 @@ export const acceptsJwts = ({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl }: JwtSett
 export const looksLikeJwt = (text: string): boolean => /^[\w-]+\.[\w-]+\.[\w-]*$/.test(text);
 
 export class JwtVerifier {
+  readonly keySet: KeySet | null;
   readonly #settings: JwtSettings;
   readonly #keys: ReadonlyMap<string, FindKey>;
 
   /** Throws `settings_invalid`. */
   constructor(settings: JwtSettings) {
     this.#settings = settings;
-    this.#keys = findersOf(settings);
+    this.keySet = settings.jwtJwksUrl === undefined ? null : new KeySet(settings.jwtJwksUrl, settings);
+    this.#keys = findersOf(settings, this.keySet);
   }
 
   /** Throws `unauthenticated` or `identity_unavailable`. */
@@ -64,7 +59,7 @@ export class JwtVerifier {
     const { jwtClaim, jwtTenantClaim } = this.#settings;
     const payload = await this.#verify(jwt);
     const { sub, exp } = payload;
-    if (sub === undefined || sub === '' || sub.length > subjectCharactersMax)
+    if (typeof sub !== 'string' || sub === '' || sub.length > subjectCharactersMax)
       throw refused(`the claim sub of the JWT must have 1 to ${subjectCharactersMax} characters`);
     const granted = readClaim(payload, jwtClaim, rightsOfClaim);
     const bind = (tenant: unknown): Rights => {
@@ -109,7 +104,10 @@ function readClaim(payload: JWTPayload, name: string, read: (claim: unknown) => 
   }
 }
 
-function findersOf({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl, jwtAudience }: JwtSettings) {
+function findersOf(
+  { jwtSecret, jwtPublicKeyFile, jwtJwksUrl, jwtAudience }: JwtSettings,
+  keySet: KeySet | null,
+) {
   const finders = new Map<string, FindKey>();
   if (jwtSecret !== undefined) {
     const key = createSecretKey(jwtSecret, 'utf8');
@@ -127,10 +125,8 @@ function findersOf({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl, jwtAudience }: Jwt
     const { algorithm, key } = readPublicKey(jwtPublicKeyFile);
     finders.set(algorithm, () => Promise.resolve(key));
   }
-  if (jwtJwksUrl !== undefined) {
-    const find = remoteKeys(jwtJwksUrl);
-    for (const algorithm of ['RS256', 'ES256']) finders.set(algorithm, find);
-  }
+  if (keySet !== null)
+    for (const algorithm of ['RS256', 'ES256']) finders.set(algorithm, (header) => keySet.find(header));
   return finders;
 }
 
@@ -148,29 +144,6 @@ function readPublicKey(file: string): { algorithm: string; key: KeyObject } {
     );
   }
   throw invalid('PGQUORUM_JWT_PUBLIC_KEY_FILE: must be an RSA key of at least 2048 bits, or a P-256 key');
-}
-
-function remoteKeys(url: string): FindKey {
-  const find = createRemoteJWKSet(new URL(url), {
-    timeoutDuration: keySetTimeoutMs,
-    cooldownDuration: keySetCooldownMs,
-    cacheMaxAge: keySetAgeMaxMs,
-  });
-  return async (header, jwt) => {
-    try {
-      return await find(header, jwt);
-    } catch (cause) {
-      if (
-        cause instanceof errors.JWKSNoMatchingKey ||
-        cause instanceof errors.JWKSMultipleMatchingKeys ||
-        cause instanceof errors.JOSENotSupported
-      )
-        throw cause;
-      throw new PgquorumError('identity_unavailable', 'the keys cannot be read from PGQUORUM_JWT_JWKS_URL', {
-        cause,
-      });
-    }
-  };
 }
 
 const invalid = (detail: string): PgquorumError => new PgquorumError('settings_invalid', detail);

@@ -15,7 +15,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';
-import { provide, SETTINGS, SUPERVISOR } from '../core.module.ts';
+import { KEY_SET, provide, SETTINGS, SUPERVISOR } from '../core.module.ts';
 import { GatewayMetrics } from '../metrics.ts';
 import { Route, Serves } from '../serving/decorators.ts';
 
@@ -133,8 +133,9 @@ class StatusController {
     StatusViews,
     provide(
       StatusBoard,
-      [Nodes, SETTINGS, SearchMemory, SqlPort],
-      (nodes, settings, searchMemory, sqlPort) => new StatusBoard(nodes, settings, { searchMemory, sqlPort }),
+      [Nodes, SETTINGS, SearchMemory, SqlPort, KEY_SET],
+      (nodes, settings, searchMemory, sqlPort, keySet) =>
+        new StatusBoard(nodes, settings, { searchMemory, sqlPort, keySet }),
     ),
   ],
   exports: [StatusViews, StatusBoard],

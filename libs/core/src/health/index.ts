@@ -23,4 +23,4 @@ export { stuckEdges, type Edge, type NodeReport } from './status/status.ts';
 
 export { Flows, writesPerSecond } from './traffic/rates.ts';
 export { samplePeriodMs, samplesKeptMs } from './traffic/samples.ts';
-export type { SqlPortState } from './problems/evidence.ts';
+export type { KeySetOutage, SqlPortState } from './problems/evidence.ts';

@@ -4,7 +4,7 @@
  */
 import type { BreakerState } from '../cluster/nodes/index.ts';
 import type { SearchMemoryState } from '../collections/index-state.ts';
-import type { SqlPortState } from './problems/evidence.ts';
+import type { KeySetOutage, SqlPortState } from './problems/evidence.ts';
 import { monotonicMs, setTimer, wallClockMs } from '../platform/runtime.ts';
 import { connectionProblem } from '../postgres/connect.pg.ts';
 import type { HealthLimits } from './problems/evidence.ts';
@@ -61,6 +61,7 @@ interface BoardOptions {
   readonly keptMs?: number;
   readonly searchMemory?: { readonly state: SearchMemoryState };
   readonly sqlPort?: { readonly state: SqlPortState };
+  readonly keySet?: { check(): KeySetOutage | undefined } | null;
 }
 
 export class StatusBoard {
@@ -144,10 +145,11 @@ export class StatusBoard {
     const answer = this.read()
       .then(({ reports, edges }) => {
         untilMs = this.#kept!.untilMs;
-        const { searchMemory, sqlPort } = this.#ofGateway;
+        const { searchMemory, sqlPort, keySet } = this.#ofGateway;
         return this.#examiner.examine(reports, edges, {
           searchMemory: searchMemory?.state,
           sqlPort: sqlPort?.state,
+          keySetOutage: keySet?.check(),
         });
       })
       .finally(() => (this.#health!.untilMs = untilMs));

@@ -46,11 +46,18 @@ export interface Evidence {
   /** Only a gateway has this, and only its own. */
   readonly searchMemory?: SearchMemoryState | undefined;
   readonly sqlPort?: SqlPortState | undefined;
+  readonly keySetOutage?: KeySetOutage | undefined;
 }
 
 /** The Raft member that has the newest topology. */
 export const newestMember = (nodes: readonly ExaminedNode[]): MemberStatus | undefined =>
   nodes.flatMap(({ member }) => member ?? []).toSorted((a, b) => b.index - a.index)[0];
+
+export interface KeySetOutage {
+  readonly why: string;
+  /** How long the last good keys still verify JWTs. */
+  readonly leftMs: number;
+}
 
 export interface SqlPortState {
   readonly isFull: boolean;

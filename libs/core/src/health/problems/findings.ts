@@ -6,7 +6,7 @@ import { backupScheduleFindings } from './backup-schedule-problems.ts';
 import { constraintFindings } from './constraint-problems.ts';
 import { controlFindings } from './control-problems.ts';
 import { edgeFindings, kafkaFindings } from './edge-problems.ts';
-import { sqlPortFindings } from './sql-port-problems.ts';
+import { keySetFindings, sqlPortFindings } from './gateway-problems.ts';
 import type { Evidence } from './evidence.ts';
 import { indexFindings, vectorIndexesOf } from './index-problems.ts';
 import { lostWriteFindings, lostWritesOf } from './lost-writes.ts';
@@ -42,6 +42,7 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...backupScheduleFindings(evidence, ofControl),
     ...archiveFindings(evidence),
     ...sqlPortFindings(evidence),
+    ...keySetFindings(evidence),
   ];
   return oncePerCause(all.filter((finding) => !isExplained(finding, all)));
 }

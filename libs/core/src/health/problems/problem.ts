@@ -48,6 +48,7 @@ export const problemCodes = [
   'transaction_in_doubt',
   'sql_commits_wait',
   'sql_port_full',
+  'jwks_unavailable',
   'node_closed',
   'table_changed',
   'table_inherited',

@@ -1,7 +1,25 @@
-/** Finds the problems of the SQL port. Each gateway knows only those of its own port. Pure. */
+/** Finds the problems of a gateway. Each gateway knows only its own. Pure. */
 import { otherwise } from './causes.ts';
 import type { Evidence } from './evidence.ts';
 import type { Finding } from './problem.ts';
+
+export function keySetFindings({ keySetOutage: outage }: Evidence): Finding[] {
+  if (outage === undefined) return [];
+  const minutes = Math.ceil(outage.leftMs / 60_000);
+  return [
+    {
+      code: 'jwks_unavailable',
+      what:
+        minutes > 0
+          ? `this gateway verifies JWTs with old keys, for ${minutes} more minutes`
+          : 'this gateway has no keys to verify JWTs',
+      ...otherwise(
+        `the keys cannot be read from PGQUORUM_JWT_JWKS_URL (${outage.why})`,
+        'bring back the identity provider, or correct that setting',
+      ),
+    },
+  ];
+}
 
 export function sqlPortFindings({ sqlPort }: Evidence): Finding[] {
   if (sqlPort === undefined) return [];
