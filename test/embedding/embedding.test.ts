@@ -55,7 +55,7 @@ describe('the API', () => {
       client.collections.put('other', { dimension, embedder: { field: 'text', ...embedder } }).catch(String);
     expect(await refusal({ url: endpoint.url })).toMatch(/url/);
     expect(await refusal({ endpoint: endpoint.url })).toMatch(/there is no endpoint .*has test/);
-    expect(await refusal({ model: 'frist' })).toMatch(/answers 404: no model frist/);
+    expect(await refusal({ model: 'frist' })).toMatch(/answers 404: it does not have this model/);
     expect(await refusal({}, 3)).toMatch(/gives 4 dimensions, but the collection has 3/);
     await expect(client.collections.change('docs', { embedder: { model: 'second-4' } })).rejects.toThrow(
       /reembed/,

@@ -17,7 +17,7 @@ export type CallOutcome =
   | { readonly kind: Failure; readonly why: string; readonly retryAfterMs?: number };
 
 const callWithinMs = 120_000;
-const messageLengthMax = 300;
+const messageLengthMax = 1000;
 
 const answerSchema = z.object({
   data: z.array(z.object({ index: z.number().optional(), embedding: z.custom<string | number[]>() })),
@@ -89,18 +89,23 @@ function floatsOf(embedding: unknown): Float32Array {
   return bytes.length % 4 === 0 ? new Float32Array(bytes.buffer) : new Float32Array();
 }
 
+/**
+ * The endpoint's own message is never passed on or logged: it may quote the API key, the address, or the text of
+ * another caller. The usual causes are recognized, and said in these words.
+ */
+const usualCauses = {
+  'the text is too long for the model':
+    /too (long|large|many tokens)|context (length|window)|(maximum|less than).{0,40}tokens/i,
+  'the quota is used up': /quota|billing/i,
+  'the model does not take this number of dimensions': /dimensions/i,
+  'it does not have this model': /(no|only|unknown|invalid) model|model.{0,200}not.(found|exist)/i,
+};
+
 function failureOf({ status, headers }: Response, text: string): CallOutcome {
-  // Do not pass the endpoint's message on: it may quote the API key.
   if (status === 401 || status === 403) return { kind: 'misfit', why: `refuses the key (${status})` };
-  const body = parsed(text) as { error?: { message?: unknown }; message?: unknown } | null;
-  const message = [body?.error?.message, body?.error, body?.message].find(
-    (candidate) => typeof candidate === 'string',
-  );
-  const shown = message
-    ?.slice(0, messageLengthMax)
-    .toWellFormed()
-    .replaceAll(/\p{Cc}+/gu, ' ');
-  const why = `answers ${status}${shown === undefined ? '' : `: ${shown}`}`;
+  const message = text.slice(0, messageLengthMax);
+  const cause = Object.entries(usualCauses).find(([, pattern]) => pattern.test(message));
+  const why = `answers ${status}${cause === undefined ? '' : `: ${cause[0]}`}`;
   const retryAfterMs = retryAfterMsOf(headers.get('retry-after'));
   if (status === 429) return { kind: 'busy', why, retryAfterMs };
   if (status === 408 || status > 500) return { kind: 'down', why, retryAfterMs };

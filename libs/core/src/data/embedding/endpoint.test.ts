@@ -56,7 +56,7 @@ test.each([
 ])('a text that causes %i fails alone', async (status, code) => {
   server.before = ({ input }) => (input.includes('text 2') ? { status } : undefined);
   const expected: unknown[] = vectorsOf(textsOf(4));
-  expected[2] = `${code}: the endpoint test answers ${status}: not this time`;
+  expected[2] = `${code}: the endpoint test answers ${status}`;
   expect(await open()(textsOf(4))).toEqual(expected);
 });
 
@@ -70,7 +70,7 @@ test('a request ends at its deadline, and says what is wrong with the endpoint',
   const embed = open();
   const first = embed(['a'], 2000);
   await eventually('the endpoint is called', () => server.calls.length > 0);
-  expect(await first).toEqual(['embedder_unavailable: the endpoint test answers 429: not this time']);
+  expect(await first).toEqual(['embedder_unavailable: the endpoint test answers 429']);
   expect(server.calls).toHaveLength(1);
 });
 
@@ -80,5 +80,13 @@ test('no error shows the key or the address', async () => {
   ]);
   expect(await open({ url: 'http://127.0.0.1:1/secret' })(['a'])).toEqual([
     expect.stringMatching(/^embedder_unavailable: the endpoint test does not answer \(\w+\)$/),
+  ]);
+});
+
+test('an error says the usual causes in its own words, and never quotes the endpoint', async () => {
+  const message = `"another row" exceeds the context length at ${server.url} for ${endpointKey}`;
+  server.before = () => ({ status: 400, body: { error: { message } } });
+  expect(await open()(['a'])).toEqual([
+    'text_refused: the endpoint test answers 400: the text is too long for the model',
   ]);
 });

@@ -301,8 +301,7 @@ export const errorCodes = {
     'INVALID_ARGUMENT',
     false,
     'The endpoint refuses to embed this text',
-    'Read the answer of the endpoint in the message. If the text is too long for the model, divide it into several ' +
-      'rows.',
+    'If the text is too long for the model, divide it into several rows. Otherwise read the log of the endpoint.',
   ),
   change_refused: entry(
     409,
