@@ -1,5 +1,7 @@
 /** Making a backup: what is in it, what may happen meanwhile, and what stays behind if it does not succeed. */
+import { once } from 'node:events';
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { createServer, type AddressInfo } from 'node:net';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
@@ -144,6 +146,28 @@ test('a backup that is cancelled leaves no file and no session', async () => {
   const sessions = `select from pg_stat_activity
     where datname = current_database() and application_name = 'pgquorum backup'`;
   await eventually('its sessions have ended', async () => (await cluster.query(0, sessions)).length === 0);
+});
+
+test('a backup can be cancelled while S3 is down', async () => {
+  const silent = createServer((socket) => socket.resume())
+    .listen(0, '127.0.0.1')
+    .unref();
+  await once(silent, 'listening');
+  Object.assign(process.env, {
+    AWS_ENDPOINT_URL: `http://127.0.0.1:${(silent.address() as AddressInfo).port}`,
+    AWS_REGION: 'us-east-1',
+    AWS_ACCESS_KEY_ID: 'id',
+    AWS_SECRET_ACCESS_KEY: 'secret',
+  });
+  const target = 's3://bucket/backups';
+  using taking = new Taking(cluster, { settings: { backupTarget: target, backupS3Addressing: 'path' } });
+  const id = await taking.start({ target });
+  const running = taking.run(id);
+  await once(silent, 'connection');
+  silent.close();
+  await withClient(cluster.nodes[0]!.url, (client) => cancelJob(client, id));
+  await running;
+  expect((await taking.run(id)).state).toBe('cancelled');
 });
 
 test('verify finds a damaged and a missing file, and a damaged manifest does not hide the others', async () => {

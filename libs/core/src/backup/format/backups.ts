@@ -28,9 +28,13 @@ const damaged = (target: BackupTarget, name: string, why: string, cause?: unknow
   );
 
 /** Returns null if the folder has no manifest, and so is no backup. Throws `backup_damaged`. */
-export async function findManifest(target: BackupTarget, id: string): Promise<Manifest | null> {
+export async function findManifest(
+  target: BackupTarget,
+  id: string,
+  options?: Cancellable,
+): Promise<Manifest | null> {
   const name = manifestName(id);
-  const bytes = backupIdPattern.test(id) ? await target.readWhole(name) : null;
+  const bytes = backupIdPattern.test(id) ? await target.readWhole(name, options) : null;
   if (bytes === null) return null;
   let manifest: Manifest;
   try {
@@ -52,8 +56,8 @@ export async function readManifest(target: BackupTarget, id?: string): Promise<M
 }
 
 /** The ids of all folders, newest first. Some may belong to backups that are being made, or were interrupted. */
-export const backupFolders = async (target: BackupTarget): Promise<string[]> =>
-  (await target.folders()).filter((name) => backupIdPattern.test(name)).toReversed();
+export const backupFolders = async (target: BackupTarget, options?: Cancellable): Promise<string[]> =>
+  (await target.folders('', options)).filter((name) => backupIdPattern.test(name)).toReversed();
 
 /** Whether a time in a backup cannot be right. This needs a wrong clock on most nodes, then or now. */
 export const isInFuture = (timeMs: number): boolean => timeMs > wallClockMs() + 2 * clockToleranceMs;
@@ -87,10 +91,10 @@ export async function listBackups(target: BackupTarget): Promise<BackupList> {
 }
 
 /** Removes the manifest first, so that no backup is ever listed whose files are gone. */
-export async function removeBackup(target: BackupTarget, id: string): Promise<void> {
-  await target.remove(manifestName(id));
-  await target.removeFolder(id);
-  await target.removeUnfinished(id, new Date(wallClockMs()));
+export async function removeBackup(target: BackupTarget, id: string, options?: Cancellable): Promise<void> {
+  await target.remove(manifestName(id), options);
+  await target.removeFolder(id, options);
+  await target.removeUnfinished(id, new Date(wallClockMs()), options);
 }
 
 function fileOf(target: BackupTarget, manifest: Manifest, name: string): BackupFile {

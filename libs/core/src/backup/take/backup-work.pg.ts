@@ -8,7 +8,7 @@ import { readTopology } from '../../cluster/control/index.pg.ts';
 import type { Topology } from '../../cluster/topology/index.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { pause, wallClockMs, wallClockText } from '../../platform/runtime.ts';
+import { pause, timeoutSignal, wallClockMs, wallClockText } from '../../platform/runtime.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { beginArchive } from '../archive/begin.pg.ts';
@@ -54,6 +54,7 @@ interface Attempt extends BackupNeeds {
 }
 
 const reportEveryMs = 250;
+const rollbackWithinMs = 10_000;
 
 export const backupWork =
   (needs: BackupNeeds): JobWork<BackupJob> =>
@@ -65,17 +66,19 @@ export const backupWork =
       await writeManifest(target, finished);
       return resultOf(finished);
     }
-    // Remove the files of earlier attempts, whose backup ids have the same last six characters as the job id. The ids
-    // are not stored in a checkpoint, because that would count as progress, and a job that fails again and again would
-    // never end.
     const ending = job.id.slice(-6);
-    const folders = await backupFolders(target);
-    for (const id of folders)
-      if (id.endsWith(ending) && (await findManifest(target, id)) === null) await removeBackup(target, id);
-    if (job.isRollback) return null;
+    const { signal } = job;
+    if (job.isRollback) {
+      // A cancellation does not wait for a target that is down. `removeLeftovers` finds these files later.
+      await removeAttempts(target, ending, timeoutSignal(rollbackWithinMs)).catch((err: unknown) =>
+        needs.logger.warn({ err }, 'the files of a cancelled backup could not be removed'),
+      );
+      return null;
+    }
+    const folders = await removeAttempts(target, ending, signal);
     // A scheduled backup skips this cleanup, because the schedule runs it separately, without delaying a backup.
     if (job.arguments.scheduled !== true)
-      await removeLeftovers(target, { signal: job.signal }).catch((err: unknown) =>
+      await removeLeftovers(target, { signal }).catch((err: unknown) =>
         needs.logger.warn({ err }, 'the remains of interrupted backups could not be removed'),
       );
     const startedAt = new Date(wallClockMs());
@@ -84,12 +87,26 @@ export const backupWork =
     try {
       return resultOf(await takeBackup({ ...needs, ...place, job, target, id, startedAt }));
     } catch (cause) {
-      await removeBackup(target, id).catch((err: unknown) =>
+      const cleanup = { signal: signal.aborted ? timeoutSignal(rollbackWithinMs) : signal };
+      await removeBackup(target, id, cleanup).catch((err: unknown) =>
         needs.logger.warn({ err, backup: id }, 'the files of a backup that has failed could not be removed'),
       );
       throw cause;
     }
   };
+
+/**
+ * Removes the files of earlier attempts, whose backup ids end as the job id does. The ids are not stored in a
+ * checkpoint, because that would count as progress, and a job that fails again and again would never end. Returns all
+ * folders that the target had.
+ */
+async function removeAttempts(target: BackupTarget, ending: string, signal: AbortSignal): Promise<string[]> {
+  const folders = await backupFolders(target, { signal });
+  for (const id of folders)
+    if (id.endsWith(ending) && (await findManifest(target, id, { signal })) === null)
+      await removeBackup(target, id, { signal });
+  return folders;
+}
 
 /** The ids of the backups that have an archive on a node. They may be in another target. */
 async function archivedBackups(nodes: readonly JobNode[]): Promise<string[]> {
@@ -128,7 +145,7 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
   const failure = new AbortController();
   const signal = AbortSignal.any([job.signal, failure.signal]);
   await using held = new AsyncDisposableStack();
-  held.adopt(await holdBackup(target, id, job.id), (hold) => hold.release());
+  held.adopt(await holdBackup(target, id, job.id, { signal }), (hold) => hold.release());
   try {
     const silentAfterMs = hasArchive ? settings.failureTimeoutMs : undefined;
     const choice = await chooseNodes({ ...attempt, collections, catchUpWithinMs, silentAfterMs, signal });

@@ -29,18 +29,23 @@ export interface Hold extends AsyncDisposable {
  * Takes a hold on a backup. `holder` is the id of a job. If the target cannot be written, there is no hold and no
  * error: a restore must work with read-only credentials, and from a full disk.
  */
-export async function holdBackup(target: BackupTarget, id: string, holder: string): Promise<Hold> {
+export async function holdBackup(
+  target: BackupTarget,
+  id: string,
+  holder: string,
+  options: Cancellable = {},
+): Promise<Hold> {
   const name = `${holdsFolder(id)}/${holder}`;
   const ended = new AbortController();
-  const renew = () => target.write(name, `${wallClockText()}\n`, { plain: true, signal: ended.signal });
-  await renew().catch((cause: unknown) => {
+  const renew = (signal?: AbortSignal) => target.write(name, `${wallClockText()}\n`, { plain: true, signal });
+  await renew(options.signal).catch((cause: unknown) => {
     if (!hasCode(cause, 'backup_target_refused', 'backup_target_full')) throw cause;
   });
   const renewing = (async () => {
     const { signal } = ended;
     for (await pause(renewEveryMs, signal); !signal.aborted; await pause(renewEveryMs, signal)) {
       // Ignore a failure: the next renewal may succeed. If the target stays unreachable, the holder's own work fails.
-      await renew().catch(() => undefined);
+      await renew(signal).catch(() => undefined);
     }
   })();
   const stop = (): Promise<void> => {
@@ -51,7 +56,7 @@ export async function holdBackup(target: BackupTarget, id: string, holder: strin
     async release() {
       await stop();
       // If the removal fails, the hold expires by itself.
-      await target.remove(name).catch(() => undefined);
+      await target.remove(name, options).catch(() => undefined);
     },
     [Symbol.asyncDispose]: stop,
   };
