@@ -89,6 +89,15 @@ test('it is small, has no tests, and has the licenses of what it bundles', () =>
   expect(licenses('dist/console/licenses.txt')).toContain('SIL OPEN FONT LICENSE');
 });
 
+test('it has the files for deployments, and the documents that its code and its alerts name', () => {
+  const paths = packed.files.map(({ path }) => path);
+  const named = paths
+    .filter((path) => /^(dist\/(apps|libs)|deploy|migrations)\//.test(path))
+    .flatMap((path) => readFileSync(join(installed, path), 'utf8').match(/\bdocs\/[\w/-]+\.md/g) ?? []);
+  expect(named).toContain('docs/operating/health.md');
+  expect([...new Set(named), 'deploy/helm/Chart.yaml'].filter((path) => !paths.includes(path))).toEqual([]);
+});
+
 test('the client works without any other package, and loads nothing else of this one', async () => {
   const alone = join(folder, 'alone');
   for (const path of ['package.json', 'dist/libs/client'])
