@@ -19,6 +19,8 @@ import { testDefinition } from '#testing/definition.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
+import { allProblemsText } from '../../apps/cli/src/status-text.ts';
+import { healthOf } from '../health/health-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import {
   createSharded,
@@ -229,7 +231,13 @@ test('a move that is cancelled leaves the map as it was, and nothing on the node
     },
   });
   await expect(ending).rejects.toBe(killed);
+  const isShown = async (): Promise<boolean> =>
+    allProblemsText({ health: await healthOf(cluster.gateway), nodes: [], lagMs: null }).includes(
+      'unfinished moves: 1 shard of cancelled',
+    );
+  await eventually('status shows the move', isShown);
   await cancelMove({ shards: shardsOn(cluster.numbered), move: args });
+  await eventually('status no longer shows it', async () => !(await isShown()));
   await untilPlaced(cluster, 'cancelled');
   const [after] = await cluster.map('cancelled');
   expect(after).toMatchObject({ replicas: entry!.replicas, next: null });

@@ -75,6 +75,7 @@ function heading(
     localTables = [],
     lostWrites = [],
     vectorIndexes = [],
+    moves = [],
   } = health;
   const byStatus = [...Map.groupBy(nodes, (node) => node.status)]
     .toSorted(([a], [b]) => Number(a === 'alive') - Number(b === 'alive'))
@@ -100,6 +101,10 @@ function heading(
       vectorIndexes.flatMap(({ collection, node, quantization }) =>
         quantization === null ? `${collection} on ${node}` : [],
       ),
+    ),
+    fewOf(
+      'unfinished moves',
+      moves.map(({ collection, shards }) => `${counted(shards, 'shard')} of ${collection}`),
     ),
     health.searchMemory ? searchMemoryText(health.searchMemory) : '',
     health.upgrade ? upgradeText(health.upgrade) : '',

@@ -180,6 +180,10 @@ export const health = shows<Health>()(
         .meta({ id: 'Upgrade' })
         .optional()
         .describe('Absent unless a process knows a higher version than the cluster has.'),
+      moves: z
+        .array(z.object({ collection: z.string(), shards: z.int() }).meta({ id: 'UnfinishedMoves' }))
+        .optional()
+        .describe('The shards whose move has begun, and has not ended. Absent if there is none.'),
     })
     .meta({ id: 'Health' }),
 );

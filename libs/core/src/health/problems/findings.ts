@@ -7,7 +7,7 @@ import { constraintFindings } from './constraint-problems.ts';
 import { controlFindings } from './control-problems.ts';
 import { edgeFindings, kafkaFindings } from './edge-problems.ts';
 import { keySetFindings, sqlPortFindings } from './gateway-problems.ts';
-import type { Evidence } from './evidence.ts';
+import { newestMember, type Evidence } from './evidence.ts';
 import { indexFindings, vectorIndexesOf } from './index-problems.ts';
 import { lostWriteFindings, lostWritesOf } from './lost-writes.ts';
 import { dataFindings, nodeFindings } from './node-problems.ts';
@@ -116,6 +116,8 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
   const vectorIndexes = vectorIndexesOf(evidence);
   const embedding = embeddingOf(evidence);
   const upgrade = upgradeOf(joinVersions(nodes.flatMap(({ details }) => details?.versions ?? [])));
+  const newest = newestMember(nodes);
+  const moves = nodes.find(({ member }) => member === newest)?.details?.moves ?? [];
   const isUnavailable = problems.some(({ code }) => code === 'no_writable_node');
   return {
     status: isUnavailable ? 'unavailable' : problems.length > 0 ? 'degraded' : 'healthy',
@@ -132,5 +134,6 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
     ...(searchMemory !== undefined && searchMemory.collections.length > 0 && { searchMemory }),
     ...(embedding.length > 0 && { embedding }),
     ...(upgrade && { upgrade }),
+    ...(moves.length > 0 && { moves }),
   };
 }

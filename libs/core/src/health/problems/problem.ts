@@ -185,6 +185,8 @@ export interface Health {
     readonly (EmbeddingState & { readonly node: string; readonly collection: string })[] | undefined;
   /** Set during an upgrade, while a process supports a higher version than the cluster version. Not a problem. */
   readonly upgrade?: Upgrade | undefined;
+  /** The shards whose move has begun, and has not ended. Absent if there is none. */
+  readonly moves?: readonly { readonly collection: string; readonly shards: number }[] | undefined;
 }
 
 /** The work that a lock of another session may hold up. */

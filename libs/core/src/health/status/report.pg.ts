@@ -256,7 +256,10 @@ const vectorIndexesSql = `select i.collection, ${indexStateColumns} from pgquoru
 const embeddingSql = `select i.collection, ${embeddingStateColumns} from pgquorum.embedding_state i
   where i.waiting > 0 or i.failed > 0 or not i.is_scanned and i.problem is not null order by i.collection`;
 
-const detailsSql = `select pg_is_in_recovery() as "isStandby",
+const movesSql = `select m.collection, count(*) as shards from pgquorum.shard_map m where m.next is not null
+  group by 1 order by 1`;
+
+const detailsSql = `select pg_is_in_recovery() as "isStandby", ${rowsSql(movesSql)} as moves,
   exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",
   ${absentStandbysSql} as "absentStandbys",
   (select case when n.pg_upgrade ? 'drained' then 'done' else 'begun' end from pgquorum.node n

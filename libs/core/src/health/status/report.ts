@@ -208,6 +208,8 @@ export interface NodeDetails {
   readonly local?: readonly Omit<LocalTable, 'nodes'>[];
   /** Null until the cluster has needed a writer. */
   readonly writer?: WriterFacts | null;
+  /** How many shards of each collection are being moved. */
+  readonly moves?: readonly { readonly collection: string; readonly shards: number }[];
   readonly leased?: readonly LeasedFacts[];
   readonly lostWrites?: readonly LostWritesFacts[];
   /** The asynchronous vector indexes that lack their codes, or have a build or a problem. */
