@@ -2003,6 +2003,8 @@ export interface Health {
   readonly embedding?: readonly BusyEmbedding[];
   /** Absent unless a process knows a higher version than the cluster has. */
   readonly upgrade?: Upgrade;
+  /** The shards whose move has begun, and has not ended. Absent if there is none. */
+  readonly moves?: readonly UnfinishedMoves[];
 }
 
 export interface Unavailable {
@@ -2058,6 +2060,7 @@ export interface HealthProblem {
     | 'transaction_in_doubt'
     | 'sql_commits_wait'
     | 'sql_port_full'
+    | 'jwks_unavailable'
     | 'node_closed'
     | 'table_changed'
     | 'table_inherited'
@@ -2216,6 +2219,11 @@ export interface Upgrade {
   readonly newestVersion: number;
   /** The number of running processes that do not know it. */
   readonly olderProcesses: number;
+}
+
+export interface UnfinishedMoves {
+  readonly collection: string;
+  readonly shards: number;
 }
 
 export interface Overview {

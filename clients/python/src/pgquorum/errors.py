@@ -286,8 +286,8 @@ class EmbedderUnavailable(PgquorumError):
 
 
 class TextRefused(PgquorumError):
-    """The endpoint refuses to embed this text. Read the answer of the endpoint in the message. If the text is too
-    long for the model, divide it into several rows.
+    """The endpoint refuses to embed this text. If the text is too long for the model, divide it into several rows.
+    Otherwise read the log of the endpoint.
     """
 
     code = "text_refused"
