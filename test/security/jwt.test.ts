@@ -234,10 +234,10 @@ describe('a key set', () => {
   test('serves with the last good keys during an outage, and health says so', async () => {
     await using gateway = await freshGateway({ count: 1, env: envOf(url), tuning: eager });
     const headers = { authorization: `Bearer ${await signed('e')}` };
-    const send = (method: string, path: string) => gateway.send(method, path, { headers });
-    expect((await send('GET', '/v1/collections')).status).toBe(200);
+    const alice = { send: (method: string, path: string) => gateway.send(method, path, { headers }) };
+    expect((await alice.send('GET', '/v1/collections')).status).toBe(200);
     isDown = true;
-    const { what } = await followAdvice({ send }, { code: 'jwks_unavailable' }, () => (isDown = false));
+    const { what } = await followAdvice(alice, { code: 'jwks_unavailable' }, () => (isDown = false));
     expect(what).toMatch(/old keys, for 3\d\d more minutes/);
   });
 

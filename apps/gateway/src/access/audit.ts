@@ -26,7 +26,7 @@ export interface AuditedCall extends Source {
 }
 
 const shownMax = 200;
-/** Anybody can fail to log in. Beyond these limits, failures are counted, and the counts are logged after the period. */
+/** Anybody can fail to log in. Beyond these limits, only the counts are logged, at the end of the period. */
 const failedLogins = { periodMs: 60_000, linesOfClientMax: 10, clientsMax: 100 };
 const failedLogin = { action: 'login', outcome: 'unauthenticated' };
 
