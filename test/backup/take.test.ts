@@ -153,12 +153,15 @@ test('a backup can be cancelled while S3 is down', async () => {
     .listen(0, '127.0.0.1')
     .unref();
   await once(silent, 'listening');
-  Object.assign(process.env, {
+  const variables = {
     AWS_ENDPOINT_URL: `http://127.0.0.1:${(silent.address() as AddressInfo).port}`,
     AWS_REGION: 'us-east-1',
     AWS_ACCESS_KEY_ID: 'id',
     AWS_SECRET_ACCESS_KEY: 'secret',
-  });
+  };
+  using stack = new DisposableStack();
+  stack.defer(() => Object.keys(variables).forEach((name) => delete process.env[name]));
+  Object.assign(process.env, variables);
   const target = 's3://bucket/backups';
   using taking = new Taking(cluster, { settings: { backupTarget: target, backupS3Addressing: 'path' } });
   const id = await taking.start({ target });

@@ -121,7 +121,7 @@ export async function removeLeftovers(
     const beganAt = timeOfId(id);
     return beganAt < idleSince || (hasFiles && isInFuture(beganAt.getTime()));
   };
-  for (const id of await backupFolders(target)) {
+  for (const id of await backupFolders(target, { signal })) {
     const isWhole = (await target.readWhole(manifestName(id), { signal })) !== null;
     await target.removeUnfinished(id, idleSince, { signal });
     if (isWhole || !(await isIdle(id))) continue;
