@@ -304,6 +304,7 @@ test('administrative calls are in the audit log, without bodies, whatever the le
   await http('owner', 'POST', '/v1/collections/foreign/attach', { table: 'public.planted' });
   await grpc('root', 'Replication/SyncReplica', { node: 'nobody' });
   await http('root', 'POST', '/v1/replication/replicas', { name: 'n9', url: 'mysql://u:planted@h/d' });
+  await http('root', 'POST', '/v1/backups', { collections: ['absent'] });
   await gateway.send('DELETE', '/v1/collections/docs');
   await http('reader', 'GET', '/v1/collections/docs');
   const lines = auditedSince(before).filter(
@@ -333,6 +334,7 @@ test('administrative calls are in the audit log, without bodies, whatever the le
       transport: 'grpc',
     },
     { principal: 'key:root', action: 'replicas.add', target: { name: 'n9' }, outcome: 'invalid_request' },
+    { action: 'backups.create', target: { collections: ['absent'] } },
   ]);
   for (const { requestId } of lines) expect(requestId).toEqual(expect.any(String));
   expect(JSON.stringify(lines)).not.toMatch(/planted/);

@@ -5,7 +5,7 @@ import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
 import { exportJWK, SignJWT, UnsecuredJWT } from 'jose';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
@@ -201,6 +201,7 @@ describe('a key set', () => {
     url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/keys`;
     guard = guardAt(url);
   });
+  afterEach(() => void (isDown = false));
   afterAll(() => void server.close());
 
   const envOf = (address: string) => ({ PGQUORUM_JWT_JWKS_URL: address, PGQUORUM_JWT_AUDIENCE: 'pgquorum' });
@@ -243,15 +244,16 @@ describe('a key set', () => {
 
   test('gives up keys that are too old, or that the provider has withdrawn', async () => {
     const brief = guardOf(envOf(url), { ...eager, keySetKeptMs: 1000 });
-    const token = await signed('e');
+    keys = [...keys, ['withdrawn', ec.publicKey]];
+    const token = await signed('withdrawn');
     expect(await identify(brief, token)).toBe('jwt:alice');
     isDown = true;
     await eventually('the keys expire', async () =>
-      /^identity_unavailable/.test(await identify(brief, token)),
+      (await identify(brief, token)).startsWith('identity_unavailable'),
     );
     isDown = false;
     expect(await identify(brief, token)).toBe('jwt:alice');
-    keys = keys.filter(([kid]) => kid !== 'e');
+    keys = keys.filter(([kid]) => kid !== 'withdrawn');
     expect(await identify(brief, token)).toMatch(/^unauthenticated/);
   });
 

@@ -115,8 +115,12 @@ export const deletesByFilter = (candidate: unknown): candidate is Fields =>
 const audit = {
   action: 'transactions.delete-where',
   fields: ['collection', 'all', 'transaction'],
+  // The request is not validated yet. One with a longer list is refused.
   each: (request: Fields) =>
-    [request, request['operation'], request['operations']].flat().filter(deletesByFilter),
+    [request, request['operation'], request['operations']]
+      .flat()
+      .filter(deletesByFilter)
+      .slice(0, operationsMax + 2),
 };
 
 /** The gateway checks the rights for each operation of a transaction after it has parsed the operations. */

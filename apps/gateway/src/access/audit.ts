@@ -28,7 +28,7 @@ export interface AuditedCall extends Source {
 const shownMax = 200;
 /** Anybody can fail to log in. Beyond these limits, only the counts are logged, at the end of the period. */
 const failedLogins = { periodMs: 60_000, linesOfClientMax: 10, clientsMax: 100 };
-const failedLogin = { action: 'login', outcome: 'unauthenticated' };
+const failedLogin = { action: 'login', outcome: 'refused' };
 
 export class AuditLog {
   readonly #logger: Logger;
@@ -83,13 +83,18 @@ const valueIn = (place: unknown, name: string): unknown =>
     ? (place as Record<string, unknown>)[name]
     : undefined;
 
+function shown(value: unknown): unknown {
+  if (typeof value === 'string') return value.slice(0, shownMax);
+  if (Array.isArray(value))
+    return value
+      .slice(0, 100)
+      .filter((name) => typeof name === 'string')
+      .map(shown);
+  return typeof value === 'number' || typeof value === 'boolean' ? value : undefined;
+}
+
 function targetOf(names: readonly string[], places: readonly unknown[]): Record<string, unknown> {
   const target: Record<string, unknown> = {};
-  for (const name of names)
-    for (const place of places) {
-      const value = valueIn(place, name);
-      if (!['string', 'number', 'boolean'].includes(typeof value) || Object.hasOwn(target, name)) continue;
-      target[name] = typeof value === 'string' ? value.slice(0, shownMax) : value;
-    }
+  for (const name of names) for (const place of places) target[name] ??= shown(valueIn(place, name));
   return target;
 }

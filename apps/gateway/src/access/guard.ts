@@ -127,7 +127,7 @@ export class Guard {
     try {
       return actingAs(await this.#authenticate(credentials), credentials.tenant);
     } catch (cause) {
-      if (hasCode(cause, 'unauthenticated')) onFailed?.(cause.detail);
+      if (hasCode(cause, 'unauthenticated', 'identity_unavailable')) onFailed?.(cause.detail);
       throw cause;
     }
   }

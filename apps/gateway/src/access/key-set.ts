@@ -29,9 +29,9 @@ export class KeySet {
     return monotonicMs() - this.#fetchedAtMs;
   }
 
-  /** Also begins a fetch that is due. So health follows the provider while no JWT arrives. */
+  /** Also fetches ahead, so that requests rarely wait, and health follows the provider while no JWT arrives. */
   check(): KeySetOutage | undefined {
-    if (this.#failure !== undefined || this.#ageMs > this.#times.keySetFreshMs) void this.#fetch();
+    if (this.#failure !== undefined || this.#ageMs > this.#times.keySetFreshMs / 2) void this.#fetch();
     if (this.#failure === undefined) return undefined;
     return { why: this.#failure, leftMs: Math.max(0, this.#times.keySetKeptMs - this.#ageMs) };
   }

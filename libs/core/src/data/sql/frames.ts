@@ -2,7 +2,7 @@
  * The frames of Postgres's protocol: a byte for the type, four bytes for the length, and the body. The length includes
  * its own four bytes. The first messages of a client have no type. Pure.
  */
-import { isCondition, sqlState, type Condition } from '../../postgres/sqlstate.ts';
+import { sqlState, type Condition } from '../../postgres/sqlstate.ts';
 
 export const headerBytes = 5;
 /** Postgres has the same limit. */
@@ -62,11 +62,6 @@ export class SessionError extends Error {
   constructor(report: Report | Buffer) {
     super(Buffer.isBuffer(report) ? fieldOf(report, 'M') : report.message);
     this.farewell = Buffer.isBuffer(report) ? frame('E', report) : reportFrame('FATAL', report);
-  }
-
-  get isFailedLogin(): boolean {
-    const code = fieldOf(this.farewell.subarray(5), 'C');
-    return isCondition(code, 'invalid_authorization_specification', 'invalid_password');
   }
 }
 

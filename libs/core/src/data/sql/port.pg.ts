@@ -156,8 +156,7 @@ export class SqlPort {
     } catch (err) {
       if (err instanceof SessionError) {
         this.#ends.inc({ outcome: 'refused' });
-        if (err.isFailedLogin) onFailedLogin(client, err.message);
-        else logger.info({ client, reason: err.message }, 'the SQL port refused a connection');
+        onFailedLogin(client, err.message);
       } else
         logger[greeting.socket.readable ? 'error' : 'debug'](
           { client, err },

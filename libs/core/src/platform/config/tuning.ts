@@ -14,7 +14,7 @@ export const tuningFor = (settings: {
   sqlLoginWaitMs: 25_000 + settings.failureTimeoutMs,
   /** If the SQL port holds a commit for longer, it warns the client, and health reports it. */
   sqlCommitLateMs: 5000,
-  /** The keys for JWTs are fetched again at the first age. If that fails, they serve until the second. */
+  /** The keys for JWTs are fetched again before the first age. If that fails, they serve until the second. */
   keySetFreshMs: 600_000,
   keySetKeptMs: 6 * 3_600_000,
   /** The shortest time between two fetches of these keys. */
