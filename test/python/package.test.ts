@@ -138,7 +138,9 @@ describeWithPython('the Python package', () => {
       'How do I read my own writes?',
       'How many shards does a collection have by default?',
     );
-    expect(answers).toEqual([/had seen/, /token/, /\b64\b/].map((word) => expect.stringMatching(word)));
+    expect(answers).toEqual(
+      [/had received the other/, /token/, /\b64\b/].map((word) => expect.stringMatching(word)),
+    );
 
     rmSync(join(texts, 'consistency.md'));
     writeFileSync(
