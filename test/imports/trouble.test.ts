@@ -134,9 +134,11 @@ test('while a node is away an import names what it has written itself, and nothi
 });
 
 test('each needs its capability', async () => {
+  // An import that is still running would count against its caller in the next test.
+  const statusAtEnd = (answer: Response) => answer.text().then(() => answer.status);
   const statuses = async (name: string) => [
-    (await openImport(gateway, 'docs', lines(1), { headers: as(name) })).status,
-    (await openExport(gateway, 'docs', { headers: as(name) })).status,
+    await openImport(gateway, 'docs', lines(1), { headers: as(name) }).then(statusAtEnd),
+    await openExport(gateway, 'docs', { headers: as(name) }).then(statusAtEnd),
   ];
   expect(await statuses('reader')).toEqual([403, 200]);
   expect(await statuses('writer')).toEqual([200, 403]);
