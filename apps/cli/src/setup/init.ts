@@ -14,7 +14,7 @@ import { hasCode } from '#core/platform/errors/error.ts';
 import { findProgram } from '#core/postgres/programs.ts';
 import type { Cli } from '../cli.ts';
 import { exitCodes, usageError } from '../exit.ts';
-import { needsOf, serverText } from '../direct/doctor.ts';
+import { managerLines, needsOf, serverText } from '../direct/doctor.ts';
 import { changeSettingsFile, isInEnvironment, settingsFile } from '../settings.ts';
 import { bold, green, red, yellow } from '../text.ts';
 import { askForNodes, askHowToGoOn } from './questions.ts';
@@ -97,6 +97,7 @@ function nodeText(node: Checked): string {
     }),
     ...(script === null ? [] : [`${lead} this with psql on the server of ${name}:`, '', script, '']),
     ...afterwards[restart],
+    ...managerLines(node),
   ]
     .join('\n')
     .trimEnd();

@@ -96,11 +96,12 @@ const Warnings = ({ of }: { readonly of: readonly string[] }) => (
 );
 
 const severities = { error: 'bad', warning: 'warn', advice: 'neutral' } as const;
-const runners = {
-  superuser: 'a superuser',
-  administrator: 'the administrator of the server',
-  owner: 'the owner of the database',
-  role: 'the role of pgquorum',
+const remedies = {
+  superuser: 'Run this as a superuser',
+  administrator: 'Run this as the administrator of the server',
+  owner: 'Run this as the owner of the database',
+  role: 'Run this as the role of pgquorum',
+  manager: 'Set this in the configuration of Patroni or CloudNativePG',
 };
 
 const Findings = ({ of: { ok, nodes, findings } }: { readonly of: PreflightReport }) => (
@@ -121,13 +122,25 @@ const Findings = ({ of: { ok, nodes, findings } }: { readonly of: PreflightRepor
               <Badge tone={severities[severity]}>{labelText(severity)}</Badge> <strong>{node}</strong>: {seen}
             </p>
             <p class="muted">
-              {why}.
-              {fix && ` Run this as ${runners[fix.as]}${fix.restart ? ', then restart the server' : ''}:`}
+              {why}.{fix && ` ${remedies[fix.as]}${fix.restart ? ', then restart the server' : ''}:`}
             </p>
             {fix && <Command plain text={fix.statements.map((statement) => `${statement};`).join('\n')} />}
           </div>
         </li>
       ))}
+      {nodes.map(
+        ({ name, manager }) =>
+          manager?.configuration && (
+            <li key={name}>
+              <div class="stack tight grow">
+                <p>
+                  {manager.name} manages <strong>{name}</strong>. {manager.apply}:
+                </p>
+                <Command plain text={manager.configuration} />
+              </div>
+            </li>
+          ),
+      )}
     </ul>
   </>
 );

@@ -63,7 +63,8 @@ export const commitsHang = (node: string, awaitsStandby = false): Explanation =>
     : `the disk of node ${node} does not finish its writes`,
   next: awaitsStandby
     ? 'bring the standby back (pg_stat_replication shows it), or let the server go on without it: as a superuser, ' +
-      `run there alter system set synchronous_standby_names = '' and then select pg_reload_conf()`
+      `run there alter system set synchronous_standby_names = '' and then select pg_reload_conf(); ` +
+      'if Patroni or CloudNativePG manages the server, turn synchronous replication off there instead'
     : 'check the disk of the server and its limits for I/O, and pgquorum continues by itself',
 });
 

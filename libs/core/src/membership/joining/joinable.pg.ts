@@ -67,6 +67,7 @@ async function serverProblems({ joiner, nodes, needs }: JoinableOptions): Promis
         administrator: 'as the administrator of the server: ',
         owner: 'as the owner of the database: ',
         role: '',
+        manager: 'in the configuration of Patroni or CloudNativePG: ',
       }[fix.as];
       const restart = fix.restart ? ', then restart the server' : '';
       return `${seen}: ${why} (${who}${fix.statements.join('; ')}${restart})`;

@@ -4,7 +4,8 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { tryReplication } from '../../postgres/rights.pg.ts';
 import { vectorShelter } from '../../schema/changes/script.ts';
-import type { ProviderId } from './facts.ts';
+import type { ManagerId, ProviderId } from './facts.ts';
+import { managers, managerSql } from './managers.ts';
 import { isPgvectorTooOld, vectorIntoPublic } from './preflight.ts';
 import { howToReplicate, howToSet, providerSql } from './providers.ts';
 
@@ -35,23 +36,26 @@ export async function readServer(
     version: number;
     schema: string | null;
     provider: ProviderId | null;
+    manager: ManagerId | null;
   }>(
     `select current_setting('wal_level') as wal_level,
       (select extversion from pg_extension where extname = 'vector') as extension,
        (select default_version from pg_available_extensions where name = 'vector') as available,
        current_setting('server_version_num')::int as version,
-       ${vectorSchemaSql} as schema, ${providerSql} as provider`,
+       ${vectorSchemaSql} as schema, ${providerSql} as provider, ${managerSql} as manager`,
   );
   const server = rows.rows[0]!;
   const found = (problem: string | null) => ({ problem, hasExtension: server.extension !== null });
   if (server.version < 160000)
     return found(`Postgres 16 or newer is needed, but this server has ${server.version}`);
-  const { provider, schema } = server;
+  const { provider, manager, schema } = server;
   if (server.wal_level !== 'logical') {
     const how =
-      provider === null
-        ? `alter system set wal_level = 'logical'`
-        : howToSet(provider, 'wal_level', 'logical');
+      provider !== null
+        ? howToSet(provider, 'wal_level', 'logical')
+        : manager !== null
+          ? `give ${managers[manager].name} the configuration that pgquorum doctor prints`
+          : `alter system set wal_level = 'logical'`;
     return found(`wal_level is ${server.wal_level}: ${how}, then restart the server`);
   }
   if (!mayReplicate) {

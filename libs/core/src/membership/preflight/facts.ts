@@ -16,11 +16,17 @@ export interface Fix {
   readonly statements: readonly string[];
   /**
    * `administrator` is the role that a provider gives out instead of a superuser. `owner` is the owner of the database,
-   * and `role` is the role of pgquorum.
+   * and `role` is the role of pgquorum. For the `manager` of the server, the statement is `name = value`, not SQL.
    */
-  readonly as: 'superuser' | 'administrator' | 'owner' | 'role';
+  readonly as: 'superuser' | 'administrator' | 'owner' | 'role' | 'manager';
   /** The server must be restarted afterwards. */
   readonly restart: boolean;
+}
+
+/** The setting of the server that a fix changes with `alter system`. */
+export function settingChangedBy({ statements }: Fix): { name: string; value: string } | null {
+  const [, name, value] = /^alter system set (\w+) = '(.*)'$/m.exec(statements.join('\n')) ?? [];
+  return name === undefined ? null : { name, value: value! };
 }
 
 export interface Finding {
@@ -87,6 +93,8 @@ export interface StandbyFacts {
 
 export type ProviderId = 'rds' | 'aurora' | 'cloudsql' | 'alloydb' | 'azure' | 'supabase' | 'neon';
 
+export type ManagerId = 'patroni' | 'cloudnativepg';
+
 export interface ServerFacts {
   readonly version: number;
   readonly settings: Readonly<Record<string, SettingFact>>;
@@ -100,6 +108,9 @@ export interface ServerFacts {
   readonly publicOwner: 'owner' | 'other' | null;
   /** Null unless the server belongs to a managed service. */
   readonly provider: ProviderId | null;
+  /** Null unless a program writes the configuration of the server. `managedCluster` is its name for the server. */
+  readonly manager: ManagerId | null;
+  readonly managedCluster: string;
   readonly role: {
     readonly name: string;
     readonly superuser: boolean;

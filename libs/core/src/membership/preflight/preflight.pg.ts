@@ -32,6 +32,7 @@ import {
 } from './facts.ts';
 import { preflightReport, type PreflightReport } from './preflight.ts';
 import { vectorSchemaSql } from './check-server.pg.ts';
+import { managedClusterSql, managerSql } from './managers.ts';
 import { providerSql } from './providers.ts';
 import {
   mayBeReplica,
@@ -160,6 +161,7 @@ const catalogSql = `
       'waysToSuperuser', array(select distinct pg_get_userbyid(m.roleid) from pg_auth_members m
         where m.member = r.oid and ${reachesSuperuserSql('m.roleid')})) as role,
     pg_get_userbyid(d.datdba) as "databaseOwner", ${providerSql} as provider,
+    ${managerSql} as manager, ${managedClusterSql} as "managedCluster",
     ${vectorSchemaSql} as "vectorSchema",
     (select case when n.nspowner in (d.datdba, to_regrole('pg_database_owner')) then 'owner' else 'other' end
       from pg_namespace n where n.nspname = 'public') as "publicOwner",

@@ -22,6 +22,8 @@ const facts: ServerFacts = {
   databaseOwner: 'pgquorum',
   publicOwner: 'owner',
   provider: null,
+  manager: null,
+  managedCluster: 'main',
   vectorSchema: 'public',
   role: { name: 'pgquorum', superuser: false, connectionLimit: -1 },
   may: {
@@ -88,6 +90,33 @@ test('on a managed server, a setting is changed at the provider, and fsync count
   expect(report([rds, neon]).findings[1]).toMatchObject({
     why: expect.stringContaining('on RDS, set max_wal_senders to 6 in the parameter group, then restart'),
     fix: null,
+  });
+});
+
+test('Patroni and CloudNativePG get their own configuration, and no alter system', () => {
+  const settings = {
+    ...facts.settings,
+    wal_level: { value: 'replica', source: 'command line' },
+    max_slot_wal_keep_size: { value: '-1', source: 'default' },
+    statement_timeout: { value: '1000', source: 'configuration file' },
+  };
+  // Both the slots and the origins ask for a higher max_replication_slots.
+  const full = { version: 160004, slots: { used: 7, ours: 0 }, origins: { others: 3, areForeign: false } };
+  const managed = report([
+    node(1, { manager: 'patroni', settings, database: `it's`, ...full }),
+    node(2, { manager: 'cloudnativepg', settings }),
+    node(3, { manager: 'cloudnativepg' }),
+  ]);
+  expect(JSON.stringify(managed)).not.toContain('alter system');
+  expect(managed.nodes.map(({ manager }) => manager!.configuration)).toEqual([
+    String.raw`patronictl edit-config main --set 'ignore_slots=[{type: logical, plugin: pgoutput, database: "it\u0027s"}]'` +
+      ' --pg max_replication_slots=20 --pg max_slot_wal_keep_size=16GB --pg wal_level=logical',
+    'spec:\n  postgresql:\n    parameters:\n      max_slot_wal_keep_size: "16GB"\n      wal_level: "logical"',
+    null,
+  ]);
+  expect(report([node(1, { manager: 'patroni' })])).toMatchObject({
+    nodes: [{ manager: { configuration: expect.stringMatching(/ignore_slots=.*'$/), restart: null } }],
+    findings: [{ check: 'ignore_slots', severity: 'advice' }],
   });
 });
 

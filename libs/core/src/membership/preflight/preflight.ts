@@ -8,6 +8,7 @@ import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { byCondition, isCondition } from '../../postgres/sqlstate.ts';
 import type { DoubtFact, Finding, Fix, Inspection, PreflightNeeds, ServerFacts, Severity } from './facts.ts';
 import { failoverFindings } from './failover.ts';
+import { managerFindings, managerSetupOf, underManager, type ManagerSetup } from './managers.ts';
 import { atProvider, howToReplicate } from './providers.ts';
 
 export interface PreflightNode {
@@ -17,6 +18,8 @@ export interface PreflightNode {
   readonly version: number | null;
   readonly pgvector: string | null;
   readonly initialized: boolean;
+  /** Null unless Patroni or CloudNativePG manages the server. */
+  readonly manager: ManagerSetup | null;
 }
 
 export interface PreflightReport {
@@ -53,9 +56,12 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
     ]),
     ...vectors(reached),
     ...together(reached, needs),
-  ].map((found) =>
-    atProvider(reached.find(({ name }) => name === found.node)?.facts.provider ?? null, found),
-  );
+  ].map((found) => {
+    const { provider = null, manager = null } = reached.find(({ name }) => name === found.node)?.facts ?? {};
+    return underManager(manager, atProvider(provider, found));
+  });
+  const fixesOf = (name: string): Fix[] =>
+    fixedInSetup(findings.filter(({ node }) => node === name)).map(({ fix }) => fix!);
   return {
     ok: findings.every(({ severity }) => severity !== 'error'),
     nodes: inspections.map((inspection) => ({
@@ -64,9 +70,39 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
       version: inspection.reached ? inspection.facts.version : null,
       pgvector: inspection.reached ? inspection.facts.vector.installed : null,
       initialized: inspection.reached && inspection.facts.initialized !== null,
+      manager: inspection.reached ? managerSetupOf(inspection.facts, fixesOf(inspection.name)) : null,
     })),
     findings: findings.toSorted((a, b) => order[a.severity] - order[b.severity]),
   };
+}
+
+/**
+ * Setting up fixes all errors, and the findings of these checks. The fixes of other warnings take something away from
+ * other users of the server, such as a timeout or a privilege. Nobody should run such fixes as a part of a longer
+ * script.
+ */
+const alsoFixed = new Set([
+  'max_slot_wal_keep_size',
+  'max_replication_slots',
+  'max_wal_senders',
+  'max_connections',
+  'max_prepared_transactions',
+  'connection_limit',
+  'create_temporary',
+  'session_replication_role',
+  'replication_origins',
+  'max_replication_origins',
+  'table_owner',
+]);
+
+/** Those findings of one node that its setup script, or the configuration for its manager, fixes. */
+export function fixedInSetup(findings: readonly Finding[]): Finding[] {
+  const fixable = findings.filter(
+    ({ fix, severity, check }) => fix !== null && (severity === 'error' || alsoFixed.has(check)),
+  );
+  // Advice alone is no reason for a restart.
+  const restarts = fixable.some(({ fix, severity }) => fix!.restart && severity !== 'advice');
+  return fixable.filter(({ fix }) => restarts || !fix!.restart);
 }
 
 /**
@@ -910,7 +946,8 @@ const serverRules: readonly Rule[] = [
   room('max_replication_slots', 'slots', 'replication slots'),
   room('max_wal_senders', 'walSenders', 'WAL senders'),
   origins,
-  (inspection) => failoverFindings(inspection.facts).map((found) => ({ node: inspection.name, ...found })),
+  ({ name, facts }) =>
+    [...failoverFindings(facts), ...managerFindings(facts)].map((found) => ({ node: name, ...found })),
   connections,
   prepared,
   unpreparableTriggers,

@@ -5,7 +5,7 @@
  * service that gives out a real superuser, such as Crunchy Bridge, is an ordinary server. The facts come from the
  * sources in docs/operating/managed.md.
  */
-import type { Finding, ProviderId } from './facts.ts';
+import { settingChangedBy, type Finding, type ProviderId } from './facts.ts';
 
 interface Provider {
   readonly name: string;
@@ -126,10 +126,14 @@ export function atProvider(id: ProviderId | null, finding: Finding): Finding {
       fix: null,
     };
   if (fix?.as !== 'superuser') return finding;
-  const [, setting, value] = /^alter system set (\w+) = '(.*)'$/m.exec(fix.statements.join('\n')) ?? [];
-  if (setting !== undefined) {
+  const setting = settingChangedBy(fix);
+  if (setting !== null) {
     const restart = fix.restart ? ', then restart the server' : '';
-    return { ...finding, why: `${why}. To change it ${howToSet(id, setting, value!)}${restart}`, fix: null };
+    return {
+      ...finding,
+      why: `${why}. To change it ${howToSet(id, setting.name, setting.value)}${restart}`,
+      fix: null,
+    };
   }
   const otherwise = optionalRights.has(check)
     ? `. ${name} may refuse the grant, and keep this right for role ${adminRole}: see docs/operating/managed.md`

@@ -11,7 +11,8 @@ import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { originTrials } from '../../postgres/rights.pg.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import type { Finding, Inspection } from './facts.ts';
-import { preparedTransactionsAdvised } from './preflight.ts';
+import { managerSql } from './managers.ts';
+import { fixedInSetup, preparedTransactionsAdvised } from './preflight.ts';
 import { optionalRights } from './providers.ts';
 
 export interface Setup {
@@ -22,25 +23,6 @@ export interface Setup {
   /** Errors and warnings that the script does not explain. */
   readonly others: readonly Finding[];
 }
-
-/**
- * The script fixes all errors, and the findings of these checks. The fixes of other warnings take something away from
- * other users of the server, such as a timeout or a privilege. Nobody should run such fixes as a part of a longer
- * script.
- */
-const alsoFixed = new Set([
-  'max_slot_wal_keep_size',
-  'max_replication_slots',
-  'max_wal_senders',
-  'max_connections',
-  'max_prepared_transactions',
-  'connection_limit',
-  'create_temporary',
-  'session_replication_role',
-  'replication_origins',
-  'max_replication_origins',
-  'table_owner',
-]);
 
 const refusedLogins = [
   'invalid_password',
@@ -62,13 +44,9 @@ export function setupOf(node: NodeAddress, inspection: Inspection, findings: rea
     return refusedLogins.some((name) => isCondition(inspection.sqlstate, name))
       ? { script: forPlainServer(node), restart: 'unless-logical', others: findings }
       : { script: null, restart: 'no', others: findings };
-  const fixable = findings.filter(
-    ({ fix, severity, check }) => fix !== null && (severity === 'error' || alsoFixed.has(check)),
-  );
-  // Advice alone is no reason for a restart.
-  const restarts = fixable.some(({ fix, severity }) => fix!.restart && severity !== 'advice');
-  const fixed = fixable.filter(({ fix }) => restarts || !fix!.restart);
-  const lines = fixed.flatMap(({ check, severity, seen, why, fix }) => [
+  const fixed = fixedInSetup(findings);
+  const bySql = fixed.filter(({ fix }) => fix!.as !== 'manager');
+  const lines = bySql.flatMap(({ check, severity, seen, why, fix }) => [
     // Names in the database may have line breaks, which would end the SQL comment, so replace them.
     `-- ${severity === 'error' ? 'Needed' : 'Recommended'}, because ${seen}: ${why}.`.replaceAll(
       /[\r\n]/g,
@@ -81,8 +59,8 @@ export function setupOf(node: NodeAddress, inspection: Inspection, findings: rea
   ]);
   const connect = `\\connect ${quoteName(inspection.facts.database)}`;
   return {
-    script: fixed.length === 0 ? null : [stopOnError, connect, ...lines].join('\n'),
-    restart: restarts ? 'yes' : 'no',
+    script: bySql.length === 0 ? null : [stopOnError, connect, ...lines].join('\n'),
+    restart: bySql.some(({ fix }) => fix!.restart) ? 'yes' : 'no',
     others: findings.filter((finding) => !fixed.includes(finding) && finding.severity !== 'advice'),
   };
 }
@@ -104,6 +82,7 @@ function forPlainServer(node: NodeAddress): string {
 select not exists (select from pg_roles where rolname = ${quoteText(PGUSER)}) as new_role,
   not exists (select from pg_database where datname = ${quoteText(PGDATABASE)}) as new_database,
   current_setting('is_superuser') = 'off' as managed, to_regrole('rds_replication') is not null as rds,
+  ${managerSql} is not null as has_manager,
   current_setting('max_slot_wal_keep_size') = '-1' as unlimited_wal,
   current_setting('wal_level') <> 'logical' and current_setting('max_prepared_transactions') = '0' as no_prepared \\gset
 \\if :new_role
@@ -134,6 +113,9 @@ grant usage, create on schema public to ${role};
   -- pgquorum works without these two rights.
   ${optional.map(ifPermitted).join(';\n  ')};
   \\warn Only a superuser can change the settings of the server. Run pgquorum init again: it names them.
+\\elif :has_manager
+  ${optional.join(';\n  ')};
+  \\warn Patroni or CloudNativePG has the settings of this server. Run pgquorum init again: it prints them.
 \\else
   ${optional.join(';\n  ')};
   alter system set wal_level = 'logical';
