@@ -5,10 +5,11 @@
  *
  *     npx node dist/bench/driver.bench.js
  */
-import pg from 'pg';
+import type pg from 'pg';
 import { arrayOf } from '#core/postgres/binary-array.ts';
 import { runBulk } from '#core/postgres/bulk-statement.pg.ts';
 import { clientConfig, closeClient, connect } from '#core/postgres/connect.pg.ts';
+import { DialedClient } from '#core/postgres/driver/dialed-client.pg.ts';
 import { inOneAnswer } from '#core/postgres/driver/pipeline.pg.ts';
 import { runPrepared, type Prepared } from '#core/postgres/driver/statements.pg.ts';
 import { SendBuffer } from '#core/postgres/send-buffer.ts';
@@ -19,7 +20,7 @@ await using servers = await startBenchServers(1);
 const node = addresses(servers.nodes)[0]!;
 const connection = { application: 'bench driver', pipeline: true };
 const grouped = await connect(node, connection);
-const ungrouped = new pg.Client(clientConfig(node, connection));
+const ungrouped = new DialedClient(clientConfig(node, connection));
 await ungrouped.connect();
 let answers = 0;
 for (const client of [grouped, ungrouped])

@@ -237,17 +237,13 @@ test('the password is neither on the command line of pg_dump nor in the manifest
 const certificate = import.meta.filename;
 
 test.each([
-  ['', { PGSSLMODE: 'disable' }],
-  ['?sslmode=verify-full', { PGSSLMODE: 'verify-full' }],
-  ['?sslmode=no-verify', { PGSSLMODE: 'require' }],
-  ['?sslmode=require&uselibpqcompat=true', { PGSSLMODE: 'require' }],
-  [
-    `?sslmode=verify-ca&uselibpqcompat=true&sslrootcert=${certificate}`,
-    { PGSSLMODE: 'verify-ca', PGSSLROOTCERT: certificate },
-  ],
+  ['', { PGSSLMODE: 'prefer' }],
+  ['?sslmode=verify-full', { PGSSLMODE: 'verify-full', PGSSLROOTCERT: 'system' }],
+  ['?sslmode=require', { PGSSLMODE: 'require' }],
+  [`?sslmode=verify-ca&sslrootcert=${certificate}`, { PGSSLMODE: 'verify-ca', PGSSLROOTCERT: certificate }],
   [
     `?sslrootcert=${certificate}&sslcert=${certificate}&sslkey=${certificate}`,
-    { PGSSLMODE: 'verify-full', PGSSLROOTCERT: certificate, PGSSLCERT: certificate, PGSSLKEY: certificate },
+    { PGSSLMODE: 'prefer', PGSSLROOTCERT: certificate, PGSSLCERT: certificate, PGSSLKEY: certificate },
   ],
 ])('pg_dump checks the server as the driver does (%#)', (query, tls) => {
   expect(libpqVariables({ url: `postgres://me:p%40ss@db.example:6000/data${query}` })).toEqual({

@@ -22,7 +22,7 @@ let gateway: TestGateway;
 async function farAway(node: NodeAddress): Promise<NodeAddress> {
   const proxy = cluster.outlasting(await FaultProxy.before(cluster.outlasting(await tlsBefore(node.url))));
   proxy.toServer.delayMs = proxy.toClient.delayMs = oneWayMs;
-  return { ...node, url: `${proxy.through(node.url)}?sslmode=no-verify` };
+  return { ...node, url: `${proxy.through(node.url)}?sslmode=require` };
 }
 
 beforeAll(async () => {

@@ -8,7 +8,7 @@ export interface TlsFront extends AsyncDisposable {
   readonly port: number;
 }
 
-/** Accepts only TLS 1.2, which needs one round trip more than TLS 1.3. Clients connect with `sslmode=no-verify`. */
+/** Accepts only TLS 1.2, which needs one round trip more than TLS 1.3. Clients connect with `sslmode=require`. */
 export async function tlsBefore(url: string): Promise<TlsFront> {
   const request =
     'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost -keyout -';

@@ -113,7 +113,7 @@ test.each(['postgres', 'direct'])(
 test('the port uses TLS to a node whose address asks for it', async () => {
   const [node] = cluster.addresses();
   await using front = await tlsBefore(node!.url);
-  const secure = Object.assign(new URL(node!.url), { port: String(front.port), search: 'sslmode=no-verify' });
+  const secure = Object.assign(new URL(node!.url), { port: String(front.port), search: 'sslmode=require' });
   await using other = await otherGateway({ PGQUORUM_NODES: JSON.stringify([{ ...node, url: secure.href }]) });
   await using session = await cluster.session(other.url);
   expect((await session.query(`insert into docs (id) values ('secure')`)).rowCount).toBe(1);

@@ -32,7 +32,7 @@ const banned: readonly Banned[] = [
   },
   {
     what: 'new pg.Client and new pg.Pool',
-    pattern: /\bnew pg\.(Client|Pool)\(/,
+    pattern: /\bnew (pg\.Client|pg\.Pool|DialedClient)\(/,
     instead: 'connect and createPool of postgres/connect.pg.ts: they set durability, names and deadlines',
     where: product,
     except:
@@ -167,7 +167,8 @@ const banned: readonly Banned[] = [
     instead: 'loadSettings of platform/config/settings.ts, read once where a process begins',
     where: product,
     except:
-      /libs\/(testing|embedded)\/|apps\/[a-z]+\/src\/(main|process|settings)\.ts|supervisor\/applications\.ts|postgres\/programs\.ts/,
+      // These two files of postgres/ follow the variables of libpq.
+      /libs\/(testing|embedded)\/|apps\/[a-z]+\/src\/(main|process|settings)\.ts|supervisor\/applications\.ts|postgres\/(programs|dial\.pg)\.ts/,
     broken: inProduct(`const level = process.env['LEVEL'];`),
   },
   {

@@ -1,6 +1,7 @@
 /** The questions of `pgquorum init`. They go to standard error, like everything that is not a result. */
 import { randomBytes } from 'node:crypto';
 import { isCancel, log, password, select, text } from '@clack/prompts';
+import { editNodeUrl, nodeUrlMistake, parseNodeUrl } from '#core/platform/config/node-url.ts';
 import { nodeAddress, type NodeAddress } from '#core/platform/config/settings.ts';
 import { CommandError, exitCodes } from '../exit.ts';
 
@@ -48,10 +49,9 @@ export async function askForNodes(): Promise<NodeAddress[]> {
   }
 }
 
-function urlOf(address: string): URL | undefined {
-  const url = URL.parse(address.includes('://') ? address.trim() : `postgres://${address.trim()}`);
-  const isWhole =
-    url !== null && /^postgres(ql)?:$/.test(url.protocol) && url.host !== '' && url.pathname.length > 1;
+function urlOf(address: string): string | undefined {
+  const url = address.includes('://') ? address.trim() : `postgres://${address.trim()}`;
+  const isWhole = /^postgres(ql)?:\/\/[^/?]*[^/?@]\/[^?]/.test(url) && nodeUrlMistake(url) === null;
   return isWhole ? url : undefined;
 }
 
@@ -72,11 +72,12 @@ async function askForAddress(number: number, newPassword: string): Promise<strin
     ),
   );
   if (url === undefined) return undefined;
-  url.username ||= 'pgquorum';
-  if (url.password !== '') return url.href;
-  const message = `Password of the role ${url.username} (empty for a new role: one is made up)`;
-  url.password = encodeURIComponent((await answerTo(password({ output, message }))) || newPassword);
-  return url.href;
+  const parsed = parseNodeUrl(url)!;
+  const username = parsed.username || 'pgquorum';
+  const message = `Password of the role ${username} (empty for a new role: one is made up)`;
+  const secret =
+    parsed.password || encodeURIComponent((await answerTo(password({ output, message }))) || newPassword);
+  return editNodeUrl(url, (edited) => Object.assign(edited, { username, password: secret }));
 }
 
 export const askHowToGoOn = (): Promise<'check' | 'save' | 'change'> =>

@@ -31,6 +31,9 @@ export type ErrorKind =
   | 'stale-leases'
   | 'other';
 
+/** A connection could not be opened, for a reason that has no code. The text contains no address and no secret. */
+export class ConnectError extends Error {}
+
 const kindOfCondition: Partial<Record<Condition, ErrorKind>> = {
   any_connection_exception: 'connection-lost',
   admin_shutdown: 'connection-lost',
@@ -104,6 +107,7 @@ export function classify(error: unknown): ErrorKind {
   const sqlstate = sqlStateOf(error);
   if (sqlstate !== null) return byCondition(kindOfCondition, sqlstate) ?? 'other';
   const isLost =
+    error instanceof ConnectError ||
     networkCodes.has((error as { code?: unknown } | null)?.code) ||
     (error instanceof AggregateError
       ? error.errors.some(isConnectionError)

@@ -3,15 +3,17 @@
  * has acknowledged or relied on may be lost.
  */
 import { Socket } from 'node:net';
-import type { ConnectionOptions } from 'node:tls';
 import { callbackify } from 'node:util';
 import pg from 'pg';
+import { parametersOf, withFirstHost } from '../platform/config/node-url.ts';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { delayedSocketsOf } from '../platform/faults/delays.ts';
 import { clearTimer, monotonicMs, setTimer } from '../platform/runtime.ts';
 import { isConnectionError } from './classify.ts';
 import type { ExpectedNode } from './cluster-node.ts';
+import { dial, hasSeveralHosts, primaryFirst, standbyError, targetOf, type Attempt } from './dial.pg.ts';
+import { DialedClient, type DialedConfig } from './driver/dialed-client.pg.ts';
 import { destroySocket, useLiveOptions } from './driver/fields.pg.ts';
 import type { Querying } from './driver/statements.pg.ts';
 import { awaitAll } from './await-all.ts';
@@ -19,6 +21,7 @@ import { groupStatements, inOneAnswer } from './driver/pipeline.pg.ts';
 import { SerialClient } from './driver/serial-client.pg.ts';
 import { sqlStateOf } from './sqlstate.ts';
 import { answerTimeoutMs, connectTimeoutMs, noteRoundTrip, type ConnectPatience } from './timeouts.ts';
+import { tlsFilesOf } from './tls.ts';
 
 export interface ConnectOptions {
   readonly application: string;
@@ -86,12 +89,15 @@ const sessionOptions = Object.entries(sessionSettings).map(([name, value]) => op
 const settingParameters = ['statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout'];
 /** Parameters that only pgquorum may set. It recognizes its own sessions by their `application_name`. */
 const ignoredParameters = ['application_name', 'query_timeout', 'replication'];
+/** dial.pg.ts handles TLS. The driver would give these parameters other meanings than libpq does. */
+const isTlsParameter = (name: string): boolean => name.startsWith('ssl') || name === 'uselibpqcompat';
 
 /**
  * Takes the session settings out of a URL, and returns them as options. The driver would use them in place of ours. The
  * rest keeps its exact text, because the driver accepts more forms than `URL` does.
  */
-function splitUrl(url: string): { readonly connectionString: string; readonly urlOptions: string[] } {
+function splitUrl(nodeUrl: string): { readonly connectionString: string; readonly urlOptions: string[] } {
+  const url = withFirstHost(nodeUrl);
   const queryAt = url.indexOf('?') + 1;
   if (queryAt === 0) return { connectionString: url, urlOptions: [] };
   const kept: string[] = [];
@@ -100,7 +106,7 @@ function splitUrl(url: string): { readonly connectionString: string; readonly ur
     for (const [name, value] of new URLSearchParams(parameter)) {
       if (name === 'options') urlOptions.push(value);
       else if (settingParameters.includes(name)) urlOptions.push(optionOf(name, value));
-      else if (!ignoredParameters.includes(name)) kept.push(parameter);
+      else if (!ignoredParameters.includes(name) && !isTlsParameter(name)) kept.push(parameter);
     }
   }
   return { connectionString: url.slice(0, queryAt) + kept.join('&'), urlOptions };
@@ -149,9 +155,20 @@ const abandonedOptions = (
     ? []
     : [`-c lock_timeout=${Math.ceil(answerTimeoutMs(node, answerWithinMs + 1000))}`];
 
-export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOptions): pg.ClientConfig {
+/** Opens a socket to the node's primary, on which `attempt.begin` logs in. */
+export const dialNode = (node: Pick<NodeAddress, 'url'>, attempt: Attempt): Promise<Socket> =>
+  dial(node.url, attempt, async (dialHost) => {
+    const config = clientConfig(node, { application: 'pgquorum host check', plain: true });
+    const client = new DialedClient({ ...config, dial: dialHost });
+    client.on('error', () => undefined); // the connection is closed at once
+    await client.connect();
+    void closeClient(client);
+  });
+
+export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOptions): DialedConfig {
   const delayed = delayedSocketsOf(options.application);
   const { connectionString, urlOptions } = splitUrl(node.url);
+  const newSocket = (): Socket => measureRoundTrip(node, delayed?.() ?? new Socket());
   const ownOptions = options.plain
     ? []
     : [...sessionOptions, ...(options.byKey ? [byKeyOptions] : []), ...abandonedOptions(node, options)];
@@ -161,65 +178,50 @@ export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOpt
     options: [...urlOptions, ...ownOptions].join(' '),
     application_name: options.application,
     ...timeoutsOf(node, options),
-    keepAlive: true,
-    keepAliveInitialDelayMillis: 10_000,
-    stream: () => measureRoundTrip(node, delayed?.() ?? new Socket()),
+    dial: (begin, signal) => dialNode(node, { begin, signal, newSocket }),
+    standbyError: hasSeveralHosts(node.url) ? standbyError : undefined,
     ...(options.replication ? { replication: 'database' } : {}),
     ...(options.pipeline ? { pipeline: true } : {}),
   };
 }
 
 type Login = { readonly role: string; readonly database: string };
-/** The SQL port asks at each login, and the driver reads the certificate files of each URL that it parses. */
+/** The SQL port asks at each login. */
 const logins = new WeakMap<Server, Login>();
+
+/** A client that is never opened. Its fields are the parts of the URL, with the defaults of the driver. */
+const parsedByDriver = ({ url }: Server): pg.Client =>
+  new pg.Client({ connectionString: splitUrl(url).connectionString, ssl: true });
 
 /** The role and the database of an address, with the defaults of the driver. Opens no connection. */
 export function loginOf(server: Server): Login {
   if (!logins.has(server)) {
-    const { user: role = '', database = '' } = new pg.Client(server.url);
+    const { user: role = '', database = '' } = parsedByDriver(server);
     logins.set(server, { role, database });
   }
   return logins.get(server)!;
 }
 
-export interface Endpoint {
-  /** A name, an IP address, or the folder of a Unix socket. */
-  readonly host: string;
-  readonly port: number;
-  readonly tls: ConnectionOptions | null;
-  readonly isTlsDirect: boolean;
-}
-
-/** Says where the driver would connect, and how it would verify the server. Opens no connection. */
-export function endpointOf({ url }: Server): Endpoint {
-  const { host, port, ssl } = new pg.Client(url);
-  const options = ssl as boolean | ConnectionOptions;
-  // The driver makes `key` a property that is not copied, so that it does not appear in logs.
-  const tls = typeof options === 'object' ? { ...options, key: options.key } : {};
-  return { host, port, tls: options ? tls : null, isTlsDirect: /[?&]sslnegotiation=direct\b/.test(url) };
-}
-
-/**
- * The environment variables that make a libpq program connect as the driver does, and verify the server as strictly.
- */
-export function libpqVariables({ url }: Server): Record<string, string> {
-  const { host, port, user, password, database, ssl } = new pg.Client(url);
-  const parameters = new URLSearchParams(url.slice(url.indexOf('?') + 1));
-  const tls = ssl as boolean | ConnectionOptions;
-  const { rejectUnauthorized, checkServerIdentity } = typeof tls === 'object' ? tls : {};
-  const checks = checkServerIdentity === undefined ? 'verify-full' : 'verify-ca';
+/** The environment variables that make a libpq program connect as pgquorum does, and verify the server as strictly. */
+export function libpqVariables(server: Server): Record<string, string> {
+  const { user, password, database } = parsedByDriver(server);
+  const { tls } = targetOf(server.url);
+  const hosts = primaryFirst(server.url);
+  const files = tlsFilesOf(tls);
   const variables = {
-    PGHOST: host,
-    PGPORT: String(port),
+    PGHOST: hosts.map(({ host }) => host).join(','),
+    PGPORT: hosts.map(({ port }) => port).join(','),
+    PGTARGETSESSIONATTRS: hosts.length > 1 ? 'primary' : null,
     PGUSER: user,
     PGPASSWORD: password,
     PGDATABASE: database,
-    PGSSLMODE: !tls ? 'disable' : rejectUnauthorized === false ? 'require' : checks,
-    PGSSLROOTCERT: rejectUnauthorized === false ? null : parameters.get('sslrootcert'),
-    PGSSLCERT: parameters.get('sslcert'),
-    PGSSLKEY: parameters.get('sslkey'),
-    PGSSLNEGOTIATION: parameters.get('sslnegotiation'),
-    PGOPTIONS: parameters.get('options'),
+    PGSSLMODE: tls.mode,
+    PGSSLROOTCERT: files.sslrootcert,
+    PGSSLCERT: files.sslcert,
+    PGSSLKEY: files.sslkey,
+    PGSSLCRL: files.sslcrl,
+    PGSSLNEGOTIATION: tls.isDirect ? 'direct' : null,
+    PGOPTIONS: parametersOf(server.url).get('options'),
   };
   return Object.fromEntries(
     Object.entries(variables).filter((entry): entry is [string, string] => !!entry[1]),
@@ -292,7 +294,7 @@ export function connectionProblem(cause: unknown): string {
 export async function connect(node: Server, options: ConnectOptions): Promise<pg.Client> {
   const config = clientConfig(node, options);
   const client =
-    options.pipeline === true ? new pg.Client(config) : new SerialClient(config, isConnectionError);
+    options.pipeline === true ? new DialedClient(config) : new SerialClient(config, isConnectionError);
   client.on('error', () => undefined); // the next query rejects
   try {
     await openCounted(node, client);
@@ -364,6 +366,7 @@ export function createPool(
 ): pg.Pool {
   const pool = new pg.Pool({
     ...clientConfig(node, options),
+    Client: DialedClient as unknown as pg.PoolConfig['Client'],
     ...verifyExpected(node),
     max: options.max,
     idleTimeoutMillis: options.idleMs ?? 30_000,

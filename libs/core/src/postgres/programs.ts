@@ -6,11 +6,11 @@ import { execFile } from 'node:child_process';
 import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { getCACertificates } from 'node:tls';
 import { promisify } from 'node:util';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { libpqVariables, type Server } from './connect.pg.ts';
 import { quoteTable, type TableName } from './identifier.ts';
+import { systemAuthorities } from './tls.ts';
 
 export interface Program {
   readonly file: string;
@@ -87,6 +87,7 @@ export interface ProgramOptions {
 const temporaryTrouble = [
   /statement timeout|lock timeout|could not obtain lock|snapshot identifier|requested snapshot/,
   /too many|Connection refused|timeout expired|server closed|terminating connection|database system is/,
+  /server is in hot standby mode/,
 ];
 
 /** Returns the output. Throws `pg_dump_failed`, or `not_ready` if another attempt may succeed. */
@@ -116,15 +117,11 @@ export async function runProgram(
   }
 }
 
-/**
- * If the URL names no root certificates, the driver trusts those that come with Node.js. This function writes them to a
- * temporary file, so that libpq trusts them too.
- */
+/** For `sslrootcert=system`, writes the authorities that pgquorum trusts to a temporary file, for libpq. */
 async function defaultTrust(env: NodeJS.ProcessEnv): Promise<AsyncDisposable & { env: NodeJS.ProcessEnv }> {
-  if (env['PGSSLMODE'] !== 'verify-full' || env['PGSSLROOTCERT'] !== undefined)
-    return { env, [Symbol.asyncDispose]: () => Promise.resolve() };
+  if (env['PGSSLROOTCERT'] !== 'system') return { env, [Symbol.asyncDispose]: () => Promise.resolve() };
   const folder = await mkdtemp(join(tmpdir(), 'pgquorum-trust-'));
-  await writeFile(join(folder, 'root.crt'), getCACertificates().join('\n'));
+  await writeFile(join(folder, 'root.crt'), systemAuthorities().join('\n'));
   return {
     env: { ...env, PGSSLROOTCERT: join(folder, 'root.crt') },
     [Symbol.asyncDispose]: () => rm(folder, { recursive: true, force: true }),

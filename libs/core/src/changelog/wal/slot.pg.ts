@@ -6,7 +6,7 @@
  * confirms more than its caller did. The stream buffers about `aheadBytesMax` at most: beyond that it pauses the
  * socket, but still answers the server.
  */
-import pg from 'pg';
+import type pg from 'pg';
 import { publicationName, publicationNames, thinPublicationName, type EdgeKind } from '../../model/names.ts';
 import type { Limiter } from '../../platform/bandwidth/limiter.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -16,6 +16,7 @@ import { clearTimer, monotonicMs, setRepeatingTimer, setTimer, type Timer } from
 import { isConnectionError } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection, clientConfig, closeClient, openCounted } from '../../postgres/connect.pg.ts';
+import { DialedClient } from '../../postgres/driver/dialed-client.pg.ts';
 import { destroySocket, socketOf } from '../../postgres/driver/fields.pg.ts';
 import {
   muteKeepalives,
@@ -140,7 +141,7 @@ export class SlotStream {
     this.options = options;
     this.confirmed = options.from;
     this.aheadBytesMax = options.aheadBytesMax ?? 8 * 1024 * 1024;
-    this.client = new pg.Client(
+    this.client = new DialedClient(
       clientConfig(options.node, { application: `pgquorum ${options.slot}`, replication: true }),
     );
     this.client.on('error', (cause) => this.fail(cause));

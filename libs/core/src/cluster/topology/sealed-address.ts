@@ -7,6 +7,7 @@
  * Pure.
  */
 import { createDecipheriv, scryptSync } from 'node:crypto';
+import { editNodeUrl, parseNodeUrl } from '../../platform/config/node-url.ts';
 
 export type Place = { readonly url: string };
 
@@ -31,8 +32,8 @@ export function keyOf(password: string, salt: Buffer): Buffer {
 
 /** A password in the query string takes precedence over the one before the host, as in the driver. */
 export function passwordOf({ url }: Place): string {
-  if (!URL.canParse(url)) return ''; // connecting to it will report the problem
-  const parsed = new URL(url);
+  const parsed = parseNodeUrl(url);
+  if (parsed === null) return ''; // connecting to it will report the problem
   return parsed.searchParams.get('password') ?? decoded(parsed.password);
 }
 
@@ -48,10 +49,10 @@ export const passwordsOf = (nodes: readonly Place[]): string[] =>
   [...new Set(nodes.map(passwordOf))].filter((password) => password !== '');
 
 export function withPassword(url: string, password: string): string {
-  const parsed = new URL(url);
-  if (parsed.searchParams.has('password')) parsed.searchParams.set('password', password);
-  else parsed.password = encodeURIComponent(password);
-  return parsed.href;
+  return editNodeUrl(url, (parsed) => {
+    if (parsed.searchParams.has('password')) parsed.searchParams.set('password', password);
+    else parsed.password = encodeURIComponent(password);
+  });
 }
 
 /**

@@ -57,11 +57,14 @@ export const fieldOf = (body: Buffer, name: 'C' | 'M'): string | undefined =>
 /** Ends one session. Its client gets `farewell`. */
 export class SessionError extends Error {
   readonly farewell: Buffer;
+  /** The SQLSTATE, if the error is the server's. */
+  readonly code: string | undefined;
 
   /** A buffer is the body of an error of the server. */
   constructor(report: Report | Buffer) {
     super(Buffer.isBuffer(report) ? fieldOf(report, 'M') : report.message);
     this.farewell = Buffer.isBuffer(report) ? frame('E', report) : reportFrame('FATAL', report);
+    this.code = Buffer.isBuffer(report) ? fieldOf(report, 'C') : undefined;
   }
 }
 

@@ -5,19 +5,19 @@
  * of the gateway, and would then admit any stranger.
  */
 import { addAbortListener, once } from 'node:events';
-import { connect, isIP, type Socket } from 'node:net';
-import { connect as connectTls } from 'node:tls';
+import type { Socket } from 'node:net';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { setTimer } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { connectionProblem, endpointOf, loginOf } from '../../postgres/connect.pg.ts';
+import { connectionProblem, dialNode, loginOf } from '../../postgres/connect.pg.ts';
+import { hasSeveralHosts, standbyError } from '../../postgres/dial.pg.ts';
 import { runScram } from '../../postgres/driver/scram.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import { connectTimeoutMs } from '../../postgres/timeouts.ts';
 import { authCodes, fieldOf, frame, int32, requestCodes, SessionError } from './frames.ts';
 import type { Login } from './greeting.ts';
 import type { Route } from './routes.pg.ts';
-import { ignoringErrors, readBody, readLetter, socketOptions } from './sockets.ts';
+import { readBody, readLetter } from './sockets.ts';
 
 /** If the gateway vanishes, the server ends its sessions, and so frees their locks. Clients may set other values. */
 const keepAlives = '-c tcp_keepalives_idle=10 -c tcp_keepalives_interval=5 -c tcp_keepalives_count=3';
@@ -47,18 +47,36 @@ export function logIn({ node, epoch, confirm }: Route, login: Login, signal: Abo
       prove: (message) => ask(frame('p', message), authCodes.saslFinal),
     });
     await readAuthentication(socket, node.name, authCodes.ok);
+    if (hasSeveralHosts(node.address.url) && (await isStandby(socket))) throw standbyError();
     await confirmed;
   });
 }
+
+/** Looks at the settings that the server reports after the login. They stay in the socket, for the client. */
+async function isStandby(socket: Socket): Promise<boolean> {
+  const frames: Buffer[] = [];
+  for (;;) {
+    const type = await readLetter(socket);
+    const body = await readBody(socket);
+    if (type === 'E') throw refusalOf(body);
+    frames.push(frame(type, body));
+    const [name, value] = type === 'S' ? body.toString('latin1').split('\0') : [];
+    if (name !== 'in_hot_standby' && type !== 'Z') continue;
+    socket.unshift(Buffer.concat(frames));
+    return value === 'on';
+  }
+}
+
+const refusalOf = (body: Buffer): Error =>
+  isCondition(fieldOf(body, 'C'), 'any_operator_intervention')
+    ? new Error(fieldOf(body, 'M'))
+    : new SessionError(body);
 
 async function readAuthentication(socket: Socket, node: string, code: number): Promise<string> {
   const type = await readLetter(socket);
   const body = await readBody(socket);
   if (type === 'N') return readAuthentication(socket, node, code);
-  if (type === 'E')
-    throw isCondition(fieldOf(body, 'C'), 'any_operator_intervention')
-      ? new Error(fieldOf(body, 'M'))
-      : new SessionError(body);
+  if (type === 'E') throw refusalOf(body);
   if (type === 'R' && body.length >= 4 && body.readInt32BE() === code) return body.toString('utf8', 4);
   throw new SessionError({
     condition: 'invalid_authorization_specification',
@@ -71,41 +89,27 @@ async function readAuthentication(socket: Socket, node: string, code: number): P
 export async function cancelOn(node: ClusterNode, key: Buffer, signal: AbortSignal): Promise<void> {
   await open(node, signal, async (socket) => {
     socket.write(frame('', int32(requestCodes.cancel), key));
-    await once(
-      socket.on('data', () => undefined),
-      'close',
-    );
+    await once(socket.resume(), 'end');
   });
 }
 
-/** Connects with the TLS settings of the node's address, and runs `begin`. The signal counts only until then. */
+/** Connects as the node's address says, and runs `begin`. The signal counts only until then. */
 async function open(
   { name, address }: ClusterNode,
   signal: AbortSignal,
   begin: (socket: Socket) => Promise<void>,
 ): Promise<Socket> {
-  const { host, port, tls, isTlsDirect } = endpointOf(address);
-  const target = host.startsWith('/') ? { path: `${host}/.s.PGSQL.${port}` } : { host, port };
-  let socket = ignoringErrors(connect({ ...target, ...socketOptions }));
-  const giveUp = (): void => void socket.destroy(new Error('it does not answer'));
+  const ended = new AbortController();
+  const giveUp = (): void => ended.abort(new Error('it does not answer'));
   using _timer = setTimer(giveUp, connectTimeoutMs(address));
   using _listener = addAbortListener(signal, giveUp);
+  let socket: Socket | undefined;
   try {
-    await once(socket, 'connect');
-    if (tls !== null) {
-      if (!isTlsDirect) {
-        socket.write(frame('', int32(requestCodes.tls)));
-        if ((await readLetter(socket)) !== 'S') throw new Error('it does not offer TLS');
-      }
-      const names = { host, ...(isIP(host) === 0 && { servername: host }) };
-      socket = ignoringErrors(connectTls({ ...tls, ...names, socket, ALPNProtocols: ['postgresql'] }));
-      await once(socket, 'secureConnect');
-    }
-    await begin(socket);
+    socket = await dialNode(address, { begin, signal: ended.signal });
     signal.throwIfAborted();
     return socket;
   } catch (cause) {
-    socket.destroy();
+    socket?.destroy();
     if (cause instanceof SessionError) throw cause;
     throw new PgquorumError('node_unreachable', `node ${name}: ${connectionProblem(cause)}`, { cause });
   }

@@ -7,9 +7,10 @@ import { groupText, neededGroupsSetting, sharedTransactions } from '../../collec
 import { statfs } from 'node:fs/promises';
 import type pg from 'pg';
 import { publicationNames } from '../../model/names.ts';
+import { isLocal } from '../../platform/config/node-url.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
-import { isConnectionError } from '../../postgres/classify.ts';
+import { ConnectError, isConnectionError } from '../../postgres/classify.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, toWallClockMs } from '../../platform/runtime.ts';
@@ -22,6 +23,7 @@ import {
   withConnection,
   type ConnectOptions,
 } from '../../postgres/connect.pg.ts';
+import { primaryFirst } from '../../postgres/dial.pg.ts';
 import {
   inspectedSettings,
   type CollectionFact,
@@ -149,7 +151,7 @@ const driverError = (cause: unknown): unknown =>
  * addresses.
  */
 const messageOf = (failure: unknown): string =>
-  sqlStateOf(failure) === null
+  sqlStateOf(failure) === null && !(failure instanceof ConnectError)
     ? `no connection (${(failure as { code?: string }).code ?? 'no answer in time'})`
     : (failure as Error).message;
 
@@ -353,11 +355,7 @@ async function measureClock(client: pg.Client): Promise<ClockSample | null> {
   return bestSample(samples);
 }
 
-const isHere = (url: string): boolean => {
-  const { hostname, searchParams } = new URL(url);
-  const host = searchParams.get('host') ?? hostname;
-  return host === '' || host.startsWith('/') || /^(localhost|127\.\d+\.\d+\.\d+|\[?::1\]?)$/.test(host);
-};
+const isHere = (url: string): boolean => isLocal(primaryFirst(url)[0]!);
 
 /**
  * The disk space of a server on this machine. Null if the server runs on another machine or in a container, or if the

@@ -13,6 +13,7 @@ import { keysMistake } from '../access/api-key.ts';
 import { PgquorumError } from '../errors/error.ts';
 import { parsePlace, placeForm } from './backup-place.ts';
 import { levels, placementKinds } from './choices.ts';
+import { nodeUrlMistake } from './node-url.ts';
 import { parseRoundTrips } from './round-trips.ts';
 import { tuningFor, type Tuning } from './tuning.ts';
 
@@ -458,12 +459,10 @@ export const nodeAddress = z.strictObject({
   url: z
     .string()
     .regex(/^postgres(ql)?:\/\//, 'a node url must begin with postgres://')
-    // The driver also accepts a URL without a host, for a Unix socket.
-    .refine(
-      (url) =>
-        !url.startsWith('postgres') || URL.canParse(url) || URL.canParse(url.replace('@/', '@localhost/')),
-      'is not a valid URL: check the port, and percent-encode special characters in the password',
-    ),
+    .superRefine((url, context) => {
+      const message = /^postgres(ql)?:\/\//.test(url) ? nodeUrlMistake(url) : null;
+      if (message !== null) context.addIssue({ code: 'custom', message });
+    }),
   zone: z.string().min(1).default('default'),
   weight: z.number().positive().default(1),
 });

@@ -6,7 +6,8 @@
  * If a statement gets no answer within its time, nobody knows whether it was executed, and all later statements would
  * wait behind it. So the connection is closed, as the driver does in pipeline mode.
  */
-import pg from 'pg';
+import type pg from 'pg';
+import { DialedClient, type DialedConfig } from './dialed-client.pg.ts';
 import { destroySocket } from './fields.pg.ts';
 
 type Callback = (error: Error | null | undefined, result: unknown) => void;
@@ -14,13 +15,13 @@ type Callback = (error: Error | null | undefined, result: unknown) => void;
 /** For a text or a configuration, `query` returns a promise. A query object has a callback (statements.pg.ts). */
 type Statement = string | pg.QueryConfig | (pg.Submittable & { callback: Callback });
 
-export class SerialClient extends pg.Client {
+export class SerialClient extends DialedClient {
   /** Each entry sends one statement. The first one is running. */
   readonly #statements: (() => void)[] = [];
   readonly #isLost: (error: unknown) => boolean;
 
   /** `isLost` recognizes the errors after which the connection must be closed. */
-  constructor(config: pg.ClientConfig, isLost: (error: unknown) => boolean) {
+  constructor(config: DialedConfig, isLost: (error: unknown) => boolean) {
     super(config);
     this.#isLost = isLost;
   }

@@ -2,7 +2,7 @@
  * A database connection that applies changes. It has the settings that apply needs, is tagged with a replication origin
  * if the role may do that, and caches the target's catalog. Its owner runs one transaction at a time on it.
  */
-import pg from 'pg';
+import type pg from 'pg';
 import { runBulk, type BulkValue } from '../../../postgres/bulk-statement.pg.ts';
 import type { CopyData } from './copy-format.ts';
 import { runCopy } from './copy-statement.pg.ts';
@@ -11,6 +11,7 @@ import type { NodeAddress } from '../../../platform/config/settings.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { monotonicMs } from '../../../platform/runtime.ts';
 import { clientConfig, closeClient, openCounted } from '../../../postgres/connect.pg.ts';
+import { DialedClient } from '../../../postgres/driver/dialed-client.pg.ts';
 import { groupStatements } from '../../../postgres/driver/pipeline.pg.ts';
 import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
 import { becomeReplica, mayRun, originTrials } from '../../../postgres/rights.pg.ts';
@@ -112,7 +113,7 @@ export class ApplySession {
 
   static async open(options: SessionOptions): Promise<ApplySession> {
     const answerWithinMs = Math.max(statementMsDefault, options.statementMsMax ?? 0) + answerSlackMs;
-    const client = new pg.Client({
+    const client = new DialedClient({
       ...clientConfig(options.node, { application: options.application, pipeline: true, answerWithinMs }),
     });
     client.on('error', () => undefined); // the failing statement rejects as well
