@@ -2061,6 +2061,8 @@ export interface HealthProblem {
     | 'sql_commits_wait'
     | 'sql_port_full'
     | 'jwks_unavailable'
+    | 'login_failed'
+    | 'secret_not_reloaded'
     | 'node_closed'
     | 'table_changed'
     | 'table_inherited'
@@ -2362,6 +2364,7 @@ export interface ConflictingNodes {
 
 export interface Ready {
   readonly status: 'ready';
+  readonly warnings?: readonly string[];
 }
 
 export interface Access {

@@ -99,17 +99,21 @@ function cutsEvery(bytes: number, times: number) {
       config,
       `[profile backups]\nregion = us-east-1\nendpoint_url = http://localhost:${s3.port}\n`,
     );
-    writeFileSync(
-      credentials,
-      '[backups]\naws_access_key_id = admin\naws_secret_access_key = admin-secret\n',
-    );
+    const setSecret = (secret: string): void =>
+      writeFileSync(credentials, `[backups]\naws_access_key_id = admin\naws_secret_access_key = ${secret}\n`);
+    setSecret('expired');
     useVariables({
       AWS_PROFILE: 'backups',
       AWS_CONFIG_FILE: config,
       AWS_SHARED_CREDENTIALS_FILE: credentials,
     });
     const target = await openTarget({ backupTarget: newPlace(), backupS3Addressing: 'path' });
-    await target.check('file', await target.write('file', 'rows'));
+    await expect(target.write('file', 'rows')).rejects.toThrow('S3 refuses the credentials');
+    setSecret('admin-secret');
+    await target.check(
+      'file',
+      await eventually('the new secret is used', () => target.write('file', 'rows')),
+    );
   });
 
   if (isLong)

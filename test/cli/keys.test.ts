@@ -22,7 +22,7 @@ test('a key is shown once, stored as a digest beside the other settings, listed 
   writeFileSync(file(), before, { mode: 0o644 });
   const grants = ['--grant', 'vectors:read@docs', '--grant', 'cluster:read'];
   const made = await runCli(['keys', 'create', 'search', ...grants], { cwd });
-  expect(made).toMatchObject({ code: 0, stderr: expect.stringContaining('restart every gateway') });
+  expect(made).toMatchObject({ code: 0, stderr: expect.stringContaining('accept it within seconds') });
   const key = made.stdout.trim();
   expect(stored()).not.toContain(key);
   expect(statSync(file()).mode & 0o777).toBe(0o600);

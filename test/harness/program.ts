@@ -5,7 +5,7 @@
  */
 import { appendFileSync, existsSync, readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { readSettings } from '#core/platform/config/secrets.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -156,7 +156,7 @@ export class Program {
 
   async #startEmbedded(more: Env, tuning: Partial<Tuning>): Promise<AsyncDisposable> {
     const env = { ...this.#options.env(), ...more };
-    const settings = { ...loadSettings(env), ...tuning };
+    const settings = readSettings(env, { tuning, file: null });
     if (this.#options.app === 'gateway') {
       this.#gateway = await startGateway({ nodes: settings.nodes!, cluster: settings.cluster, env, tuning });
       this.url = `http://127.0.0.1:${this.#gateway.gateway.httpPort}`;

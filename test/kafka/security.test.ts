@@ -9,13 +9,16 @@ import { TopicConnection } from '#core/changelog/kafka/client.kafka.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { run } from '#embedded/process.ts';
+import { readSettings, secretsOf } from '#core/platform/config/secrets.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
 import { eventually } from '#testing/wait.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { consumeChanges } from '../../libs/kafka/index.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
 import { beginning, openReader, openWriter } from './kafka-log-fixture.ts';
+import { SecretFolder } from '../security/secret-folder.ts';
 
 const kafka = await kafkaAvailable();
 const openssl = await run('openssl', ['version']).catch(() => null);
@@ -149,6 +152,27 @@ describeWithKafka('with a broker that asks for it', () => {
     await roundTrip(ports.scram, alice);
     await roundTrip(ports.tls, { ...tls(), ...certificate() });
     await roundTrip(ports.both, { ...tls(), ...bob });
+  });
+
+  test('an address that is in use gets a new password and a new authority from their files', async () => {
+    const files = new SecretFolder(folder, {
+      PGQUORUM_KAFKA_SASL_PASSWORD: 'expired',
+      ca: readFileSync(file('client.crt'), 'utf8'),
+    });
+    const env = {
+      ...bob,
+      PGQUORUM_KAFKA_BROKERS: `127.0.0.1:${ports.both}`,
+      PGQUORUM_KAFKA_TLS: 'on',
+      PGQUORUM_KAFKA_TLS_CA_FILE: join(files.path, 'ca'),
+      PGQUORUM_SECRETS_DIR: files.path,
+    };
+    const read = readSettings(env, { file: null });
+    using _watch = secretsOf(read).watch(createLogger({ app: 'test', level: 'silent' }));
+    const connection = new TopicConnection(kafkaAddress(read), 'unused');
+    using _connection = { [Symbol.dispose]: () => connection.destroy() };
+    await expect(connection.admin()).rejects.toThrow();
+    files.update({ PGQUORUM_KAFKA_SASL_PASSWORD: 'builder', ca: readFileSync(file('broker.crt'), 'utf8') });
+    await eventually('the broker accepts the login', () => connection.admin());
   });
 
   // Each connection asks all listed brokers, and closes the clients of the slower ones.

@@ -1,6 +1,7 @@
 /** Runs a gateway inside the test's process, with a client that knows only HTTP. */
 import type pg from 'pg';
-import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
+import { readSettings } from '#core/platform/config/secrets.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { exchangeProblem } from '#testing/openapi-exchange.ts';
@@ -42,8 +43,9 @@ export function settingsFor(
   nodes: readonly NodeUrl[],
   cluster: string,
   extra: Record<string, string> = {},
+  tuning: Partial<Tuning> = {},
 ): Settings {
-  return loadSettings({
+  const env = {
     PGQUORUM_NODES: JSON.stringify(nodes.map(({ name, url, zone, weight }) => ({ name, url, zone, weight }))),
     PGQUORUM_CLUSTER: cluster,
     PGQUORUM_HTTP_PORT: '0',
@@ -51,7 +53,8 @@ export function settingsFor(
     // Many tests make conflicts on purpose, and expect a healthy cluster afterwards.
     PGQUORUM_LOST_WRITES_MAX: '1000000000',
     ...extra,
-  });
+  };
+  return readSettings(env, { tuning, file: null });
 }
 
 export interface GatewayOptions {
@@ -64,7 +67,7 @@ export interface GatewayOptions {
 export async function startGateway({ nodes, cluster, env, tuning }: GatewayOptions): Promise<TestGateway> {
   const log: string[] = [];
   const gateway = await createGateway(
-    { ...settingsFor(nodes, cluster, env), ...tuning },
+    settingsFor(nodes, cluster, env, tuning),
     createLogger({ app: 'test', level: 'debug', write: (line) => log.push(line) }),
   );
   const base = `http://127.0.0.1:${gateway.httpPort}`;

@@ -2,7 +2,6 @@
 import {
   chmodSync,
   chownSync,
-  existsSync,
   readFileSync,
   realpathSync,
   renameSync,
@@ -10,14 +9,20 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { parseDocument } from 'yaml';
+import { readSettings as readFrom, settingsFile } from '#core/platform/config/secrets.ts';
 import { loadSettings, settingsTable, type Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { withoutPasswords } from './text.ts';
 
-export const settingsFile = 'pgquorum.yaml';
+export { settingsFile };
+
+/** The settings as this process has first read them. */
+let first: Settings | undefined;
 
 export function readSettings(): Settings {
-  return loadSettings(process.env, existsSync(settingsFile) ? readFileSync(settingsFile, 'utf8') : undefined);
+  const settings = readFrom(process.env);
+  first ??= settings;
+  return settings;
 }
 
 /** Returns each setting with its value as text. If the settings are invalid, returns the mistakes and the defaults. */
@@ -71,11 +76,18 @@ export const environmentWith = (more: Readonly<Record<string, string>>): NodeJS.
   ...more,
 });
 
-/** Converts the settings, including those from the settings file, to environment variables for child processes. */
+/**
+ * Converts the settings to environment variables for child processes. Leaves out the secrets that this process has not
+ * changed. A child reads them from the same place, and so notices when their files change.
+ */
 export function settingsAsEnvironment(settings: Settings): Record<string, string> {
-  const entries = Object.entries(settingsTable).map(
-    ([key, entry]) => [entry.env, asText(settings[key as keyof Settings])] as const,
-  );
+  const entries = Object.entries(settingsTable).map(([key, { env, secret }]) => {
+    const text = asText(settings[key as keyof Settings]);
+    return [
+      env,
+      secret === true && text === asText(first?.[key as keyof Settings]) ? undefined : text,
+    ] as const;
+  });
   return Object.fromEntries(
     entries.filter((entry): entry is readonly [string, string] => entry[1] !== undefined),
   );

@@ -35,6 +35,7 @@ import {
   type TransactionEnd,
 } from '#core/data/index.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
+import { embeddersOf } from '#core/platform/config/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares, transactionsAtOnce } from '#core/postgres/connection-shares.ts';
@@ -125,7 +126,7 @@ const shared = [
   provide(
     Embedders,
     [SETTINGS, GatewayMetrics],
-    ({ embedders }, { registry }) => new Embedders(embedders, registry),
+    (settings, { registry }) => new Embedders(embeddersOf(settings), registry),
   ),
   provide(SearchMemory, [SETTINGS, LOGGER, GatewayMetrics], ({ searchMemoryBytesMax }, logger, metrics) => {
     const memory = new SearchMemory(searchMemoryBytesMax, logger);

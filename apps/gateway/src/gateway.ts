@@ -11,6 +11,7 @@ import { StatusBoard } from '#core/health/index.pg.ts';
 import { Aliases, Relay, SqlPort } from '#core/data/index.pg.ts';
 import { Coordinator } from '#core/data/index.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
+import { secretsOf } from '#core/platform/config/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';
@@ -51,9 +52,13 @@ export async function createGateway(
 ): Promise<Gateway> {
   checkBinding(settings);
   const certificates = readCertificates(settings);
+  using stack = new DisposableStack();
+  stack.use(secretsOf(settings).watch(logger));
   const opened = await openNodes(settings, logger);
   try {
-    return await listen({ settings, logger, opened, certificates, supervisor });
+    const gateway = await listen({ settings, logger, opened, certificates, supervisor });
+    const following = stack.move();
+    return { ...gateway, close: (options) => gateway.close(options).finally(() => following.dispose()) };
   } catch (cause) {
     await opened.close();
     throw cause;
@@ -118,11 +123,10 @@ async function listen({
       host: settings.host,
       httpPort,
       grpcPort: grpc.port,
-      sqlPort: await app
-        .get(SqlPort)
-        .listen(certificates && tlsOptions(certificates), (client, reason) =>
-          access.audit.writeFailedLogin({ transport: 'sql', client }, reason),
-        ),
+      sqlPort: await app.get(SqlPort).listen(
+        () => certificates && tlsOptions(certificates.current),
+        (client, reason) => access.audit.writeFailedLogin({ transport: 'sql', client }, reason),
+      ),
       routes,
       tooOld: opened.tooOld,
       close: (options) => closeAll(app, opened, options?.graceMs ?? 0).finally(() => access.audit.flush()),

@@ -1,6 +1,5 @@
 /** Runs the gateway as a process. Reads settings from the environment and pgquorum.yaml. SIGTERM and SIGINT stop it. */
-import { existsSync, readFileSync } from 'node:fs';
-import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
+import { readSettings } from '#core/platform/config/secrets.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
@@ -10,18 +9,13 @@ import { supervisorOf } from '#embedded/channel.ts';
 import { limitGarbage } from '#core/platform/garbage.ts';
 import { createGateway } from './gateway.ts';
 
-const settingsFile = 'pgquorum.yaml';
 /** On shutdown, requests that still run after this time are ended. */
 const closeTimeoutMs = 10_000;
 /** On shutdown, open transactions get this time to finish. It is part of `closeTimeoutMs`. */
 const graceMs = 5000;
 
-function readSettings(): Settings {
-  return loadSettings(process.env, existsSync(settingsFile) ? readFileSync(settingsFile, 'utf8') : undefined);
-}
-
 async function run(tuning: Partial<Tuning>): Promise<void> {
-  const settings = { ...readSettings(), ...tuning };
+  const settings = readSettings(process.env, { tuning });
   const logger = createLogger({ app: 'gateway', level: settings.logLevel });
   const faults = armFaults(process.env);
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');

@@ -1,5 +1,6 @@
 /** The configuration for programs that embed replication. Converts it to the settings that the applications use. */
-import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
+import { readSettings } from '#core/platform/config/secrets.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createLogger, type Logger } from '#core/platform/observability/logger.ts';
 import { nodeMajorMin } from '#core/platform/node-version.ts';
@@ -64,7 +65,7 @@ export function settingsOf(config: ReplicationConfig): Settings {
     PGQUORUM_REPLICATOR_NODES: config.serves?.join(','),
     PGQUORUM_LOG_LEVEL: config.logLevel ?? 'silent',
   };
-  return loadSettings({ ...config.settings, ...withoutUndefined(variables) });
+  return readSettings({ ...config.settings, ...withoutUndefined(variables) }, { file: null });
 }
 
 const withoutUndefined = (variables: Readonly<Record<string, string | undefined>>): Record<string, string> =>

@@ -12,6 +12,7 @@ import {
   type OnApplicationBootstrap,
 } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
+import { embeddersOf, secretsOf } from '#core/platform/config/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
@@ -49,12 +50,17 @@ class Loops implements OnApplicationBootstrap, BeforeApplicationShutdown {
 
 @Module({})
 class ReplicatorModule {
-  static with(replication: Replication, supervisor: Supervisor): DynamicModule {
+  static with(
+    replication: Replication,
+    supervisor: Supervisor,
+    onApplicationShutdown: () => void,
+  ): DynamicModule {
     return {
       module: ReplicatorModule,
       providers: [
         { provide: REPLICATION, useValue: replication },
         { provide: Supervisor, useValue: supervisor },
+        { provide: 'secrets', useValue: { onApplicationShutdown } },
         Loops,
         StatusServer,
       ],
@@ -96,6 +102,8 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
       `PGQUORUM_CHANGE_FORMAT=${settings.changeFormat} needs PGQUORUM_KAFKA_BROKERS`,
     );
   if (log === 'kafka') kafkaAddress(settings); // reports wrong Kafka settings before anything runs
+  using stack = new DisposableStack();
+  stack.use(secretsOf(settings).watch(logger));
   const opening: InitOptions = {
     nodes: await listedNodes(settings, (line) => logger.warn(line)),
     cluster: settings.cluster,
@@ -129,7 +137,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     logger,
     metrics,
     limiters,
-    embedders: new Embedders(settings.embedders, metrics.registry),
+    embedders: new Embedders(embeddersOf(settings), metrics.registry),
     nodesChanged,
     sources: new Map(),
     edgesChanged: () => supervisor.edgesChanged(),
@@ -137,7 +145,8 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     view,
   };
   const supervisor = new Supervisor(replication);
-  return NestFactory.createApplicationContext(ReplicatorModule.with(replication, supervisor), {
-    logger: false,
-  });
+  const module = ReplicatorModule.with(replication, supervisor, () => following.dispose());
+  const application = await NestFactory.createApplicationContext(module, { logger: false });
+  const following = stack.move();
+  return application;
 }

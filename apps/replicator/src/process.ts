@@ -3,8 +3,7 @@
  * finishes its work and ends.
  */
 import 'reflect-metadata';
-import { existsSync, readFileSync } from 'node:fs';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { readSettings } from '#core/platform/config/secrets.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -18,10 +17,9 @@ import { REPLICATION, type Replication } from './replication.ts';
  * to finish. The next replicator process applies any changes that are left.
  */
 const stopWithinMs = 30_000;
-const yaml = existsSync('pgquorum.yaml') ? readFileSync('pgquorum.yaml', 'utf8') : undefined;
 
 async function main(tuning: Partial<Tuning>): Promise<void> {
-  const settings = { ...loadSettings(process.env, yaml), ...tuning };
+  const settings = readSettings(process.env, { tuning });
   const logger = createLogger({ app: 'replicator', level: settings.logLevel });
   const faults = armFaults(process.env);
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');

@@ -97,11 +97,12 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
 
   /**
    * The process is ready if it can serve at least one of its nodes or witnesses. For a node, that means that its
-   * heartbeat and its Kafka feed run, and that no resync is in progress. The answer also lists other loops that are not
-   * running. They do not affect readiness, because they may only be waiting for a peer.
+   * heartbeat and its Kafka feed run, and that no resync is in progress, and that the process can log in. The answer
+   * also lists other loops and logins that fail. They do not affect readiness, because a peer may be the cause.
    */
   async #ready(response: ServerResponse): Promise<void> {
-    const { metrics, served, topology, settings } = this.#replication;
+    const { metrics, served, topology, settings, view } = this.#replication;
+    const failedLogins = [...(await view.board.failedLogins()).keys()];
     const running = await metrics.running.get();
     const waiting = running.values.filter((sample) => sample.value !== 1).map((sample) => sample.labels.loop);
     const gaps = (await metrics.resyncing.get()).values
@@ -110,6 +111,7 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
     const works = [
       ...served.map(
         ({ name }) =>
+          !failedLogins.includes(name) &&
           !waiting.includes(`heartbeat ${name}`) &&
           !waiting.includes(`feed ${name}`) &&
           !gaps.some(({ target }) => target === name),
@@ -120,7 +122,14 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
     const resyncs = gaps.map(({ origin, target }) => `${origin} to ${target}`);
     response
       .writeHead(ready ? 200 : 503, { 'content-type': 'application/json' })
-      .end(JSON.stringify({ status: ready ? 'ok' : 'not ready', waiting, resyncs }));
+      .end(
+        JSON.stringify({
+          status: ready ? 'ok' : 'not ready',
+          waiting,
+          resyncs,
+          ...(failedLogins.length > 0 && { failedLogins }),
+        }),
+      );
   }
 
   async beforeApplicationShutdown(): Promise<void> {

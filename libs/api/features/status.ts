@@ -227,7 +227,12 @@ export const gatewayOperations = operations('operating', {
     client: { byHand: 'ready' },
     repeatable: false,
     needs: 'no key',
-    answers: answer('The gateway is ready.', z.object({ status: z.literal('ready') }).meta({ id: 'Ready' })),
+    answers: answer(
+      'The gateway is ready.',
+      z
+        .object({ status: z.literal('ready'), warnings: z.array(z.string()).optional() })
+        .meta({ id: 'Ready' }),
+    ),
   },
   getMetrics: {
     summary: 'Metrics for Prometheus.',

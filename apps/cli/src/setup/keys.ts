@@ -52,7 +52,7 @@ export function createKey(name: string, granted: readonly string[] | undefined, 
   cli.print({ ...described(entry), key, entry, isStored }, key);
   cli.note(
     isStored
-      ? `This is the only time that the key is shown: ${settingsFile} has its digest. To make it valid, ${restart}.`
+      ? `This is the only time that the key is shown: ${settingsFile} has its digest. Gateways that read this file accept it within seconds.`
       : `This is the only time that the key is shown. It was not stored, because ${variable} is set in the ` +
           `environment, which wins over ${settingsFile}. Add this to that list, and ${restart}:\n${entry}`,
   );
@@ -80,5 +80,8 @@ export async function revokeKey(name: string, cli: Cli): Promise<void> {
           'machine do everything, and any other gateway refuses to start.',
   );
   changeSettingsFile({ [variable]: kept.length === 0 ? undefined : kept });
-  cli.print({ name }, `The key ${name} is removed from ${settingsFile}. It works until you ${restart}.`);
+  cli.print(
+    { name },
+    `The key ${name} is removed from ${settingsFile}. Gateways that read this file refuse it within seconds.`,
+  );
 }

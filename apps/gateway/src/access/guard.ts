@@ -19,11 +19,12 @@ import {
   tenantNameRule,
   type Capability,
 } from '#core/platform/access/rights.ts';
+import { secretsOf } from '#core/platform/config/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { isOfTenant } from '#core/collections/tenants.ts';
 import type { Identity } from './identity.ts';
-import { looksLikeJwt, acceptsJwts, JwtVerifier, type JwtSettings } from './jwt.ts';
+import { looksLikeJwt, acceptsJwts, JwtVerifier } from './jwt.ts';
 import type { KeySet } from './key-set.ts';
 
 /** The parts of a request that identify its caller. */
@@ -69,12 +70,10 @@ export const isLoopbackHost = (host: string): boolean => {
   return isIP(bare) === 4 && bare.startsWith('127.');
 };
 
-export type GuardSettings = JwtSettings & Pick<Settings, 'apiKeys'>;
-
-const asksWho = (settings: GuardSettings): boolean => settings.apiKeys !== undefined || acceptsJwts(settings);
+const asksWho = (settings: Settings): boolean => settings.apiKeys !== undefined || acceptsJwts(settings);
 
 /** Refuses to bind an address that other machines can reach if no API keys or JWTs are configured. */
-export function checkBinding(settings: GuardSettings & Pick<Settings, 'host'>): void {
+export function checkBinding(settings: Settings): void {
   if (!asksWho(settings) && !isLoopbackHost(settings.host)) {
     throw new PgquorumError(
       'settings_invalid',
@@ -84,17 +83,38 @@ export function checkBinding(settings: GuardSettings & Pick<Settings, 'host'>): 
   }
 }
 
+type KnownKey = ApiKey & {
+  readonly entry: string;
+  readonly revoked: AbortSignal;
+  readonly revoke: () => void;
+};
+
+function knownKey(entry: string): KnownKey {
+  const controller = new AbortController();
+  return { ...parseApiKey(entry), entry, revoked: controller.signal, revoke: () => controller.abort() };
+}
+
 export class Guard {
-  readonly #asks: boolean;
-  readonly #keys: readonly ApiKey[];
+  /** Once true, it stays true. Removing the last key must not open the gateway to everybody. */
+  #asks: boolean;
+  #keys: readonly KnownKey[] = [];
   readonly #jwtVerifier: JwtVerifier | null;
   readonly #options: GuardOptions;
 
-  constructor(settings: GuardSettings, options: GuardOptions) {
+  constructor(settings: Settings, options: GuardOptions) {
     this.#asks = asksWho(settings);
-    this.#keys = (settings.apiKeys ?? []).map(parseApiKey);
+    const reloaded = secretsOf(settings).settings;
+    this.#takeKeys(reloaded.current);
+    reloaded.onChange((current) => this.#takeKeys(current));
     this.#jwtVerifier = acceptsJwts(settings) ? new JwtVerifier(settings) : null;
     this.#options = options;
+  }
+
+  #takeKeys({ apiKeys = [] }: Settings): void {
+    const before = new Map(this.#keys.map((key) => [key.entry, key]));
+    this.#keys = apiKeys.map((entry) => before.get(entry) ?? knownKey(entry));
+    this.#asks ||= apiKeys.length > 0;
+    for (const { entry, revoke } of before.values()) if (!apiKeys.includes(entry)) revoke();
   }
 
   get keySet(): KeySet | null {
@@ -211,11 +231,11 @@ export const denied = (needs: readonly string[], collection: string | null): Pgq
   );
 
 /** Finds the API key. Always compares with all API keys, so that the timing does not reveal which one matches. */
-function findKey(keys: readonly ApiKey[], presented: string): Identity | undefined {
+function findKey(keys: readonly KnownKey[], presented: string): Identity | undefined {
   const digest = digestOf(presented);
-  let found: ApiKey | undefined;
+  let found: KnownKey | undefined;
   for (const key of keys) if (timingSafeEqual(key.digest, digest)) found = key;
-  return found;
+  return found && { principal: found.principal, rights: found.rights, revoked: found.revoked };
 }
 
 const bearerOf = (authorization: unknown): string | null =>

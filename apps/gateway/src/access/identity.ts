@@ -13,18 +13,23 @@ export interface Identity {
   readonly rights: Rights;
   /** When the caller's JWT expires. Undefined for an API key. */
   readonly expiresAtMs?: number;
+  /** Aborts when the caller's API key is removed, or gets other rights. */
+  readonly revoked?: AbortSignal;
 }
 
 export const callerOf = ({ principal, rights }: Identity): Claimant => ({ principal, tenant: rights.tenant });
 
-/**
- * Returns a signal that aborts with `signal`, and also when the caller's JWT expires. Used for streams, which may last
- * longer than the JWT.
- */
-export function whileKnown({ expiresAtMs }: Identity, signal: AbortSignal): AbortSignal {
+/** Returns a signal that aborts with `signal`, and also when the caller's JWT expires. */
+export function untilExpired({ expiresAtMs }: Identity, signal: AbortSignal): AbortSignal {
   if (expiresAtMs === undefined) return signal;
   return AbortSignal.any([signal, timeoutSignal(expiresAtMs - machineClockMs())]);
 }
 
-export const isOver = ({ expiresAtMs }: Identity): boolean =>
-  expiresAtMs !== undefined && machineClockMs() >= expiresAtMs;
+/** For streams, which may last longer than a JWT or an API key. */
+export const whileKnown = (identity: Identity, signal: AbortSignal): AbortSignal =>
+  identity.revoked === undefined
+    ? untilExpired(identity, signal)
+    : AbortSignal.any([signal, identity.revoked]);
+
+export const isOver = ({ expiresAtMs, revoked }: Identity): boolean =>
+  revoked?.aborted === true || (expiresAtMs !== undefined && machineClockMs() >= expiresAtMs);

@@ -4,7 +4,6 @@
  * algorithms are refused, especially "none".
  */
 import { createPublicKey, createSecretKey, type KeyObject } from 'node:crypto';
-import { readFileSync } from 'node:fs';
 import {
   decodeProtectedHeader,
   errors,
@@ -14,29 +13,20 @@ import {
   type JWTPayload,
 } from 'jose';
 import { GrantMistake, rightsOfClaim, type Rights } from '#core/platform/access/rights.ts';
+import { pemBlocks, readSettingFile } from '#core/platform/config/certificates.ts';
+import { Reloaded, secretsOf } from '#core/platform/config/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
-import { KeySet, type KeySetTimes } from './key-set.ts';
+import { KeySet } from './key-set.ts';
 
-export type JwtSettings = Pick<
-  Settings,
-  | 'jwtSecret'
-  | 'jwtPublicKeyFile'
-  | 'jwtJwksUrl'
-  | 'jwtIssuer'
-  | 'jwtAudience'
-  | 'jwtClaim'
-  | 'jwtTenantClaim'
-  | keyof KeySetTimes
->;
-
+const publicKeySetting = 'PGQUORUM_JWT_PUBLIC_KEY_FILE';
 const clockToleranceS = 30;
 const subjectCharactersMax = 200;
 
 type FindKey = (header: JWTHeaderParameters) => Promise<KeyObject | CryptoKey>;
 
-export const acceptsJwts = ({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl }: JwtSettings): boolean =>
+export const acceptsJwts = ({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl }: Settings): boolean =>
   jwtSecret !== undefined || jwtPublicKeyFile !== undefined || jwtJwksUrl !== undefined;
 
 /** Whether the text has the form of a JWT. */
@@ -44,14 +34,14 @@ export const looksLikeJwt = (text: string): boolean => /^[\w-]+\.[\w-]+\.[\w-]*$
 
 export class JwtVerifier {
   readonly keySet: KeySet | null;
-  readonly #settings: JwtSettings;
-  readonly #keys: ReadonlyMap<string, FindKey>;
+  readonly #settings: Settings;
+  readonly #findersFor: (algorithm: string) => FindKey[];
 
   /** Throws `settings_invalid`. */
-  constructor(settings: JwtSettings) {
+  constructor(settings: Settings) {
     this.#settings = settings;
     this.keySet = settings.jwtJwksUrl === undefined ? null : new KeySet(settings.jwtJwksUrl, settings);
-    this.#keys = findersOf(settings, this.keySet);
+    this.#findersFor = findersOf(settings, this.keySet);
   }
 
   /** Throws `unauthenticated` or `identity_unavailable`. */
@@ -78,16 +68,24 @@ export class JwtVerifier {
     const { jwtIssuer: issuer, jwtAudience: audience } = this.#settings;
     try {
       const { alg = 'none' } = decodeProtectedHeader(jwt);
-      const find = this.#keys.get(alg);
-      if (find === undefined) throw refused('the gateway does not accept JWTs with this algorithm');
-      const { payload } = await jwtVerify(jwt, find, {
+      const finders = this.#findersFor(alg);
+      const last = finders.pop();
+      if (last === undefined) throw refused('the gateway does not accept JWTs with this algorithm');
+      const options = {
         algorithms: [alg],
         clockTolerance: clockToleranceS,
         requiredClaims: ['exp', 'sub'],
         ...(issuer === undefined ? {} : { issuer }),
         ...(audience === undefined ? {} : { audience }),
-      });
-      return payload;
+      };
+      // There are several keys while one replaces another.
+      for (const find of finders)
+        try {
+          return (await jwtVerify(jwt, find, options)).payload;
+        } catch (cause) {
+          if (!(cause instanceof errors.JWSSignatureVerificationFailed)) throw cause;
+        }
+      return (await jwtVerify(jwt, last, options)).payload;
     } catch (cause) {
       if (cause instanceof PgquorumError) throw cause;
       throw refused(reasonOf(cause), cause);
@@ -104,16 +102,44 @@ function readClaim(payload: JWTPayload, name: string, read: (claim: unknown) => 
   }
 }
 
-function findersOf(
-  { jwtSecret, jwtPublicKeyFile, jwtJwksUrl, jwtAudience }: JwtSettings,
-  keySet: KeySet | null,
-) {
-  const finders = new Map<string, FindKey>();
-  if (jwtSecret !== undefined) {
-    const key = createSecretKey(jwtSecret, 'utf8');
-    finders.set('HS256', () => Promise.resolve(key));
-  }
-  if (jwtPublicKeyFile === undefined && jwtJwksUrl === undefined) return finders;
+interface VerifyingKey {
+  readonly algorithm: string;
+  readonly key: KeyObject;
+}
+
+/** Returns a function that gives the current keys for an algorithm. */
+function findersOf(settings: Settings, keySet: KeySet | null): (algorithm: string) => FindKey[] {
+  checkPublicKeySettings(settings);
+  const secrets = secretsOf(settings);
+  let shared = secretKeysOf(secrets.settings.current);
+  secrets.settings.onChange((current) => (shared = secretKeysOf(current)));
+  const file = settings.jwtPublicKeyFile;
+  const publicKeys =
+    file === undefined
+      ? null
+      : secrets.follow(publicKeySetting, () =>
+          Reloaded.of(() => readSettingFile(publicKeySetting, file), parsePublicKeys),
+        );
+  return (wanted) =>
+    keySet !== null && ['RS256', 'ES256'].includes(wanted)
+      ? [(header) => keySet.find(header)]
+      : [...shared, ...(publicKeys?.current ?? [])]
+          .filter(({ algorithm }) => algorithm === wanted)
+          .map(
+            ({ key }) =>
+              () =>
+                Promise.resolve(key),
+          );
+}
+
+const secretKeysOf = ({ jwtSecret }: Settings): VerifyingKey[] =>
+  (jwtSecret?.split(/\r?\n/) ?? []).map((secret) => ({
+    algorithm: 'HS256',
+    key: createSecretKey(secret, 'utf8'),
+  }));
+
+function checkPublicKeySettings({ jwtPublicKeyFile, jwtJwksUrl, jwtAudience }: Settings): void {
+  if (jwtPublicKeyFile === undefined && jwtJwksUrl === undefined) return;
   if (jwtAudience === undefined)
     throw invalid(
       'PGQUORUM_JWT_AUDIENCE: is required; without it, the gateway would accept JWTs that were issued for other ' +
@@ -121,18 +147,16 @@ function findersOf(
     );
   if (jwtPublicKeyFile !== undefined && jwtJwksUrl !== undefined)
     throw invalid('PGQUORUM_JWT_PUBLIC_KEY_FILE and PGQUORUM_JWT_JWKS_URL: set only one of them');
-  if (jwtPublicKeyFile !== undefined) {
-    const { algorithm, key } = readPublicKey(jwtPublicKeyFile);
-    finders.set(algorithm, () => Promise.resolve(key));
-  }
-  if (keySet !== null)
-    for (const algorithm of ['RS256', 'ES256']) finders.set(algorithm, (header) => keySet.find(header));
-  return finders;
 }
 
-function readPublicKey(file: string): { algorithm: string; key: KeyObject } {
+function parsePublicKeys(text: string): VerifyingKey[] {
+  const blocks = pemBlocks(text);
+  return (blocks.length === 0 ? [text] : blocks).map(parsePublicKey);
+}
+
+function parsePublicKey(pem: string): VerifyingKey {
   try {
-    const key = createPublicKey(readFileSync(file));
+    const key = createPublicKey(pem);
     const { modulusLength = 0, namedCurve } = key.asymmetricKeyDetails ?? {};
     if (key.asymmetricKeyType === 'rsa' && modulusLength >= 2048) return { algorithm: 'RS256', key };
     if (key.asymmetricKeyType === 'ec' && namedCurve === 'prime256v1') return { algorithm: 'ES256', key };

@@ -110,9 +110,9 @@ class StatusController {
 
   @Route(api.getReadiness)
   async readyz(): Promise<object> {
-    const reasons = await this.board.notReady();
+    const { reasons, warnings } = await this.board.readiness();
     if (reasons.length > 0) throw new PgquorumError('not_ready', reasons.join('; '), { extra: { reasons } });
-    return { status: 'ready' };
+    return { status: 'ready', ...(warnings.length > 0 && { warnings }) };
   }
 
   @Route(api.getMetrics)

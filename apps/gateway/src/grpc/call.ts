@@ -233,4 +233,5 @@ async function drained(call: OpenStream, signal: AbortSignal): Promise<void> {
   });
 }
 
-const expired = (): PgquorumError => new PgquorumError('unauthenticated', 'the JWT has expired');
+const expired = (): PgquorumError =>
+  new PgquorumError('unauthenticated', 'the JWT has expired, or the API key was revoked');

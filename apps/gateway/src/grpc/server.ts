@@ -14,6 +14,7 @@ import { protoFileOf, protoPackage, services } from '#api/catalog.ts';
 import { valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
 import { clearTimer, setTimer } from '#core/platform/runtime.ts';
 import type { Access } from '../access/access.ts';
+import type { Certificates } from '../access/transport.ts';
 import { Admission, streamsPerConnectionMax } from './admission.ts';
 import { refusalOf, RpcCall, type CallParts, type OpenCall } from './call.ts';
 import { protoFolder } from './message-types.ts';
@@ -126,13 +127,18 @@ function reflection(): ReflectionService {
   return new ReflectionService({ files: { fileDescriptorProtos } as loader.EnumTypeDefinition });
 }
 
+const credentialsOf = ({ certificates }: Access): grpc.ServerCredentials =>
+  certificates === null ? grpc.ServerCredentials.createInsecure() : new ReloadedCredentials(certificates);
+
 /** If client certificates are required, a client without one cannot connect. */
-function credentialsOf({ certificates }: Access): grpc.ServerCredentials {
-  if (certificates === null) return grpc.ServerCredentials.createInsecure();
-  const { cert, key, clientCa } = certificates;
-  return grpc.ServerCredentials.createSsl(
-    clientCa,
-    [{ cert_chain: cert, private_key: key }],
-    clientCa !== null,
-  );
+class ReloadedCredentials extends grpc.ServerCredentials {
+  constructor(certificates: Certificates) {
+    const { current } = certificates;
+    super({ requestCert: current.ca !== undefined, rejectUnauthorized: true }, current);
+    certificates.onChange((files) => this.updateSecureContextOptions(files));
+  }
+
+  override _equals(other: grpc.ServerCredentials): boolean {
+    return other === this;
+  }
 }

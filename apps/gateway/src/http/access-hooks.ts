@@ -51,7 +51,7 @@ export function installAccess(
   { guard, gate, audit, limits, certificates, abandon }: Access,
   rights: RightsGuard,
 ): void {
-  const needsCertificate = certificates !== null && certificates.clientCa !== null;
+  const needsCertificate = certificates?.current.ca !== undefined;
   instance.addHook('onRequest', async (request, reply) => {
     const { url } = request.routeOptions;
     request.route = url;

@@ -4,6 +4,7 @@
  */
 import type { Socket } from 'node:net';
 import { Readable } from 'node:stream';
+import type { Server as TlsServer } from 'node:tls';
 import { callbackify } from 'node:util';
 import { FastifyAdapter } from '@nestjs/platform-fastify';
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
@@ -96,7 +97,7 @@ export function createHttpAdapter(options: HttpServerOptions): {
     requestTimeout: 120_000,
     connectionTimeout: 0,
     return503OnClosing: false,
-    ...(access.certificates === null ? {} : { https: tlsOptions(access.certificates) }),
+    ...(access.certificates === null ? {} : { https: tlsOptions(access.certificates.current) }),
     routerOptions: { maxParamLength: paramLengthMax, caseSensitive: true },
     frameworkErrors: (error: unknown, request: FastifyRequest, reply: FastifyReply) => {
       reply.header('x-request-id', request.id);
@@ -104,6 +105,9 @@ export function createHttpAdapter(options: HttpServerOptions): {
     },
   } as never);
   const instance = adapter.getInstance() as unknown as FastifyInstance;
+  access.certificates?.onChange((files) =>
+    (instance.server as unknown as TlsServer).setSecureContext(tlsOptions(files)),
+  );
   const routes: ServedRoute[] = [];
   instance.addHook('onRoute', (route) => {
     const { method, url } = route;

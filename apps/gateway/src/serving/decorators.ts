@@ -24,7 +24,7 @@ import type { InputOf, Operation, ResultOf } from '#api/operation.ts';
 import { readRequest, responseOf, writeResponse } from '#api/wire.ts';
 import { acceptedJob, type JobView } from '#core/jobs/job.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
-import { whileKnown } from '../access/identity.ts';
+import { untilExpired } from '../access/identity.ts';
 import { RpcCall, type CallContext } from '../grpc/call.ts';
 import { requestType } from '../grpc/message-types.ts';
 import { identityOf } from '../http/call.ts';
@@ -105,7 +105,7 @@ const CallOf = createParamDecorator((operation: Operation, context: ExecutionCon
   const isWrite = operation.fenced === true;
   if (context.getType() === 'rpc') {
     const { caller, identity, timeoutMs } = RpcCall.of(context.getArgs()).context();
-    const signal = isWrite ? caller.signal : whileKnown(identity, caller.signal);
+    const signal = isWrite ? caller.signal : untilExpired(identity, caller.signal);
     return { ...identity, ...caller, timeoutMs, signal };
   }
   const http = context.switchToHttp();
@@ -117,7 +117,7 @@ const CallOf = createParamDecorator((operation: Operation, context: ExecutionCon
   const gone = new AbortController();
   if (raw.closed) gone.abort();
   raw.once('close', () => raw.writableEnded || gone.abort());
-  return { ...identity, tenant, signal: whileKnown(identity, gone.signal) };
+  return { ...identity, tenant, signal: untilExpired(identity, gone.signal) };
 });
 
 /** Converts the result of a controller method to the HTTP or gRPC answer. */

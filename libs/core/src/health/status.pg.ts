@@ -5,9 +5,11 @@
 import type { BreakerState } from '../cluster/nodes/index.ts';
 import type { SearchMemoryState } from '../collections/index-state.ts';
 import type { KeySetOutage, SqlPortState } from './problems/evidence.ts';
+import { secretsOf } from '../platform/config/secrets.ts';
+import type { Settings } from '../platform/config/settings.ts';
 import { monotonicMs, setTimer, wallClockMs } from '../platform/runtime.ts';
 import { connectionProblem } from '../postgres/connect.pg.ts';
-import type { HealthLimits } from './problems/evidence.ts';
+import { Logins } from './logins.pg.ts';
 import { Examiner } from './problems/examiner.pg.ts';
 import type { Health } from './problems/problem.ts';
 import { drifts } from '../model/clock-drift.ts';
@@ -66,7 +68,8 @@ interface BoardOptions {
 
 export class StatusBoard {
   readonly #nodes: Nodes;
-  readonly #limits: HealthLimits;
+  readonly #limits: Settings;
+  readonly #logins: Logins;
   readonly #keptMs: number;
   readonly #ofGateway: Omit<BoardOptions, 'keptMs'>;
   #kept: { readonly status: ClusterStatus; readonly untilMs: number } | null = null;
@@ -80,15 +83,12 @@ export class StatusBoard {
   /** `untilMs` is infinite while the answer is being computed. */
   #health: { readonly answer: Promise<Health>; untilMs: number } | null = null;
 
-  constructor(
-    nodes: Nodes,
-    limits: HealthLimits,
-    { keptMs = keptDefaultMs, ...ofGateway }: BoardOptions = {},
-  ) {
+  constructor(nodes: Nodes, limits: Settings, { keptMs = keptDefaultMs, ...ofGateway }: BoardOptions = {}) {
     this.#ofGateway = ofGateway;
     this.#nodes = nodes;
     this.#keptMs = keptMs;
     this.#limits = limits;
+    this.#logins = new Logins(limits.loginCheckMs);
     this.#examiner = new Examiner(nodes, limits);
   }
 
@@ -110,11 +110,29 @@ export class StatusBoard {
     return isGood ? Promise.resolve(kept.status) : this.read();
   }
 
+  /** Node -> why this process cannot log in to it. Its open connections may still work. */
+  failedLogins(): Promise<ReadonlyMap<string, string>> {
+    return this.#logins.failures(this.#nodes.all);
+  }
+
   /**
-   * Why this process cannot serve; empty if it can. Never returns a cached "not ready". Waits for a slow node only if
-   * the nodes that have answered are not enough to be ready.
+   * Why this process cannot serve; empty if it can. A failed login to some of the nodes is only a warning. All gateways
+   * would have it, and a load balancer would take them all out.
    */
-  async notReady(): Promise<string[]> {
+  async readiness(): Promise<{ readonly reasons: string[]; readonly warnings: string[] }> {
+    const [reasons, failed] = await Promise.all([this.#notReady(), this.failedLogins()]);
+    if (failed.size === 0) return { reasons, warnings: [] };
+    const { all } = this.#nodes;
+    const text = `this process cannot log in to ${failed.size} of ${all.length} nodes`;
+    const isServed = reasons.length === 0 && all.some(({ name, isUp }) => isUp && !failed.has(name));
+    return isServed ? { reasons, warnings: [text] } : { reasons: [...reasons, text], warnings: [] };
+  }
+
+  /**
+   * Never returns a cached "not ready". Waits for a slow node only if the nodes that have answered are not enough to be
+   * ready.
+   */
+  async #notReady(): Promise<string[]> {
     const kept = this.#kept;
     const isFresh = kept !== null && monotonicMs() < kept.untilMs;
     if (isFresh && notReadyReasons(kept.status.reports).length === 0) return [];
@@ -142,14 +160,16 @@ export class StatusBoard {
   health(): Promise<Health> {
     if (this.#health !== null && monotonicMs() < this.#health.untilMs) return this.#health.answer;
     let untilMs = 0;
-    const answer = this.read()
-      .then(({ reports, edges }) => {
+    const answer = Promise.all([this.read(), this.failedLogins()])
+      .then(([{ reports, edges }, failedLogins]) => {
         untilMs = this.#kept!.untilMs;
         const { searchMemory, sqlPort, keySet } = this.#ofGateway;
         return this.#examiner.examine(reports, edges, {
           searchMemory: searchMemory?.state,
           sqlPort: sqlPort?.state,
           keySetOutage: keySet?.check(),
+          failedLogins,
+          refusedSecrets: secretsOf(this.#limits).problems,
         });
       })
       .finally(() => (this.#health!.untilMs = untilMs));

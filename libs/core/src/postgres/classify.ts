@@ -132,6 +132,9 @@ export const isOutOfService = (error: unknown): boolean =>
 export const isNodeFailure = (error: unknown): boolean =>
   isKind(error, 'connection-lost', 'unreachable', 'unwritable', 'node-unfit');
 
+/** A new connection has failed although the server runs and has room: for example, at the password or at TLS. */
+export const isLoginFailure = (error: unknown): boolean => !isConnectionError(error);
+
 /** Another transaction was in the way. A later attempt may succeed. */
 export const isLockConflict = (error: unknown): boolean => isKind(error, 'lock-timeout', 'deadlock');
 

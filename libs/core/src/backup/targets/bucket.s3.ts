@@ -10,7 +10,7 @@ import type { Readable } from 'node:stream';
 import type * as Sdk from '@aws-sdk/client-s3';
 import { placeText, type Place } from '../../platform/config/backup-place.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { timeoutSignal } from '../../platform/runtime.ts';
+import { machineClockMs, timeoutSignal } from '../../platform/runtime.ts';
 import type { ListedFile, Storage } from './port.ts';
 
 const mebibyte = 1024 * 1024;
@@ -33,6 +33,7 @@ export interface S3Connection {
 export async function connectS3(addressing: 'host' | 'path', silenceMsMax = 30_000): Promise<S3Connection> {
   const sdk = await import('@aws-sdk/client-s3');
   const client = new sdk.S3Client({
+    credentials: currentCredentials(sdk),
     forcePathStyle: addressing === 'path',
     requestHandler: { connectionTimeout: silenceMsMax, socketTimeout: silenceMsMax },
     // Many S3-compatible servers refuse the SDK's newer checksums. All of them accept Content-MD5.
@@ -40,6 +41,28 @@ export async function connectS3(addressing: 'host' | 'path', silenceMsMax = 30_0
     responseChecksumValidation: 'WHEN_REQUIRED',
   });
   return { sdk, client };
+}
+
+/** The SDK asks for credentials again when they expire within this time. */
+const sdkRenewsMs = 300_000;
+const credentialsKeptMs = 2000;
+
+/**
+ * The SDK would read its credentials file only once. So credentials without an end are given one. While the file is
+ * missing or incomplete, the last ones serve.
+ */
+function currentCredentials(sdk: typeof Sdk): Sdk.S3ClientConfig['credentials'] {
+  const uncached = { ignoreCache: true } as Sdk.S3ClientConfig;
+  let lasting: Awaited<ReturnType<Sdk.S3Client['config']['credentials']>> | undefined;
+  return async () => {
+    const found = await new sdk.S3Client(uncached).config.credentials().catch((cause: unknown) => {
+      if (lasting === undefined) throw cause;
+      return lasting;
+    });
+    if (found.expiration !== undefined) return found;
+    lasting = found;
+    return { ...found, expiration: new Date(machineClockMs() + sdkRenewsMs + credentialsKeptMs) };
+  };
 }
 
 export class BucketStorage implements Storage {

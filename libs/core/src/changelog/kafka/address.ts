@@ -1,8 +1,8 @@
 /**
  * Creates the Kafka address from the settings, with TLS and authentication. Throws `settings_invalid` if settings
- * contradict each other.
+ * contradict each other. Each new connection gets the current certificates and password.
  */
-import { readFileSync } from 'node:fs';
+import { secretsOf } from '../../platform/config/secrets.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { KafkaAddress } from './client.kafka.ts';
@@ -16,7 +16,8 @@ export function kafkaAddress(settings: Settings): KafkaAddress {
   };
 }
 
-function tlsOf({ kafkaTls, kafkaTlsCaFile: ca, kafkaTlsCertFile: cert, kafkaTlsKeyFile: key }: Settings) {
+function tlsOf(settings: Settings) {
+  const { kafkaTls, kafkaTlsCaFile: ca, kafkaTlsCertFile: cert, kafkaTlsKeyFile: key } = settings;
   const files = Object.values({ ca, cert, key }).filter((file) => file !== undefined);
   if (kafkaTls === 'off') {
     if (files.length > 0) throw invalid('PGQUORUM_KAFKA_TLS_*_FILE needs PGQUORUM_KAFKA_TLS=on');
@@ -24,10 +25,18 @@ function tlsOf({ kafkaTls, kafkaTlsCaFile: ca, kafkaTlsCertFile: cert, kafkaTlsK
   }
   if ((cert === undefined) !== (key === undefined))
     throw invalid('PGQUORUM_KAFKA_TLS_CERT_FILE and PGQUORUM_KAFKA_TLS_KEY_FILE must be set together');
+  const reloaded = secretsOf(settings).tls('kafka');
+  // The library keeps this object, and copies its properties whenever it opens a socket.
   return {
-    ...(ca === undefined ? {} : { ca: [read('PGQUORUM_KAFKA_TLS_CA_FILE', ca)] }),
-    ...(cert === undefined ? {} : { cert: read('PGQUORUM_KAFKA_TLS_CERT_FILE', cert) }),
-    ...(key === undefined ? {} : { key: read('PGQUORUM_KAFKA_TLS_KEY_FILE', key) }),
+    get ca() {
+      return reloaded.current.ca;
+    },
+    get cert() {
+      return reloaded.current.cert;
+    },
+    get key() {
+      return reloaded.current.key;
+    },
   };
 }
 
@@ -47,7 +56,12 @@ function saslOf(settings: Settings): NonNullable<KafkaAddress['security']>['sasl
     throw invalid(
       'PGQUORUM_KAFKA_SASL_MECHANISM=plain sends the password unencrypted and needs PGQUORUM_KAFKA_TLS=on',
     );
-  return { mechanism: kafkaNames[mechanism], username, password };
+  const reloaded = secretsOf(settings).settings;
+  return {
+    mechanism: kafkaNames[mechanism],
+    username: () => reloaded.current.kafkaSaslUsername ?? username,
+    password: () => reloaded.current.kafkaSaslPassword ?? password,
+  };
 }
 
 const kafkaNames = {
@@ -55,16 +69,6 @@ const kafkaNames = {
   'scram-sha-256': 'SCRAM-SHA-256',
   'scram-sha-512': 'SCRAM-SHA-512',
 } as const;
-
-function read(setting: string, file: string): string {
-  try {
-    return readFileSync(file, 'utf8');
-  } catch (cause) {
-    throw invalid(
-      `${setting}: ${(cause as NodeJS.ErrnoException).code ?? 'error'}: the file ${file} cannot be read`,
-    );
-  }
-}
 
 const invalid = (detail: string): PgquorumError => new PgquorumError('settings_invalid', detail);
 

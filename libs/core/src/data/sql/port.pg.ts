@@ -103,13 +103,13 @@ export class SqlPort {
   }
 
   /** Returns the number of the port. Without roles, the port stays closed. */
-  async listen(tls: TlsOptions | null, onFailedLogin: OnFailedLogin): Promise<number | undefined> {
+  async listen(tls: () => TlsOptions | null, onFailedLogin: OnFailedLogin): Promise<number | undefined> {
     const { nodes, logger, settings } = this.#options;
     const { sqlRoles: roles, sqlPort, host } = settings;
     if (roles === undefined) return undefined;
     const databases = (): string[] => nodes.all.map(({ address }) => loginOf(address).database);
     this.#server.on('connection', (socket) =>
-      this.#serving.add(this.#serve(ignoringErrors(socket), { roles, databases, tls }, onFailedLogin)),
+      this.#serving.add(this.#serve(ignoringErrors(socket), { roles, databases, tls: tls() }, onFailedLogin)),
     );
     await once(this.#server.listen(sqlPort, host), 'listening').catch((cause: unknown) => {
       const detail = `PGQUORUM_SQL_PORT: cannot listen on port ${sqlPort} (${connectionProblem(cause)})`;

@@ -47,6 +47,9 @@ export interface Evidence {
   readonly searchMemory?: SearchMemoryState | undefined;
   readonly sqlPort?: SqlPortState | undefined;
   readonly keySetOutage?: KeySetOutage | undefined;
+  /** Of this process: node -> why a new login has failed, and why changed files are not used. */
+  readonly failedLogins?: ReadonlyMap<string, string>;
+  readonly refusedSecrets?: readonly string[];
 }
 
 /** The Raft member that has the newest topology. */

@@ -62,7 +62,10 @@ export class Examiner {
   async examine(
     reports: readonly NodeReport[],
     edges: readonly Edge[],
-    ofGateway: Pick<Evidence, 'searchMemory' | 'sqlPort' | 'keySetOutage'>,
+    ofGateway: Pick<
+      Evidence,
+      'searchMemory' | 'sqlPort' | 'keySetOutage' | 'failedLogins' | 'refusedSecrets'
+    >,
   ): Promise<Health> {
     const nodes = await this.#withUndone(await Promise.all(reports.map((report) => this.#examined(report))));
     const schemas = await this.#recentSchemas(nodes);

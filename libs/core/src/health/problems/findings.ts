@@ -14,6 +14,7 @@ import { dataFindings, nodeFindings } from './node-problems.ts';
 import type { Finding, Health } from './problem.ts';
 import { schemaNodeFindings } from './schema-node-problems.ts';
 import { schemaFindings } from './schema-problems.ts';
+import { secretFindings } from './secret-problems.ts';
 import { transactionFindings } from './transaction-problems.ts';
 import { findUnavailable } from './unavailable.ts';
 import { writerFindings, writerOf } from './writer-problems.ts';
@@ -26,6 +27,7 @@ export function findProblems(evidence: Evidence): Finding[] {
   const ofNodes = nodeFindings(evidence);
   const ofControl = controlFindings(evidence, ofNodes);
   const all = [
+    ...secretFindings(evidence),
     ...ofNodes,
     ...ofControl,
     ...transactionFindings(evidence, [...ofNodes, ...ofControl]),

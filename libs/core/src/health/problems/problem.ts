@@ -49,6 +49,8 @@ export const problemCodes = [
   'sql_commits_wait',
   'sql_port_full',
   'jwks_unavailable',
+  'login_failed',
+  'secret_not_reloaded',
   'node_closed',
   'table_changed',
   'table_inherited',

@@ -33,7 +33,10 @@ const integer = (min: number, max: number) =>
     )
     .pipe(z.number().int().min(min).max(max));
 const commaList = z
-  .union([z.array(z.string()), z.string().transform((value) => value.split(',').map((part) => part.trim()))])
+  .union([
+    z.array(z.string()),
+    z.string().transform((value) => value.split(/,\s*|\n/).map((part) => part.trim())),
+  ])
   .pipe(z.array(z.string().min(1)).min(1));
 
 interface Setting<T extends z.ZodType> {
@@ -126,17 +129,22 @@ export const accessSettings = {
   ),
   jwtSecret: setting(
     'PGQUORUM_JWT_SECRET',
-    z.string().min(secretCharactersMin),
+    z
+      .string()
+      .refine(
+        (secrets) => secrets.split(/\r?\n/).every(({ length }) => length >= secretCharactersMin),
+        `must have at least ${secretCharactersMin} characters`,
+      ),
     undefined,
-    'Secret of at least 32 characters that verifies JWTs signed with HS256. If set, the gateway accepts ' +
-      'JWTs as well as API keys.',
+    'Secret of at least 32 characters that verifies JWTs signed with HS256, or several, one on each line. If set, ' +
+      'the gateway accepts JWTs as well as API keys.',
     { secret: true },
   ),
   jwtPublicKeyFile: setting(
     'PGQUORUM_JWT_PUBLIC_KEY_FILE',
     text(),
     undefined,
-    'PEM file with the public key that verifies JWTs: an RSA key for RS256, a P-256 key for ES256. Needs ' +
+    'PEM file with the public keys that verify JWTs: RSA keys for RS256, P-256 keys for ES256. Needs ' +
       'PGQUORUM_JWT_AUDIENCE.',
   ),
   jwtJwksUrl: setting(
@@ -537,6 +545,13 @@ export const settingsTable = {
     undefined,
     'A new cluster is initialized only if DNS names exactly this many databases. If unset, none is.',
   ),
+  secretsDir: setting(
+    'PGQUORUM_SECRETS_DIR',
+    text(),
+    undefined,
+    'Folder in which a file with the name of a setting has its value, and `<node>.password` has the password or the ' +
+      'URL with the password of a listed node. These files win over the environment (docs/operating/secrets.md).',
+  ),
   cluster: setting(
     'PGQUORUM_CLUSTER',
     text(nodeNamePattern),
@@ -787,6 +802,7 @@ type UnsetKey =
   | 'nodes'
   | 'discovery'
   | 'discoveryInitialNodes'
+  | 'secretsDir'
   | 'zone'
   | 'metricsPort'
   | 'sqlRoles'
@@ -841,6 +857,12 @@ export function loadSettings(
   if (mistakes.length > 0) throw new PgquorumError('settings_invalid', mistakes.join('; '));
   const chosen = result as Omit<Settings, keyof Tuning>;
   return { ...chosen, ...tuningFor(chosen) };
+}
+
+/** PGQUORUM_SECRETS_DIR, which is needed before the other settings can be read. `loadSettings` reports mistakes. */
+export function secretsDirOf(env: Environment, yamlText: string | undefined): string | undefined {
+  const name = settingsTable.secretsDir.env;
+  return settingsTable.secretsDir.schema.safeParse(env[name] || readYaml(yamlText ?? '', [])[name]).data;
 }
 
 function readValue(key: string, entry: Setting<z.ZodType>, raw: unknown, mistakes: string[]): unknown {

@@ -19,6 +19,8 @@ export const tuningFor = (settings: {
   keySetKeptMs: 6 * 3_600_000,
   /** The shortest time between two fetches of these keys. */
   keySetPauseMs: 15_000,
+  /** How often health and readiness try a new login to each node. */
+  loginCheckMs: 10_000,
   /** Health reports a transaction that is in doubt for longer. */
   transactionInDoubtMaxMs: 30_000,
   /** How many closed conflict records a node keeps. */

@@ -1,0 +1,69 @@
+/**
+ * Whether this process can still log in to the nodes. Open connections outlive a change of the password or of a
+ * certificate, so only a new connection shows that.
+ *
+ * Logins are tried only when somebody asks for health or readiness, because traffic to far nodes costs money.
+ */
+import type { Node } from '../cluster/nodes/index.pg.ts';
+import { monotonicMs, setTimer } from '../platform/runtime.ts';
+import { isLoginFailure } from '../postgres/classify.ts';
+import { connectionProblem, withConnection } from '../postgres/connect.pg.ts';
+
+/** A failed login is tried again sooner, so that the process is ready soon after a repair. */
+const failedAgainMs = 1000;
+/** A slower login counts at the next question. */
+const patienceMs = 250;
+const connection = { application: 'pgquorum login check', plain: true, patience: 'brief' } as const;
+
+interface Trial {
+  /** Infinite while the login is being tried. */
+  dueAtMs: number;
+  problem: string | null;
+}
+
+export class Logins {
+  readonly #everyMs: number;
+  readonly #trials = new WeakMap<Node, Trial>();
+  readonly #startedAtMs = monotonicMs();
+
+  constructor(everyMs: number) {
+    this.#everyMs = everyMs;
+  }
+
+  /** Node -> why the login has failed. */
+  async failures(nodes: readonly Node[]): Promise<ReadonlyMap<string, string>> {
+    const watched = nodes.filter(({ isDormant }) => !isDormant);
+    const due = watched.filter((node) => monotonicMs() >= this.#trialOf(node).dueAtMs);
+    if (due.length > 0) {
+      const late = Promise.withResolvers<void>();
+      using _timer = setTimer(late.resolve, patienceMs);
+      await Promise.race([Promise.all(due.map((node) => this.#try(node))), late.promise]);
+    }
+    return new Map(
+      watched.flatMap((node) => {
+        const { problem } = this.#trialOf(node);
+        return problem === null ? [] : [[node.name, problem] as const];
+      }),
+    );
+  }
+
+  #trialOf(node: Node): Trial {
+    if (!this.#trials.has(node))
+      this.#trials.set(node, { dueAtMs: this.#startedAtMs + this.#everyMs, problem: null });
+    return this.#trials.get(node)!;
+  }
+
+  async #try(node: Node): Promise<void> {
+    const trial = this.#trialOf(node);
+    trial.dueAtMs = Infinity;
+    try {
+      await withConnection({ url: node.address.url }, connection, () => Promise.resolve());
+      trial.problem = null;
+    } catch (error) {
+      // The probes report a node that is down, or has no connection left.
+      const { cause = error } = error as Error;
+      if (isLoginFailure(cause)) trial.problem = connectionProblem(cause);
+    }
+    trial.dueAtMs = monotonicMs() + (trial.problem === null ? this.#everyMs : failedAgainMs);
+  }
+}
