@@ -174,13 +174,7 @@ where d.datname = current_database() and (
     not r.relrowsecurity or o.rolsuper or o.rolbypassrls
     or pg_has_role(o.oid, r.relowner, 'usage') and not r.relforcerowsecurity
   )
-) is not true
-union all
-select format('the stored address of node %s has a password that is not sealed', a.name)
-from (
-  select p.value ->> 'name' as name, p.value ->> 'url' as url from pgquorum.topology_part p where p.kind = 'nodes'
-  union all select j.arguments ->> 'name', j.secret ->> 'url' from pgquorum.job j where j.secret is not null
-) a where a.url ~ '://[^/@:]*:(?!sealed-)[^/@]+@|password=(?!sealed-)[^&]';
+) is not true;
 comment on view pgquorum.dump_obstacle is
   'Why the owner of the database may not read the tables of this schema, so that its pg_dump fails.';
 

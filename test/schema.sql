@@ -7952,19 +7952,8 @@ CREATE VIEW pgquorum.dump_obstacle AS
      JOIN pg_roles o ON ((o.oid = d.datdba)))
      CROSS JOIN pgquorum.collection c)
      LEFT JOIN pg_class r ON ((r.oid = (c.relation)::oid)))
-  WHERE ((d.datname = current_database()) AND ((has_table_privilege(o.oid, r.oid, 'select'::text) AND has_schema_privilege(o.oid, r.relnamespace, 'usage'::text) AND ((NOT r.relrowsecurity) OR o.rolsuper OR o.rolbypassrls OR (pg_has_role(o.oid, r.relowner, 'usage'::text) AND (NOT r.relforcerowsecurity)))) IS NOT TRUE))
-UNION ALL
- SELECT format('the stored address of node %s has a password that is not sealed'::text, a.name) AS reason
-   FROM ( SELECT (p.value ->> 'name'::text) AS name,
-            (p.value ->> 'url'::text) AS url
-           FROM pgquorum.topology_part p
-          WHERE (p.kind = 'nodes'::text)
-        UNION ALL
-         SELECT (j.arguments ->> 'name'::text),
-            (j.secret ->> 'url'::text)
-           FROM pgquorum.job j
-          WHERE (j.secret IS NOT NULL)) a
-  WHERE (a.url ~ '://[^/@:]*:(?!sealed-)[^/@]+@|password=(?!sealed-)[^&]'::text);
+  WHERE ((d.datname = current_database()) AND ((has_table_privilege(o.oid, r.oid, 'select'::text) AND has_schema_privilege(o.oid, r.relnamespace, 'usage'::text) AND ((NOT r.relrowsecurity) OR o.rolsuper OR o.rolbypassrls OR (pg_has_role(o.oid, r.relowner, 'usage'::text) AND (NOT r.relforcerowsecurity)))) IS NOT TRUE));
+
 
 --
 -- Name: VIEW dump_obstacle; Type: COMMENT; Schema: pgquorum; Owner: -

@@ -27,6 +27,8 @@ nodes: []
 # Settings of all processes, such as PGQUORUM_KAFKA_BROKERS. See docs/reference/settings.md.
 settings: {}
 # A Secret whose keys are further variables of all processes, such as PGQUORUM_KAFKA_SASL_PASSWORD.
+# Its keys are also files in /etc/pgquorum/secrets, which PGPASSFILE or AWS_SHARED_CREDENTIALS_FILE can name. Put the
+# password of a node into such a password file before you add the node, unless it is that of the first node.
 settingsSecret: ''
 
 # Further volumes of all pods: a folder for backups, certificates for Kafka.

@@ -91,7 +91,7 @@ function cutsEvery(bytes: number, times: number) {
 
   targetContract(newPlace, untilIdle);
 
-  test('a profile may give endpoint, region and credentials, and the path may name the bucket', async () => {
+  test('a profile may give endpoint, region and changing credentials, and the path may name the bucket', async () => {
     using home = temporaryFolder();
     const config = join(home.path, 'config');
     const credentials = join(home.path, 'credentials');

@@ -231,7 +231,7 @@ test('edges between two nodes go on while a third one is added, and the new node
     );
   const before = await readers();
   expect(before).toEqual([{ active_pid: expect.any(Number) }, { active_pid: expect.any(Number) }]);
-  // This database has the password of n1. So its replicator can open the sealed addresses of the other nodes.
+  // This database has the password of n1. So its replicator can log in to the other nodes too.
   const fresh = cluster.outlasting(await freshNodes({ count: 1 }));
   const added = { name: 'n4', url: fresh.nodes[0]!.url, zone: 'z4' };
   expect(await gateway.send('POST', '/v1/replication/replicas', { body: added })).toMatchObject({

@@ -120,7 +120,7 @@ test('the topology shows nodes, shard maps and lag, no address, and only what th
     { name: 'secret', map: [] },
   ]);
   const shown = JSON.stringify([topology, await get('history')]);
-  expect(shown).not.toMatch(/postgres(ql)?:|127\.0\.0\.1|sealed-/);
+  expect(shown).not.toMatch(/postgres(ql)?:|127\.0\.0\.1/);
   expect(shown).not.toContain(new URL(cluster.nodes[0]!.url).password);
 
   expect((await get<TopologyView>('topology', keys.app)).collections).toMatchObject([{ name: 'docs' }]);

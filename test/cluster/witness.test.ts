@@ -2,6 +2,8 @@
  * Two nodes and a witness. Each node has a replicator of its own. The witness is on a server without logical WAL, in a
  * database without pgvector, and its role may not replicate.
  */
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { TopologyView } from '#core/health/decisions/views.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
@@ -60,7 +62,11 @@ beforeAll(async () => {
   const { superUrl, port } = servers.nodes[0]!;
   await query({ url: superUrl }, `create role plain login password 'of-the-witness'`);
   await query({ url: superUrl }, 'create database small owner plain template template0');
-  witness = { name: 'w', zone: 'third', url: `postgres://plain:of-the-witness@127.0.0.1:${port}/small` };
+  // The witness has a password of its own, which the programs find in this file.
+  const passfile = join(cluster.folder, 'pgpass');
+  writeFileSync(passfile, `127.0.0.1:${port}:small:plain:of-the-witness\n`);
+  const url = `postgres://plain:of-the-witness@127.0.0.1:${port}/small?passfile=${passfile}`;
+  witness = { name: 'w', zone: 'third', url };
   proxy = cluster.outlasting(await FaultProxy.beforeUrl(cluster.nodes[1]!.url));
   nodes = cluster.nodes.map(({ name, url, zone }) => ({
     name,

@@ -184,7 +184,12 @@ test('the chart has the version of the package', () => {
   test('gives the keys only to gateways, and probes them with TLS if they have it', () => {
     const gateway = podOf('gateway').containers[0]!;
     const replicator = podOf('replicator-a').containers[0]!;
-    expect(gateway.envFrom!.map(({ secretRef }) => secretRef.name)).toEqual(['settings', 'pgquorum-access']);
+    const secretsIn = (pod: string) =>
+      podOf(pod).volumes.flatMap(
+        ({ projected }) => projected?.sources.map(({ secret }) => secret.name) ?? [],
+      );
+    expect(secretsIn('gateway')).toEqual(['settings', 'pgquorum-access', 'urls', 'urls', 'urls']);
+    expect(secretsIn('replicator-a')).toEqual(['settings', 'urls', 'urls', 'urls']);
     expect(replicator.envFrom).toEqual([{ secretRef: { name: 'settings' } }]);
     expect([gateway, replicator].map((container) => container.readinessProbe.httpGet.scheme)).toEqual([
       'HTTPS',

@@ -4,7 +4,8 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import { eventually } from '#testing/wait.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
-import { ofKind, outputOf, selectedBy, type Container, type Manifest } from './tools.ts';
+import { SecretFolder } from '../security/secret-folder.ts';
+import { ofKind, outputOf, selectedBy, type Container, type Manifest, type Volume } from './tools.ts';
 
 export type Secrets = Readonly<Record<string, Readonly<Record<string, string>>>>;
 
@@ -28,10 +29,13 @@ export class Pods implements AsyncDisposable {
 
   /** Runs the containers of the Job one after the other, and returns what each has printed. */
   async runJob(): Promise<Record<string, string>> {
-    const { initContainers = [], containers } = ofKind(this.#manifests, 'Job')[0]!.spec.template.spec;
+    const pod = ofKind(this.#manifests, 'Job')[0]!.spec.template.spec;
+    const { initContainers = [], containers } = pod;
     const said: Record<string, string> = {};
     for (const container of [...initContainers, ...containers])
-      said[container.name] = await outputOf(pgquorum, container.args, { env: this.#environment(container) });
+      said[container.name] = await outputOf(pgquorum, container.args, {
+        env: this.#environment(container, pod),
+      });
     return said;
   }
 
@@ -39,7 +43,11 @@ export class Pods implements AsyncDisposable {
   async start(): Promise<void> {
     for (const { metadata, spec } of ofKind(this.#manifests, 'Deployment')) {
       const container = spec.template.spec.containers[0]!;
-      const options = { command: pgquorum, args: container.args, env: this.#environment(container) };
+      const options = {
+        command: pgquorum,
+        args: container.args,
+        env: this.#environment(container, spec.template.spec),
+      };
       const process = await startGuarded({ folder: join(this.#folder, metadata.name), ...options });
       this.#running.push({ container, process });
     }
@@ -79,16 +87,31 @@ export class Pods implements AsyncDisposable {
     return value;
   }
 
+  /** Writes the files of a projected volume into a new folder. */
+  #mount({ projected }: Volume): string {
+    const files = projected!.sources.flatMap(({ secret: { name, items } }) =>
+      items === undefined
+        ? Object.entries(this.#secrets[name]!)
+        : items.map(({ key, path }): [string, string] => [path, this.#secret({ name, key })]),
+    );
+    return new SecretFolder(this.#folder, Object.fromEntries(files)).path;
+  }
+
   /**
    * Returns the environment of a container. As in Kubernetes, `$(NAME)` is replaced only if NAME is defined earlier.
    */
-  #environment({ env, envFrom = [] }: Container): NodeJS.ProcessEnv {
+  #environment(
+    { env, envFrom = [], volumeMounts }: Container,
+    { volumes }: { volumes: readonly Volume[] },
+  ): NodeJS.ProcessEnv {
     const own: Record<string, string> = {};
     for (const { secretRef } of envFrom) Object.assign(own, this.#secrets[secretRef.name]);
     for (const { name, value, valueFrom } of env)
       own[name] = valueFrom
         ? this.#secret(valueFrom.secretKeyRef)
         : value!.replaceAll(/\$\((\w+)\)/g, (whole, other: string) => own[other] ?? whole);
+    const mount = volumeMounts.find(({ mountPath }) => mountPath === own['PGQUORUM_SECRETS_DIR'])!;
+    own['PGQUORUM_SECRETS_DIR'] = this.#mount(volumes.find(({ name }) => name === mount.name)!);
     // A real pod has its own cache folder. Here the default folder would be shared with other programs of the machine.
     return cleanEnvironment({
       ...own,

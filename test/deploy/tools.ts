@@ -69,6 +69,11 @@ export interface Container {
   readonly readinessProbe: Probe;
 }
 
+export interface Volume {
+  readonly name: string;
+  readonly projected?: { sources: { secret: { name: string; items?: { key: string; path: string }[] } }[] };
+}
+
 /** The fields that tests read. Which of them exist depends on the kind. */
 export interface Manifest {
   readonly apiVersion: string;
@@ -87,7 +92,7 @@ export interface Manifest {
     }[];
     readonly template: {
       readonly metadata: { readonly labels: Labels };
-      readonly spec: { initContainers?: Container[]; containers: Container[]; volumes: { name: string }[] };
+      readonly spec: { initContainers?: Container[]; containers: Container[]; volumes: Volume[] };
     };
   };
 }

@@ -9,7 +9,7 @@ import { TopicConnection } from '#core/changelog/kafka/client.kafka.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { run } from '#embedded/process.ts';
-import { readSettings, secretsOf } from '#core/platform/config/secrets.ts';
+import { readSettings, secretsOf } from '#core/platform/secrets/secrets.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';

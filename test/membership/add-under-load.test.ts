@@ -95,14 +95,14 @@ async function add(log: LogName): Promise<void> {
   expect(await shapeOf(cluster, 2)).toEqual(await shapeOf(cluster, 0));
   expect(await cluster.query(2, 'select id, doc from chunks')).toEqual([{ id: 'c', doc: 'k9' }]);
   expect(await cluster.query(2, 'select from pgquorum.dead_letter')).toEqual([]);
-  // The password of the new node must not appear in jobs or logs, and the topology stores it only encrypted.
+  // The password of the new node must not appear in jobs or logs, or in the topology.
   expect(JSON.stringify([job, cluster.gateway.log, cluster.log])).not.toContain(new URL(url).password);
   expect(await cluster.query(0, 'select secret from pgquorum.job where secret is not null')).toEqual([]);
   const [kept] = await cluster.query<{ url: string }>(
     0,
     `select value ->> 'url' as url from pgquorum.topology_part where kind = 'nodes' and value ->> 'name' = '${name}'`,
   );
-  expect(kept!.url).toContain('sealed-');
+  expect(kept!.url).toContain(':***@');
   expect(kept!.url).not.toContain(new URL(url).password);
   // The new node works like the others: the gateway reads from it, and it accepts writes.
   await eventually('the gateway takes it in', async () => {

@@ -109,11 +109,4 @@ test('the owner reads nothing of ours while there is a collection that it may no
   expect(await after('alter table hidden enable row level security')).toBe(false);
   await dropCollection({ nodes: cluster.numbered.map(({ address }) => address), name: 'hidden' });
   await app.query('select from pgquorum.conflict');
-
-  for (const url of ['postgres://u:plain@h/d', 'postgres://u@h/d?password=plain']) {
-    const job = `insert into pgquorum.job (kind, arguments, secret, progress)
-      values ('add-replica', '{"name": "n2"}', '{"url": "${url}"}', '{}')`;
-    expect(await after(job)).toBe(false);
-    expect(await after('delete from pgquorum.job')).toBe(true);
-  }
 });

@@ -10,7 +10,7 @@ import { connect } from 'node:tls';
 import grpc from '@grpc/grpc-js';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { SignJWT } from 'jose';
-import { Reloaded } from '#core/platform/config/secrets.ts';
+import { Reloaded } from '#core/platform/secrets/secrets.ts';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -73,7 +73,7 @@ const banned: readonly Banned[] = [
     pattern: /\brandomBytes\(/,
     instead: 'randomHex of platform/runtime.ts',
     where: product,
-    except: /^libs\/(testing|embedded)\/|\/(runtime|seal-address|setup-script|setup\/(keys|questions))\.ts$/,
+    except: /^libs\/(testing|embedded)\/|\/(runtime|setup-script|setup\/(keys|questions))\.ts$/,
     broken: inProduct('const slot = randomBytes(4);'),
   },
   {
@@ -168,7 +168,7 @@ const banned: readonly Banned[] = [
     where: product,
     except:
       // These two files of postgres/ follow the variables of libpq.
-      /libs\/(testing|embedded)\/|apps\/[a-z]+\/src\/(main|process|settings)\.ts|supervisor\/applications\.ts|postgres\/(programs|dial\.pg)\.ts/,
+      /libs\/(testing|embedded)\/|apps\/[a-z]+\/src\/(main|process|settings)\.ts|supervisor\/applications\.ts|postgres\/(programs|passwords|dial\.pg)\.ts/,
     broken: inProduct(`const level = process.env['LEVEL'];`),
   },
   {

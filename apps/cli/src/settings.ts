@@ -9,9 +9,10 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { parseDocument } from 'yaml';
-import { readSettings as readFrom, settingsFile } from '#core/platform/config/secrets.ts';
+import { readSettings as readFrom, settingsFile } from '#core/platform/secrets/secrets.ts';
 import { loadSettings, settingsTable, type Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { followPasswords } from '#core/postgres/passwords.ts';
 import { withoutPasswords } from './text.ts';
 
 export { settingsFile };
@@ -21,7 +22,7 @@ let first: Settings | undefined;
 
 export function readSettings(): Settings {
   const settings = readFrom(process.env);
-  first ??= settings;
+  if (first === undefined) followPasswords((first = settings));
   return settings;
 }
 

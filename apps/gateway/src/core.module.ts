@@ -35,7 +35,7 @@ import {
   type TransactionEnd,
 } from '#core/data/index.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { embeddersOf } from '#core/platform/config/secrets.ts';
+import { embeddersOf } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares, transactionsAtOnce } from '#core/postgres/connection-shares.ts';

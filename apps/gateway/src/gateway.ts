@@ -11,9 +11,10 @@ import { StatusBoard } from '#core/health/index.pg.ts';
 import { Aliases, Relay, SqlPort } from '#core/data/index.pg.ts';
 import { Coordinator } from '#core/data/index.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { secretsOf } from '#core/platform/config/secrets.ts';
+import { secretsOf } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
+import { followPasswords } from '#core/postgres/passwords.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';
 import type { Access } from './access/access.ts';
 import { AuditLog } from './access/audit.ts';
@@ -54,6 +55,7 @@ export async function createGateway(
   const certificates = readCertificates(settings);
   using stack = new DisposableStack();
   stack.use(secretsOf(settings).watch(logger));
+  stack.use(followPasswords(settings));
   const opened = await openNodes(settings, logger);
   try {
     const gateway = await listen({ settings, logger, opened, certificates, supervisor });

@@ -1,5 +1,5 @@
 /** Runs the gateway as a process. Reads settings from the environment and pgquorum.yaml. SIGTERM and SIGINT stop it. */
-import { readSettings } from '#core/platform/config/secrets.ts';
+import { readSettings } from '#core/platform/secrets/secrets.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';

@@ -1,5 +1,5 @@
 /** The configuration for programs that embed replication. Converts it to the settings that the applications use. */
-import { readSettings } from '#core/platform/config/secrets.ts';
+import { readSettings } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createLogger, type Logger } from '#core/platform/observability/logger.ts';

@@ -12,10 +12,11 @@ import {
   type OnApplicationBootstrap,
 } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
-import { embeddersOf, secretsOf } from '#core/platform/config/secrets.ts';
+import { embeddersOf, secretsOf } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
+import { followPasswords } from '#core/postgres/passwords.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import { Limiters } from '#core/platform/bandwidth/limiter.ts';
@@ -104,6 +105,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   if (log === 'kafka') kafkaAddress(settings); // reports wrong Kafka settings before anything runs
   using stack = new DisposableStack();
   stack.use(secretsOf(settings).watch(logger));
+  stack.use(followPasswords(settings));
   const opening: InitOptions = {
     nodes: await listedNodes(settings, (line) => logger.warn(line)),
     cluster: settings.cluster,

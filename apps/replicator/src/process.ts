@@ -3,7 +3,7 @@
  * finishes its work and ends.
  */
 import 'reflect-metadata';
-import { readSettings } from '#core/platform/config/secrets.ts';
+import { readSettings } from '#core/platform/secrets/secrets.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';

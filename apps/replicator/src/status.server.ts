@@ -120,16 +120,14 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
     ];
     const ready = works.length === 0 || works.includes(true);
     const resyncs = gaps.map(({ origin, target }) => `${origin} to ${target}`);
-    response
-      .writeHead(ready ? 200 : 503, { 'content-type': 'application/json' })
-      .end(
-        JSON.stringify({
-          status: ready ? 'ok' : 'not ready',
-          waiting,
-          resyncs,
-          ...(failedLogins.length > 0 && { failedLogins }),
-        }),
-      );
+    response.writeHead(ready ? 200 : 503, { 'content-type': 'application/json' }).end(
+      JSON.stringify({
+        status: ready ? 'ok' : 'not ready',
+        waiting,
+        resyncs,
+        ...(failedLogins.length > 0 && { failedLogins }),
+      }),
+    );
   }
 
   async beforeApplicationShutdown(): Promise<void> {

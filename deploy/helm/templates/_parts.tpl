@@ -87,11 +87,9 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
 resources: {{- toYaml .own.resources | nindent 2 }}
-{{- with list $values.settingsSecret .own.accessSecret | compact }}
+{{- with $values.settingsSecret }}
 envFrom:
-  {{- range . }}
   - secretRef: { name: {{ quote . }} }
-  {{- end }}
 {{- end }}
 env:
   {{- $listed := list }}
@@ -107,6 +105,7 @@ env:
   # Kubernetes replaces each $(…) when it starts the container, so no password is in a manifest.
   - { name: PGQUORUM_NODES, value: {{ toRawJson $listed | quote }} }
   - { name: PGQUORUM_CLUSTER, value: {{ quote $values.cluster }} }
+  - { name: PGQUORUM_SECRETS_DIR, value: /etc/pgquorum/secrets }
   - { name: XDG_CACHE_HOME, value: /tmp }
   {{- $settings := deepCopy $values.settings }}
   {{- range $name, $value := .own.settings }}{{ $_ := set $settings $name $value }}{{ end }}
@@ -140,6 +139,7 @@ readinessProbe:
 
 {{- define "pgquorum.volumeMounts" -}}
 - { name: temporary, mountPath: /tmp }
+- { name: secrets, mountPath: /etc/pgquorum/secrets, readOnly: true }
 {{- range $place, $node := .Values.nodes }}
 {{- if .caSecret }}
 - { name: ca-{{ $place }}, mountPath: /etc/pgquorum/nodes/{{ .name }}, readOnly: true }
@@ -150,9 +150,21 @@ readinessProbe:
 {{- end }}
 {{- end -}}
 
+{{/* Takes root and own. Kubernetes updates the files of a Secret in a running pod, but not its variables. */}}
 {{- define "pgquorum.volumes" -}}
 - { name: temporary, emptyDir: {} }
-{{- range $place, $node := .Values.nodes }}
+- name: secrets
+  projected:
+    sources:
+      {{- range list .root.Values.settingsSecret .own.accessSecret | compact | uniq }}
+      - secret: { name: {{ quote . }} }
+      {{- end }}
+      {{- range $node := .root.Values.nodes }}
+      {{- with .urlSecret }}
+      - secret: { name: {{ quote .name }}, items: [{ key: {{ quote .key }}, path: {{ $node.name }}.password }] }
+      {{- end }}
+      {{- end }}
+{{- range $place, $node := .root.Values.nodes }}
 {{- with .caSecret }}
 - name: ca-{{ $place }}
   secret:
@@ -161,7 +173,7 @@ readinessProbe:
     items: [{ key: {{ quote .key }}, path: ca.crt }]
 {{- end }}
 {{- end }}
-{{- with .Values.volumes }}
+{{- with .root.Values.volumes }}
 {{ toYaml . }}
 {{- end }}
 {{- end -}}

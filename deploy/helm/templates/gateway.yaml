@@ -64,7 +64,7 @@ spec:
             - { name: tls, mountPath: /etc/pgquorum/tls, readOnly: true }
             {{- end }}
       volumes:
-        {{- include "pgquorum.volumes" . | nindent 8 }}
+        {{- include "pgquorum.volumes" $part | nindent 8 }}
         {{- with $own.tlsSecret }}
         - { name: tls, secret: { secretName: {{ quote . }} } }
         {{- end }}

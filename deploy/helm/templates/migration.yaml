@@ -33,5 +33,5 @@ spec:
           {{- include "pgquorum.container" $part | nindent 10 }}
           volumeMounts: {{- include "pgquorum.volumeMounts" . | nindent 12 }}
       volumes:
-        {{- include "pgquorum.volumes" . | nindent 8 }}
+        {{- include "pgquorum.volumes" $part | nindent 8 }}
 {{- end }}

@@ -52,7 +52,7 @@ spec:
             {{- include "pgquorum.volumeMounts" $ | nindent 12 }}
             - { name: shared-memory, mountPath: /dev/shm }
       volumes:
-        {{- include "pgquorum.volumes" $ | nindent 8 }}
+        {{- include "pgquorum.volumes" $part | nindent 8 }}
         # A trial restore builds vector indexes there, and a container has only 64 MB by default.
         - { name: shared-memory, emptyDir: { medium: Memory, sizeLimit: 1Gi } }
 {{- if not $alone }}{{ include "pgquorum.budget" $part }}{{ end }}

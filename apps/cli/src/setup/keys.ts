@@ -1,5 +1,7 @@
 /** `pgquorum keys` edits PGQUORUM_API_KEYS in the settings file. It needs no gateway. */
 import { randomBytes } from 'node:crypto';
+import { existsSync } from 'node:fs';
+import { join } from 'node:path';
 import { digestOf, keysMistake, parseApiKey } from '#core/platform/access/api-key.ts';
 import { isTenantName, tenantNameRule } from '#core/platform/access/rights.ts';
 import type { Cli } from '../cli.ts';
@@ -32,6 +34,13 @@ export function listKeys(cli: Cli): void {
   );
 }
 
+/** Where the keys come from, if that wins over the settings file, and what a change there needs. */
+function otherSource({ settings: { secretsDir } }: Cli): { where: string; next: string } | null {
+  const file = join(secretsDir ?? '', variable);
+  if (secretsDir !== undefined && existsSync(file)) return { where: file, next: 'wait a few seconds' };
+  return isInEnvironment(variable) ? { where: 'the environment', next: restart } : null;
+}
+
 export function createKey(name: string, granted: readonly string[] | undefined, cli: Cli): void {
   const { tenant } = cli.options;
   if (tenant !== undefined && !isTenantName(tenant)) throw usageError(`--tenant: ${tenantNameRule}`);
@@ -47,14 +56,16 @@ export function createKey(name: string, granted: readonly string[] | undefined, 
   const entry = `${name}=sha256:${digestOf(key).toString('hex')}${grants === undefined ? '' : `:${grants.join(';')}`}`;
   const mistake = keysMistake([entry]);
   if (mistake !== null) throw usageError(mistake.replace(/^entry 1/, '--grant'));
-  const isStored = !isInEnvironment(variable);
+  const source = otherSource(cli);
+  const isStored = source === null;
   if (isStored) changeSettingsFile({ [variable]: [...entries, entry] });
   cli.print({ ...described(entry), key, entry, isStored }, key);
   cli.note(
     isStored
-      ? `This is the only time that the key is shown: ${settingsFile} has its digest. Gateways that read this file accept it within seconds.`
-      : `This is the only time that the key is shown. It was not stored, because ${variable} is set in the ` +
-          `environment, which wins over ${settingsFile}. Add this to that list, and ${restart}:\n${entry}`,
+      ? `This is the only time that the key is shown: ${settingsFile} has its digest. ` +
+          'Gateways that read this file accept it within seconds.'
+      : `This is the only time that the key is shown. It was not stored, because ${variable} is set in ` +
+          `${source.where}, which wins over ${settingsFile}. Add this to that list, and ${source.next}:\n${entry}`,
   );
   if (entries.length === 0)
     cli.note('From then on every call needs a key. Commands take theirs from PGQUORUM_API_KEY.');
@@ -65,19 +76,20 @@ export async function revokeKey(name: string, cli: Cli): Promise<void> {
   const kept = entries.filter((entry) => described(entry).name !== name);
   if (kept.length === entries.length)
     throw new CommandError('key_not_found', `there is no key ${name}`, { hint: 'pgquorum keys lists all.' });
-  if (isInEnvironment(variable))
+  const source = otherSource(cli);
+  if (source !== null)
     throw new CommandError(
       'key_in_environment',
-      `the key ${name} is in the environment, not in ${settingsFile}`,
+      `the key ${name} is in ${source.where}, not in ${settingsFile}`,
       {
-        hint: `Remove it from ${variable}, and ${restart}.`,
+        hint: `Remove it from ${variable}, and ${source.next}.`,
       },
     );
   await cli.confirm(
     kept.length > 0
       ? `Callers with the key ${name} will be refused.`
-      : `${name} is the last key. Without keys and JWTs, a gateway on a loopback address lets everybody on its ` +
-          'machine do everything, and any other gateway refuses to start.',
+      : `${name} is the last key. After a restart without keys and JWTs, a gateway on a loopback address lets ` +
+          'everybody on its machine do everything, and any other gateway refuses to start.',
   );
   changeSettingsFile({ [variable]: kept.length === 0 ? undefined : kept });
   cli.print(

@@ -19,7 +19,7 @@ import {
   tenantNameRule,
   type Capability,
 } from '#core/platform/access/rights.ts';
-import { secretsOf } from '#core/platform/config/secrets.ts';
+import { secretsOf } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { isOfTenant } from '#core/collections/tenants.ts';

@@ -13,8 +13,8 @@ import {
   type JWTPayload,
 } from 'jose';
 import { GrantMistake, rightsOfClaim, type Rights } from '#core/platform/access/rights.ts';
-import { pemBlocks, readSettingFile } from '#core/platform/config/certificates.ts';
-import { Reloaded, secretsOf } from '#core/platform/config/secrets.ts';
+import { pemBlocks, readSettingFile } from '#core/platform/secrets/certificates.ts';
+import { Reloaded, secretsOf } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';

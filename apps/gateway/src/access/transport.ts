@@ -1,8 +1,8 @@
 /** The gateway's certificates, for HTTP, gRPC and SQL. Each new connection gets the current ones. */
 import type { Socket } from 'node:net';
 import { TLSSocket, type TlsOptions } from 'node:tls';
-import type { TlsFiles } from '#core/platform/config/certificates.ts';
-import { secretsOf, type Reloaded } from '#core/platform/config/secrets.ts';
+import type { TlsFiles } from '#core/platform/secrets/certificates.ts';
+import { secretsOf, type Reloaded } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 

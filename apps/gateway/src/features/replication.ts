@@ -16,7 +16,8 @@ import {
   type ResizeRequest,
 } from '#core/cluster/topology/index.ts';
 import { preflightJob, refuseAnswering } from '#core/membership/index.pg.ts';
-import { sealAddress } from '#core/cluster/control/seal-address.ts';
+import { storedAddress } from '#core/cluster/topology/index.ts';
+import { hasKnownPassword } from '#core/postgres/passwords.ts';
 import { ThrottleStore } from '#core/cluster/throttle/throttle-store.pg.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { CollectionDirectory, JobBoard } from '#core/data/index.pg.ts';
@@ -68,7 +69,7 @@ export class Replicas {
     const others = this.nodes.all.map(({ address }) => address);
     return {
       node: { name, zone, weight, allow, ...added, ...(takesShards === false && { withoutShards: 'asked' }) },
-      secret: { url: sealAddress(request.url, others) },
+      secret: { url: storedAddress(request.url, hasKnownPassword(request.url, others)) },
     };
   }
 

@@ -4,7 +4,7 @@
  */
 import type { Socket } from 'node:net';
 import { Readable } from 'node:stream';
-import type { Server as TlsServer } from 'node:tls';
+import { Server as TlsServer } from 'node:tls';
 import { callbackify } from 'node:util';
 import { FastifyAdapter } from '@nestjs/platform-fastify';
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
@@ -105,9 +105,9 @@ export function createHttpAdapter(options: HttpServerOptions): {
     },
   } as never);
   const instance = adapter.getInstance() as unknown as FastifyInstance;
-  access.certificates?.onChange((files) =>
-    (instance.server as unknown as TlsServer).setSecureContext(tlsOptions(files)),
-  );
+  const { server } = instance;
+  if (server instanceof TlsServer)
+    access.certificates?.onChange((files) => server.setSecureContext(tlsOptions(files)));
   const routes: ServedRoute[] = [];
   instance.addHook('onRoute', (route) => {
     const { method, url } = route;

@@ -5,7 +5,7 @@
 import type { BreakerState } from '../cluster/nodes/index.ts';
 import type { SearchMemoryState } from '../collections/index-state.ts';
 import type { KeySetOutage, SqlPortState } from './problems/evidence.ts';
-import { secretsOf } from '../platform/config/secrets.ts';
+import { secretsOf } from '../platform/secrets/secrets.ts';
 import type { Settings } from '../platform/config/settings.ts';
 import { monotonicMs, setTimer, wallClockMs } from '../platform/runtime.ts';
 import { connectionProblem } from '../postgres/connect.pg.ts';

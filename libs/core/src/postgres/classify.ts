@@ -33,6 +33,7 @@ export type ErrorKind =
 
 /** A connection could not be opened, for a reason that has no code. The text contains no address and no secret. */
 export class ConnectError extends Error {}
+export class TlsError extends ConnectError {}
 
 const kindOfCondition: Partial<Record<Condition, ErrorKind>> = {
   any_connection_exception: 'connection-lost',
@@ -133,7 +134,8 @@ export const isNodeFailure = (error: unknown): boolean =>
   isKind(error, 'connection-lost', 'unreachable', 'unwritable', 'node-unfit');
 
 /** A new connection has failed although the server runs and has room: for example, at the password or at TLS. */
-export const isLoginFailure = (error: unknown): boolean => !isConnectionError(error);
+export const isLoginFailure = (error: unknown): boolean =>
+  error instanceof TlsError || !isConnectionError(error);
 
 /** Another transaction was in the way. A later attempt may succeed. */
 export const isLockConflict = (error: unknown): boolean => isKind(error, 'lock-timeout', 'deadlock');

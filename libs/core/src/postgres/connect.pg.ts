@@ -12,13 +12,23 @@ import { delayedSocketsOf } from '../platform/faults/delays.ts';
 import { clearTimer, monotonicMs, setTimer } from '../platform/runtime.ts';
 import { isConnectionError } from './classify.ts';
 import type { ExpectedNode } from './cluster-node.ts';
-import { dial, hasSeveralHosts, primaryFirst, standbyError, targetOf, type Attempt } from './dial.pg.ts';
+import {
+  dial,
+  hasSeveralHosts,
+  primaryFirst,
+  standbyError,
+  targetOf,
+  unlessAborted,
+  type Attempt,
+  type Dial,
+} from './dial.pg.ts';
 import { DialedClient, type DialedConfig } from './driver/dialed-client.pg.ts';
 import { destroySocket, useLiveOptions } from './driver/fields.pg.ts';
 import type { Querying } from './driver/statements.pg.ts';
 import { awaitAll } from './await-all.ts';
 import { groupStatements, inOneAnswer } from './driver/pipeline.pg.ts';
 import { SerialClient } from './driver/serial-client.pg.ts';
+import { PasswordTrial } from './passwords.ts';
 import { sqlStateOf } from './sqlstate.ts';
 import { answerTimeoutMs, connectTimeoutMs, noteRoundTrip, type ConnectPatience } from './timeouts.ts';
 import { tlsFilesOf } from './tls.ts';
@@ -159,11 +169,25 @@ const abandonedOptions = (
 export const dialNode = (node: Pick<NodeAddress, 'url'>, attempt: Attempt): Promise<Socket> =>
   dial(node.url, attempt, async (dialHost) => {
     const config = clientConfig(node, { application: 'pgquorum host check', plain: true });
-    const client = new DialedClient({ ...config, dial: dialHost });
+    const client = new DialedClient({ ...config, dial: withPasswords(node, dialHost) });
     client.on('error', () => undefined); // the connection is closed at once
     await client.connect();
     void closeClient(client);
   });
+
+/** Dials again as long as the server refuses the password, and there is another one. */
+const withPasswords =
+  (node: Pick<NodeAddress, 'url'>, dialOnce: Dial): DialedConfig['dial'] =>
+  async (begin, signal) => {
+    const trial = new PasswordTrial(node.url, () => loginOf(node));
+    for (;;)
+      try {
+        await dialOnce((socket, host) => begin(socket, () => trial.passwordFor(host)), signal);
+        return trial.succeeded();
+      } catch (cause) {
+        await unlessAborted(trial.failed(cause), signal);
+      }
+  };
 
 export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOptions): DialedConfig {
   const delayed = delayedSocketsOf(options.application);
@@ -178,7 +202,7 @@ export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOpt
     options: [...urlOptions, ...ownOptions].join(' '),
     application_name: options.application,
     ...timeoutsOf(node, options),
-    dial: (begin, signal) => dialNode(node, { begin, signal, newSocket }),
+    dial: withPasswords(node, (begin, signal) => dialNode(node, { begin, signal, newSocket })),
     standbyError: hasSeveralHosts(node.url) ? standbyError : undefined,
     ...(options.replication ? { replication: 'database' } : {}),
     ...(options.pipeline ? { pipeline: true } : {}),

@@ -16,11 +16,14 @@ import {
   type TlsSettings,
 } from '../platform/config/node-url.ts';
 import { setTimer } from '../platform/runtime.ts';
-import { ConnectError, isConnectionError } from './classify.ts';
-import type { Begin, DialedConfig } from './driver/dialed-client.pg.ts';
+import { ConnectError, isConnectionError, TlsError } from './classify.ts';
 import { hasCondition, sqlStateOf } from './sqlstate.ts';
 import { connectTimeoutMs } from './timeouts.ts';
 import { tlsOptionsOf } from './tls.ts';
+
+/** Logs in on a socket that is connected, and encrypted if it should be. */
+type Begin = (socket: Socket, host: Host) => Promise<void>;
+export type Dial = (begin: Begin, signal: AbortSignal) => Promise<unknown>;
 
 export interface Attempt {
   /** Logs in. It is called again with another socket if the server wants other encryption, or is not the primary. */
@@ -31,7 +34,7 @@ export interface Attempt {
 }
 
 /** Logs in as pgquorum through this function, and closes the connection again. Rejects on a standby. */
-export type CheckHost = (dial: DialedConfig['dial']) => Promise<void>;
+export type CheckHost = (dial: Dial) => Promise<void>;
 
 interface Target {
   readonly hosts: readonly Host[];
@@ -176,7 +179,7 @@ class HostList {
   }
 }
 
-async function unlessAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
+export async function unlessAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
   const { promise: aborted, reject } = Promise.withResolvers<never>();
   using _listener = addAbortListener(signal, () => reject(signal.reason));
   return await Promise.race([work, aborted]);
@@ -194,14 +197,14 @@ const encryptions: Record<SslMode, readonly [first: Encryption, second?: Encrypt
   'verify-full': ['tls'],
 };
 
-class HandshakeError extends ConnectError {}
+class HandshakeError extends TlsError {}
 
 async function dialHost(host: Host, tls: TlsSettings, attempt: Attempt): Promise<Socket> {
   const [first, second] = encryptions[host.host.startsWith('/') ? 'disable' : tls.mode];
   let wasEncrypted = false;
   const begin: Begin = (socket) => {
     wasEncrypted = 'encrypted' in socket;
-    return attempt.begin(socket);
+    return attempt.begin(socket, host);
   };
   try {
     return await open(host, { tls, encryption: first }, { ...attempt, begin });
@@ -267,7 +270,7 @@ async function open(
         throw new HandshakeError(`the TLS handshake has failed (${cause.code ?? cause.message})`, { cause });
       });
     }
-    await Promise.race([begin(socket), lost]);
+    await Promise.race([begin(socket, { host, port }), lost]);
     return socket;
   } catch (cause) {
     socket.destroy();

@@ -7,9 +7,11 @@ import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { PgquorumError } from '../platform/errors/error.ts';
-import { libpqVariables, type Server } from './connect.pg.ts';
+import { hasCode, PgquorumError } from '../platform/errors/error.ts';
+import { libpqVariables, loginOf, withConnection, type Server } from './connect.pg.ts';
+import { primaryFirst } from './dial.pg.ts';
 import { quoteTable, type TableName } from './identifier.ts';
+import { PasswordError, PasswordTrial } from './passwords.ts';
 import { systemAuthorities } from './tls.ts';
 
 export interface Program {
@@ -17,6 +19,7 @@ export interface Program {
   readonly major: number;
 }
 
+const application = 'pgquorum backup';
 const execute = promisify(execFile);
 const outputBytesMax = 256 * 1024 * 1024;
 
@@ -25,9 +28,7 @@ const outputBytesMax = 256 * 1024 * 1024;
  * to another server than the driver does.
  */
 const inherited = (): NodeJS.ProcessEnv => ({
-  ...Object.fromEntries(
-    Object.entries(process.env).filter(([name]) => !/^(PG|AWS_)/.test(name) || name === 'PGPASSFILE'),
-  ),
+  ...Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^(PG|AWS_)/.test(name))),
   LC_ALL: 'C',
 });
 
@@ -91,14 +92,33 @@ const temporaryTrouble = [
 ];
 
 /** Returns the output. Throws `pg_dump_failed`, or `not_ready` if another attempt may succeed. */
-export async function runProgram(
-  { file }: Program,
-  { server, args, signal }: ProgramOptions,
-): Promise<Buffer> {
+export async function runProgram(program: Program, options: ProgramOptions): Promise<Buffer> {
+  try {
+    return await runOnce(program, options);
+  } catch (cause) {
+    if (!hasCode(cause, 'pg_dump_failed') || !cause.detail.includes('authentication failed')) throw cause;
+    // A program takes only one password. A login of this process finds the one that the server accepts now.
+    await withConnection(options.server, { application, plain: true }, () => Promise.resolve());
+    return runOnce(program, options);
+  }
+}
+
+async function passwordVariable(server: Server): Promise<NodeJS.ProcessEnv> {
+  const trial = new PasswordTrial(server.url, () => loginOf(server));
+  try {
+    return { PGPASSWORD: await trial.passwordFor(primaryFirst(server.url)[0]!) };
+  } catch (cause) {
+    if (cause instanceof PasswordError) return {}; // the server may ask for none
+    throw cause;
+  }
+}
+
+async function runOnce({ file }: Program, { server, args, signal }: ProgramOptions): Promise<Buffer> {
   const env = {
     ...inherited(),
     ...libpqVariables(server),
-    PGAPPNAME: 'pgquorum backup',
+    ...(await passwordVariable(server)),
+    PGAPPNAME: application,
     PGCONNECT_TIMEOUT: '30',
   };
   await using trust = await defaultTrust(env);

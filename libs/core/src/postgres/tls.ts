@@ -7,7 +7,7 @@ import { homedir } from 'node:os';
 import { join } from 'node:path';
 import { createSecureContext, getCACertificates, type ConnectionOptions, type SecureContext } from 'node:tls';
 import { tlsFiles, type TlsFile, type TlsSettings } from '../platform/config/node-url.ts';
-import { ConnectError } from './classify.ts';
+import { TlsError } from './classify.ts';
 
 const defaultFiles: Record<TlsFile, string> = {
   sslrootcert: 'root.crt',
@@ -36,10 +36,10 @@ function read(name: TlsFile, path: string | undefined): string | undefined {
     text = readFileSync(path, 'utf8');
   } catch (cause) {
     const { code } = cause as NodeJS.ErrnoException;
-    throw new ConnectError(`the file of ${name} cannot be read (${code})`, { cause });
+    throw new TlsError(`the file of ${name} cannot be read (${code})`, { cause });
   }
   // Node.js would take an empty text for a missing one, and trust its own authorities.
-  if (text === '') throw new ConnectError(`the file of ${name} is empty`);
+  if (text === '') throw new TlsError(`the file of ${name} is empty`);
   return text;
 }
 
@@ -51,7 +51,7 @@ export function tlsOptionsOf(settings: TlsSettings): ConnectionOptions {
   const { mode, passphrase } = settings;
   const files = tlsFilesOf(settings);
   const [ca, cert, key, crl] = tlsFiles.map((name) => read(name, files[name]));
-  if (mode === 'verify-ca' && ca === undefined) throw new ConnectError('sslmode=verify-ca needs sslrootcert');
+  if (mode === 'verify-ca' && ca === undefined) throw new TlsError('sslmode=verify-ca needs sslrootcert');
   const contents = JSON.stringify([ca, cert, key, crl, passphrase]);
   if (!contexts.has(contents)) {
     if (contexts.size >= contextsMax) contexts.clear();
@@ -59,7 +59,7 @@ export function tlsOptionsOf(settings: TlsSettings): ConnectionOptions {
     try {
       contexts.set(contents, createSecureContext({ ca: authorities, cert, key, crl, passphrase }));
     } catch (cause) {
-      throw new ConnectError(`the files for TLS cannot be used: ${(cause as Error).message}`, { cause });
+      throw new TlsError(`the files for TLS cannot be used: ${(cause as Error).message}`, { cause });
     }
   }
   return {

@@ -2,7 +2,7 @@
  * Creates the Kafka address from the settings, with TLS and authentication. Throws `settings_invalid` if settings
  * contradict each other. Each new connection gets the current certificates and password.
  */
-import { secretsOf } from '../../platform/config/secrets.ts';
+import { secretsOf } from '../../platform/secrets/secrets.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { KafkaAddress } from './client.kafka.ts';

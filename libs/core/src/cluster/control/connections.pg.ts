@@ -7,7 +7,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { connect, closeClient, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { openAddress } from '../topology/sealed-address.ts';
+import { openAddress } from '../topology/stored-address.ts';
 import type { TopologyNode } from '../topology/topology.ts';
 import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 

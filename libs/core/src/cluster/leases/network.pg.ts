@@ -17,7 +17,7 @@ import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { sendProposal } from '../control/tables.pg.ts';
-import { openAddress } from '../topology/sealed-address.ts';
+import { openAddress } from '../topology/stored-address.ts';
 import { hasOwnProcess, poolerAt } from '../../postgres/pooler.pg.ts';
 import type { LeaseLink, LeaseNetwork, LeaseNode, LeaseTimers, LeaseQuery, Report } from './port.ts';
 import type { LeaseCommand, SessionState } from '../topology/lease-state.ts';
@@ -51,11 +51,11 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
   readonly #cluster: string;
   readonly #nodes: () => readonly Address[];
   /**
-   * The nodes that were listed at the start. Their passwords can decrypt the sealed addresses in the topology, even
+   * The nodes that were listed at the start. Their passwords may serve for the addresses in the topology, even
    * after these nodes are removed.
    */
   readonly #first: readonly Address[];
-  /** The addresses of nodes and witnesses that only the topology has. Their passwords are sealed. */
+  /** The addresses of nodes and witnesses that only the topology has. They have no passwords. */
   #urls = { index: 0, byName: new Map<string, string>() };
 
   readonly #opened = new Map<string, Server>();
@@ -88,10 +88,10 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
 
   async open(name: string, onLost: () => void): Promise<LeaseLink> {
     const listed = this.#nodes().find((node) => node.name === name);
-    const sealed = this.#urls.byName.get(name);
-    if (listed === undefined && sealed === undefined) throw new PgquorumError('node_removed', `node ${name}`);
+    const stored = this.#urls.byName.get(name);
+    if (listed === undefined && stored === undefined) throw new PgquorumError('node_removed', `node ${name}`);
     // These connections do not count towards the connection limit of a gateway: a lease must not wait for other work.
-    const server = { name, url: listed?.url ?? openAddress(sealed!, [...this.#first, ...this.#nodes()]) };
+    const server = { name, url: listed?.url ?? openAddress(stored!, [...this.#first, ...this.#nodes()]) };
     this.#opened.set(name, server);
     const client = await connect(server, connection).catch(async (cause: Error) => {
       // A connection pooler refuses the startup parameters of this connection with a protocol violation.

@@ -82,7 +82,7 @@ export {
   type MadeSchemas,
   type SchemaChanges,
 } from './schema-changes.ts';
-export { openAddress } from './sealed-address.ts';
+export { isSameAddress, openAddress, storedAddress } from './stored-address.ts';
 export { ShardPlacement, type PlacementSettings } from './shard-placement.ts';
 export {
   collectionNamed,

@@ -23,7 +23,7 @@ export interface AddArguments extends AddedBy {
 }
 
 /**
- * The password is sealed (sealed-address.ts). The address is not an argument of the job, because everybody who may list
+ * It has no password (stored-address.ts). The address is not an argument of the job, because everybody who may list
  * jobs can see the arguments.
  */
 export interface AddSecret {

@@ -9,7 +9,7 @@ import type { ShardMap } from '../../model/shards/entry.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
-import { openAddress } from './sealed-address.ts';
+import { openAddress } from './stored-address.ts';
 
 export type WithoutShards = 'asked' | 'joining' | 'leaving';
 
@@ -21,7 +21,7 @@ export interface TopologyNode {
   readonly name: string;
   readonly zone: string;
   readonly weight: number;
-  /** The password is sealed (sealed-address.ts). Null when a removed node does not have to be reached any more. */
+  /** It has no password (stored-address.ts). Null when a removed node does not have to be reached any more. */
   readonly url: string | null;
   /** A `learner` holds data and never votes. A `witness` votes and holds no data. */
   readonly role: 'voter' | 'learner' | 'witness';

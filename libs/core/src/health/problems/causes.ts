@@ -163,7 +163,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
     (node) => ({
       cause: 'permission',
       why: `node ${node} refuses the login of pgquorum's role`,
-      next: 'correct the password in the address of the node, pg_hba.conf, or the attribute LOGIN of the role',
+      next: 'correct the password of the node, pg_hba.conf, or the attribute LOGIN of the role',
       actions: [actions.doctor()],
     }),
   ],

@@ -18,7 +18,7 @@ import { readJob } from '../../jobs/job-store.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { PreflightNeeds } from '../preflight/facts.ts';
 import { initCluster } from '../startup/initialize.pg.ts';
-import { nodeNamed, openAddress, type AddReplicaJob } from '../../cluster/topology/index.ts';
+import { isSameAddress, nodeNamed, openAddress, type AddReplicaJob } from '../../cluster/topology/index.ts';
 import { newestTopology, TopologyStore } from '../../cluster/control/index.pg.ts';
 import { checkJoinable } from './joinable.pg.ts';
 import { schemaChangesResumed, withoutSchemaChanges } from './schema-pause.pg.ts';
@@ -48,7 +48,7 @@ export const addReplicaWork =
     if (checkpoint === null) {
       const there = nodeNamed(await newestTopology(known), name);
       const isRegistered = there !== undefined; // by an earlier run of this job
-      if (there !== undefined && (there.role === 'witness' || openAddress(there.url!, others) !== url))
+      if (there !== undefined && (there.role === 'witness' || !isSameAddress(there.url!, url)))
         throw new PgquorumError('node_exists', `node ${name}`);
       const found = await withoutSchemaChanges(pause, async () => {
         await checkJoinable({ joiner, nodes: known, needs, allow, pgBin, isRegistered, signal: job.signal });

@@ -16,14 +16,9 @@ import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, toWallClockMs } from '../../platform/runtime.ts';
 import { defineJob, type JobWork } from '../../jobs/job.ts';
 import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
-import {
-  findLostSettings,
-  libpqVariables,
-  loginOf,
-  withConnection,
-  type ConnectOptions,
-} from '../../postgres/connect.pg.ts';
+import { findLostSettings, loginOf, withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import { primaryFirst } from '../../postgres/dial.pg.ts';
+import { PasswordError } from '../../postgres/passwords.ts';
 import {
   inspectedSettings,
   type CollectionFact,
@@ -46,7 +41,7 @@ import {
 } from '../../postgres/rights.pg.ts';
 import { reachesSuperuserSql, standbysSql } from '../../postgres/expressions.ts';
 import { foreignOriginsSql } from '../../changelog/index.pg.ts';
-import { isCondition, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { poolerBetween } from '../../postgres/pooler.pg.ts';
 
@@ -111,16 +106,14 @@ async function inspect(node: NodeAddress, needs: PreflightNeeds): Promise<Inspec
     });
   } catch (cause) {
     const failure = driverError(cause);
-    const lacksPassword = isPasswordMissing(node, failure);
+    const lacksPassword = failure instanceof PasswordError;
     if (!lacksPassword && !isConnectionError(failure) && sqlStateOf(failure) === null) throw cause;
     return {
       name: node.name,
       reached: false,
       login: loginOf(node),
       sqlstate: lacksPassword ? null : sqlStateOf(failure),
-      message: lacksPassword
-        ? 'the server asks for a password, and the address has none'
-        : messageOf(failure),
+      message: lacksPassword ? failure.message : messageOf(failure),
     };
   }
 }
@@ -134,14 +127,6 @@ async function lostSettingsAt(node: NodeAddress): Promise<string[]> {
     throw cause;
   }
 }
-
-/**
- * Whether the login failed for lack of a password. With SCRAM, the driver reports the missing password. With other
- * methods, the server rejects the login.
- */
-const isPasswordMissing = (node: NodeAddress, failure: unknown): boolean =>
-  (failure instanceof Error && failure.message.includes('client password must be')) ||
-  (isCondition(sqlStateOf(failure), 'invalid_password') && libpqVariables(node)['PGPASSWORD'] === undefined);
 
 const driverError = (cause: unknown): unknown =>
   cause instanceof PgquorumError && cause.cause !== undefined ? cause.cause : cause;

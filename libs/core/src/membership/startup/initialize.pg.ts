@@ -52,7 +52,7 @@ import { proposeOwnState } from '../../schema/index.pg.ts';
 import { noteOwn } from '../identity/identity.pg.ts';
 import { edgeSlot, logSlot, publicationNames } from '../../model/names.ts';
 import { joinNode } from './join.pg.ts';
-import { sealAddress } from '../../cluster/control/seal-address.ts';
+import { storedAddress } from '../../cluster/topology/index.ts';
 import { assignNumbers, type FoundNode } from '../../model/node-numbers.ts';
 import {
   type SurveyOptions,
@@ -193,12 +193,9 @@ export async function setUp(options: InitOptions, surveyed: Survey): Promise<Clu
 
 type Place = Open & SurveyEntry;
 
-const describe = ({ address }: Place, all: readonly Place[]) => ({
+const describe = ({ address }: Place) => ({
   ...address,
-  url: sealAddress(
-    address.url,
-    all.map((place) => place.address),
-  ),
+  url: storedAddress(address.url, true),
   role: 'voter' as const,
 });
 
@@ -208,7 +205,7 @@ const describe = ({ address }: Place, all: readonly Place[]) => ({
  */
 async function initFirstNodes(options: InitOptions, places: readonly Place[]): Promise<ClusterNode[]> {
   const numbers = assignNumbers(places.map(({ identity }) => identity));
-  const initialNodes = places.map((place, at) => newNode(describe(place, places), numbers[at]!));
+  const initialNodes = places.map((place, at) => newNode(describe(place), numbers[at]!));
   const named: Topology = {
     ...noTopology,
     index: 1,
@@ -307,7 +304,7 @@ async function register(
     } = (place.name === adding ? added : undefined) ?? {};
     try {
       await check?.();
-      const node = { ...describe(place, places), ...(withoutShards && { withoutShards }) };
+      const node = { ...describe(place), ...(withoutShards && { withoutShards }) };
       topology = await store.propose({ ...node, kind: 'add-node', role, attempt }, by);
     } catch (refusal) {
       return { topology, refusal };

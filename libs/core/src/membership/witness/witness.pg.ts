@@ -14,11 +14,13 @@ import { migrate } from '../../postgres/migrate.pg.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import { decideOrRegroup } from '../startup/initialize.pg.ts';
 import { leaveTables } from '../leaving/left.pg.ts';
-import { sealAddress } from '../../cluster/control/seal-address.ts';
+import { hasKnownPassword } from '../../postgres/passwords.ts';
 import {
   latestStatus,
   nodeNamed,
+  isSameAddress,
   openAddress,
+  storedAddress,
   presentNodes,
   wantedVoters,
   type MemberStatus,
@@ -52,11 +54,14 @@ const servedAfterwardsMs = 5000;
  */
 export async function addWitness(witness: NodeAddress, options: WitnessOptions): Promise<Topology> {
   const { cluster, nodes, by } = options;
-  const { name, url } = witness;
+  const { name } = witness;
+  const url = storedAddress(witness.url, hasKnownPassword(witness.url, nodes));
+  // Log in as all processes will from now on, so that a password that only the request has is refused here.
+  const address = { ...witness, url: openAddress(url, nodes) };
   await using store = new TopologyStore(nodes);
   let topology = await store.read();
   const there = nodeNamed(topology, name);
-  if (there !== undefined && (there.role !== 'witness' || openAddress(there.url!, nodes) !== url))
+  if (there !== undefined && (there.role !== 'witness' || !isSameAddress(there.url!, url)))
     throw new PgquorumError('node_exists', `${there.role === 'witness' ? 'witness' : 'node'} ${name}`);
   if (there !== undefined && there.change !== null)
     throw new PgquorumError('membership_busy', `witness ${name} is being removed`);
@@ -64,14 +69,11 @@ export async function addWitness(witness: NodeAddress, options: WitnessOptions):
   const attempt = randomId();
   let isPrepared = false;
   try {
-    const member = await withConnection(witness, connection, async (client) => {
+    const member = await withConnection(address, connection, async (client) => {
       await prepare(client, name, { cluster, topology });
       isPrepared = true;
       if (there === undefined)
-        topology = await store.propose(
-          { ...witness, kind: 'add-node', url: sealAddress(url, nodes), role: 'witness', attempt },
-          by,
-        );
+        topology = await store.propose({ ...witness, kind: 'add-node', url, role: 'witness', attempt }, by);
       const { member } = nodeNamed(topology, name)!;
       await beginTopology(client, topology, { cluster, name, member });
       return member;

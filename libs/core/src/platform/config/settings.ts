@@ -552,6 +552,17 @@ export const settingsTable = {
     'Folder in which a file with the name of a setting has its value, and `<node>.password` has the password or the ' +
       'URL with the password of a listed node. These files win over the environment (docs/operating/secrets.md).',
   ),
+  passwordCommand: setting(
+    'PGQUORUM_PASSWORD_COMMAND',
+    text(),
+    undefined,
+    'Shell command that prints the password of a node, such as an IAM token. It gets PGHOST, PGPORT, PGUSER and ' +
+      'PGDATABASE, and is ended after 20 seconds. It runs again when its result is a minute old, or is refused. ' +
+      'If it fails, the last result serves. RDS: `aws rds generate-db-auth-token --hostname $PGHOST --port $PGPORT ' +
+      '--username $PGUSER`. Cloud SQL: `gcloud sql generate-login-token`. Azure: `az account get-access-token ' +
+      '--resource-type oss-rdbms --query accessToken --output tsv`.',
+    { secret: true },
+  ),
   cluster: setting(
     'PGQUORUM_CLUSTER',
     text(nodeNamePattern),
@@ -803,6 +814,7 @@ type UnsetKey =
   | 'discovery'
   | 'discoveryInitialNodes'
   | 'secretsDir'
+  | 'passwordCommand'
   | 'zone'
   | 'metricsPort'
   | 'sqlRoles'

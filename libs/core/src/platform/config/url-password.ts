@@ -4,7 +4,6 @@
  */
 
 const userPart = /^([^/]*\/\/)([^:/?]*?)(?::([^/?]*))?@(?![^/?]*@)/;
-const isPassword = (parameter: string): boolean => parameter.startsWith('password=');
 
 function split(url: string): { readonly start: string; readonly parameters: string[] } {
   const at = url.indexOf('?');
@@ -31,12 +30,17 @@ export const passwordOf = (url: string): string =>
 export const roleOf = (url: string): string =>
   parameterOf(url, 'user') || decoded(userPart.exec(url)?.[2] ?? '');
 
+export function withoutParameter(url: string, name: string): string {
+  const { start, parameters } = split(url);
+  const others = parameters.filter((parameter) => !new URLSearchParams(parameter).has(name));
+  return others.length === 0 ? start : `${start}?${others.join('&')}`;
+}
+
 /** Replaces the password. An empty one removes it. */
 export function withPassword(url: string, password: string): string {
-  const { start, parameters } = split(url);
-  const others = parameters.filter((parameter) => !isPassword(parameter));
+  const rest = withoutParameter(url, 'password');
   const text = encodeURIComponent(password);
-  if (text !== '' && !userPart.test(start)) others.push(`password=${text}`);
-  const changed = start.replace(userPart, (_, scheme, role) => `${scheme}${role}${text && `:${text}`}@`);
-  return others.length === 0 ? changed : `${changed}?${others.join('&')}`;
+  if (userPart.test(rest))
+    return rest.replace(userPart, (_, scheme, role) => `${scheme}${role}${text && `:${text}`}@`);
+  return text === '' ? rest : `${rest}${rest.includes('?') ? '&' : '?'}password=${text}`;
 }

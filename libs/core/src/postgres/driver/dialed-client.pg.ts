@@ -9,8 +9,8 @@ import type { Socket } from 'node:net';
 import { PassThrough, type Duplex } from 'node:stream';
 import pg from 'pg';
 
-/** Logs in on a socket that is connected, and encrypted if it should be. */
-export type Begin = (socket: Socket) => Promise<void>;
+/** Logs in on a socket that is connected, and encrypted if it should be. Gets the password if the server asks. */
+export type Begin = (socket: Socket, password: () => Promise<string>) => Promise<void>;
 
 export interface DialedConfig extends pg.ClientConfig {
   /** Must close each socket on which `begin` fails. */
@@ -39,6 +39,8 @@ class DialedConnection extends Connection {
   readonly #config: DialedConfig;
   #isDialing = false;
   #login: Login | null = null;
+  /** Called before each login. */
+  usePassword: (password: () => Promise<string>) => void = () => undefined;
 
   constructor(config: DialedConfig) {
     super({ stream: new PassThrough() });
@@ -54,7 +56,7 @@ class DialedConnection extends Connection {
       .on('error', (cause) => ended.abort(cause))
       .on('close', () => ended.abort(new Error('Connection terminated')));
     this.#config
-      .dial((socket) => this.#begin(socket), ended.signal)
+      .dial((socket, password) => this.#begin(socket, password), ended.signal)
       .catch((cause: unknown) => {
         // If the login has just succeeded, the closed socket reports the end.
         if (!this.#isDialing) return;
@@ -64,9 +66,10 @@ class DialedConnection extends Connection {
       });
   }
 
-  #begin(socket: Socket): Promise<void> {
+  #begin(socket: Socket, password: () => Promise<string>): Promise<void> {
     const login = { ...Promise.withResolvers<void>(), socket, isStandby: false };
     this.#login = login;
+    this.usePassword(password);
     this.attachListeners(socket);
     // The client now sends its startup message.
     super.emit('connect');
@@ -119,7 +122,8 @@ export class DialedClient extends pg.Client {
   constructor(config: DialedConfig) {
     // The driver must not negotiate TLS again, whatever the environment says.
     const own = { ssl: false, sslnegotiation: 'postgres', connection: new DialedConnection(config) };
-    // A pool hides the password of its options from copies.
-    super({ ...config, password: config.password, ...own } as pg.ClientConfig);
+    super({ ...config, ...own } as pg.ClientConfig);
+    // The driver replaces the function by its result.
+    own.connection.usePassword = (password) => Object.assign(this, { password });
   }
 }

@@ -3,7 +3,7 @@ import { createPrivateKey, X509Certificate } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { createSecureContext } from 'node:tls';
 import { PgquorumError } from '../errors/error.ts';
-import { settingsTable } from './settings.ts';
+import { settingsTable } from '../config/settings.ts';
 
 /** The settings that name the files of each use of TLS. */
 export const tlsSettings = {

@@ -26,9 +26,9 @@ import {
   settingsTable,
   type EmbedderEndpoint,
   type Settings,
-} from './settings.ts';
-import type { Tuning } from './tuning.ts';
-import { passwordOf, withPassword } from './url-password.ts';
+} from '../config/settings.ts';
+import type { Tuning } from '../config/tuning.ts';
+import { passwordOf, withPassword } from '../config/url-password.ts';
 
 export const settingsFile = 'pgquorum.yaml';
 const checkEveryMs = 1000;
@@ -231,7 +231,7 @@ function readFolder(folder: string): Record<string, string> {
   );
 }
 
-/** A file may have a whole URL instead of the password, because that is what operators of Postgres put into a Secret. */
+/** A file may have a whole URL instead of the password, because operators of Postgres put that into a Secret. */
 function withPasswords(settings: Settings, files: Readonly<Record<string, string>>): Settings {
   const nodes = settings.nodes?.map((node) => {
     const text = files[`${node.name}.password`];
