@@ -63,7 +63,7 @@ export interface Template {
 }
 
 /** Increase this number when the content of templates changes. Old templates are then ignored. */
-const templateFormat = 6;
+const templateFormat = 7;
 /** Unused templates are removed after this time. Each set of migrations has its own templates, so they accumulate. */
 const unusedMsMax = 3 * 24 * 3_600_000;
 
@@ -150,6 +150,18 @@ const quickPasswordsSql = ({
   `set scram_iterations = 1; alter role postgres password '${superPassword}';
     alter role ${runtimeRole} password '${rolePassword}'`;
 
+/** The role has one password on all servers, so that a test can add any of them to a cluster. */
+async function sharedPassword(cache: string): Promise<string> {
+  const file = join(cache, 'role-password');
+  const lock = await waitForLock(`${file}.lock`, 120_000);
+  try {
+    if (!existsSync(file)) writeFileSync(file, randomBytes(16).toString('hex'), { mode: 0o600 });
+    return readFileSync(file, 'utf8');
+  } finally {
+    lock.release();
+  }
+}
+
 async function build(
   folder: string,
   cache: string,
@@ -162,7 +174,7 @@ async function build(
     chownTo(work, account);
     const secrets = {
       superPassword: randomBytes(16).toString('hex'),
-      rolePassword: randomBytes(16).toString('hex'),
+      rolePassword: await sharedPassword(cache),
     };
     const server = new PostgresServer({
       installation,
