@@ -7853,96 +7853,6 @@ CREATE SEQUENCE pgquorum.dot
 COMMENT ON SEQUENCE pgquorum.dot IS 'The counters of this node''s writes. It only grows: no counter is used twice.';
 
 --
--- Name: job; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.job (
-    id uuid DEFAULT gen_random_uuid() NOT NULL,
-    kind text NOT NULL COLLATE pg_catalog."C",
-    arguments jsonb NOT NULL,
-    secret jsonb,
-    state text DEFAULT 'waiting'::text NOT NULL COLLATE pg_catalog."C",
-    on_cancel text DEFAULT 'ends'::text NOT NULL COLLATE pg_catalog."C",
-    cancel_requested boolean DEFAULT false NOT NULL,
-    progress jsonb NOT NULL,
-    checkpoint jsonb,
-    result jsonb,
-    error jsonb,
-    failures integer DEFAULT 0 NOT NULL,
-    failing_since timestamp with time zone,
-    deaths integer DEFAULT 0 NOT NULL,
-    due_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    created_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    updated_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    CONSTRAINT job_on_cancel CHECK ((on_cancel = ANY (ARRAY['ends'::text, 'rollback'::text, 'refused'::text]))),
-    CONSTRAINT job_state CHECK ((state = ANY (ARRAY['waiting'::text, 'running'::text, 'done'::text, 'failed'::text, 'cancelled'::text])))
-);
-
---
--- Name: TABLE job; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.job IS 'Long work that was requested at this node. One replicator of the node at a time runs it, and holds an advisory lock that ends with its session. Kept for a time after the end, so that the result can be read.';
-
---
--- Name: COLUMN job.secret; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.secret IS 'Arguments with passwords. Deleted when the job ends, and shown nowhere.';
-
---
--- Name: COLUMN job.on_cancel; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.on_cancel IS 'ends: the job stops. rollback: it runs once more and undoes what it has done. refused: it can no longer be undone.';
-
---
--- Name: COLUMN job.checkpoint; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.checkpoint IS 'Where the next runner continues. Only the kind of job knows what it means.';
-
---
--- Name: COLUMN job.error; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.error IS 'Code and detail of the error that ended the job, or of the error after which it will retry.';
-
---
--- Name: COLUMN job.failures; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.failures IS 'Consecutive failures that may be temporary. A new checkpoint resets this and failing_since.';
-
---
--- Name: COLUMN job.deaths; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.deaths IS 'How many runners have crashed since the last new checkpoint.';
-
---
--- Name: COLUMN job.due_at; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.due_at IS 'The job does not run before this time. It is the end of the pause after a failure.';
-
---
--- Name: topology_part; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.topology_part (
-    kind text NOT NULL COLLATE pg_catalog."C",
-    name text NOT NULL COLLATE pg_catalog."C",
-    value jsonb NOT NULL
-);
-
---
--- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
-
---
 -- Name: dump_obstacle; Type: VIEW; Schema: pgquorum; Owner: -
 --
 
@@ -7953,7 +7863,6 @@ CREATE VIEW pgquorum.dump_obstacle AS
      CROSS JOIN pgquorum.collection c)
      LEFT JOIN pg_class r ON ((r.oid = (c.relation)::oid)))
   WHERE ((d.datname = current_database()) AND ((has_table_privilege(o.oid, r.oid, 'select'::text) AND has_schema_privilege(o.oid, r.relnamespace, 'usage'::text) AND ((NOT r.relrowsecurity) OR o.rolsuper OR o.rolbypassrls OR (pg_has_role(o.oid, r.relowner, 'usage'::text) AND (NOT r.relforcerowsecurity)))) IS NOT TRUE));
-
 
 --
 -- Name: VIEW dump_obstacle; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8495,6 +8404,80 @@ CREATE SEQUENCE pgquorum.index_number
 --
 
 COMMENT ON SEQUENCE pgquorum.index_number IS 'The numbers of the editions of vector indexes.';
+
+--
+-- Name: job; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.job (
+    id uuid DEFAULT gen_random_uuid() NOT NULL,
+    kind text NOT NULL COLLATE pg_catalog."C",
+    arguments jsonb NOT NULL,
+    secret jsonb,
+    state text DEFAULT 'waiting'::text NOT NULL COLLATE pg_catalog."C",
+    on_cancel text DEFAULT 'ends'::text NOT NULL COLLATE pg_catalog."C",
+    cancel_requested boolean DEFAULT false NOT NULL,
+    progress jsonb NOT NULL,
+    checkpoint jsonb,
+    result jsonb,
+    error jsonb,
+    failures integer DEFAULT 0 NOT NULL,
+    failing_since timestamp with time zone,
+    deaths integer DEFAULT 0 NOT NULL,
+    due_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    created_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    updated_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    CONSTRAINT job_on_cancel CHECK ((on_cancel = ANY (ARRAY['ends'::text, 'rollback'::text, 'refused'::text]))),
+    CONSTRAINT job_state CHECK ((state = ANY (ARRAY['waiting'::text, 'running'::text, 'done'::text, 'failed'::text, 'cancelled'::text])))
+);
+
+--
+-- Name: TABLE job; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.job IS 'Long work that was requested at this node. One replicator of the node at a time runs it, and holds an advisory lock that ends with its session. Kept for a time after the end, so that the result can be read.';
+
+--
+-- Name: COLUMN job.secret; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.secret IS 'Arguments with passwords. Deleted when the job ends, and shown nowhere.';
+
+--
+-- Name: COLUMN job.on_cancel; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.on_cancel IS 'ends: the job stops. rollback: it runs once more and undoes what it has done. refused: it can no longer be undone.';
+
+--
+-- Name: COLUMN job.checkpoint; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.checkpoint IS 'Where the next runner continues. Only the kind of job knows what it means.';
+
+--
+-- Name: COLUMN job.error; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.error IS 'Code and detail of the error that ended the job, or of the error after which it will retry.';
+
+--
+-- Name: COLUMN job.failures; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.failures IS 'Consecutive failures that may be temporary. A new checkpoint resets this and failing_since.';
+
+--
+-- Name: COLUMN job.deaths; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.deaths IS 'How many runners have crashed since the last new checkpoint.';
+
+--
+-- Name: COLUMN job.due_at; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.due_at IS 'The job does not run before this time. It is the end of the pause after a failure.';
 
 --
 -- Name: just_made; Type: TABLE; Schema: pgquorum; Owner: -
@@ -9935,6 +9918,22 @@ COMMENT ON COLUMN pgquorum.topology.applied IS 'How far the member was when it l
 --
 
 COMMENT ON COLUMN pgquorum.topology.leader IS 'Out of date while no process runs the member of this node.';
+
+--
+-- Name: topology_part; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.topology_part (
+    kind text NOT NULL COLLATE pg_catalog."C",
+    name text NOT NULL COLLATE pg_catalog."C",
+    value jsonb NOT NULL
+);
+
+--
+-- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
 
 --
 -- Name: topology_alias; Type: VIEW; Schema: pgquorum; Owner: -

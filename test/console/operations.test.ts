@@ -573,10 +573,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await page.getByLabel('Zone').fill('sydney');
     await page.getByLabel('Postgres URL').fill(url.href.replace(url.password, 'a-wrong-password'));
     await press(page, 'Check and add');
-    await page
-      .getByRole('list', { name: 'Findings' })
-      .getByText('the password in the address is wrong')
-      .waitFor();
+    await page.getByRole('list', { name: 'Findings' }).getByText('the cluster stores no password').waitFor();
     expect(await page.getByLabel('Postgres URL').getAttribute('type')).toBe('password');
     expect(await page.locator('body').innerText()).not.toContain('a-wrong-password');
     await checkAppearance('add-node');

@@ -102,8 +102,7 @@ async function* offers(url: string, login: Login): AsyncGenerator<string, void> 
   }
   if (tried.size === 0)
     throw new PasswordError(
-      'the server asks for a password, and the address has none that this process knows. The cluster stores no ' +
-        'password: give it to every process, for example in PGPASSFILE',
+      'the server asks for a password, and the address has none that is in the settings or in PGPASSFILE',
     );
   // The role may have got the first password while the others were tried.
   if (tried.size > 1) yield [...tried][0]!;

@@ -65,7 +65,7 @@ export function AddNode({ onClose }: { readonly onClose: () => void }) {
         type="password"
         required
         placeholder="postgres://pgquorum:password@host:5432/database"
-        hint="It contains a password, so it is hidden here and never shown again."
+        hint="The password is not stored. It must be that of a listed node, or be in a file of every process."
         value={url}
         onChange={setUrl}
       />

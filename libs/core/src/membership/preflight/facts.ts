@@ -191,6 +191,7 @@ export type Inspection =
   | {
       readonly name: string;
       readonly reached: false;
+      readonly lacksPassword?: boolean;
       readonly login: { readonly role: string; readonly database: string };
       readonly sqlstate: string | null;
       /** The error of the server. It contains at most the name of the role or the database. */

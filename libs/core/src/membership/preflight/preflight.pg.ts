@@ -112,6 +112,7 @@ async function inspect(node: NodeAddress, needs: PreflightNeeds): Promise<Inspec
       name: node.name,
       reached: false,
       login: loginOf(node),
+      ...(lacksPassword && { lacksPassword }),
       sqlstate: lacksPassword ? null : sqlStateOf(failure),
       message: lacksPassword ? failure.message : messageOf(failure),
     };

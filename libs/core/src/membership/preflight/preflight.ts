@@ -131,7 +131,9 @@ function unreached(inspection: Extract<Inspection, { reached: false }>): Finding
     seen: inspection.message,
     why:
       byCondition(why, inspection.sqlstate) ??
-      'gateways and replicators must reach the database: check the address, the firewall and the server',
+      (inspection.lacksPassword
+        ? 'the cluster stores no password: give it to every process in a file, unless a listed node has the same one'
+        : 'gateways and replicators must reach the database: check the address, the firewall and the server'),
   });
 }
 
