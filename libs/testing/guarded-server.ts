@@ -11,7 +11,14 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import { identify, isRunning, signal, waitForExit, type ProcessIdentity } from '#embedded/process.ts';
+import {
+  identify,
+  isRunning,
+  signal,
+  waitForExit,
+  type ProcessAccount,
+  type ProcessIdentity,
+} from '#embedded/process.ts';
 
 /**
  * The shell script of the guard. Its arguments are the watched pid, the folder, and then the command. `/proc` is better
@@ -47,6 +54,8 @@ export interface GuardedOptions {
   command: string;
   args: readonly string[];
   env?: NodeJS.ProcessEnv;
+  /** Default: the account of this process. Another one must own the folder. */
+  account?: ProcessAccount | undefined;
   /** The server ends when the process with this pid ends. Default: the current process. */
   watchedPid?: number;
 }
@@ -77,13 +86,14 @@ export class GuardedServer {
 
 /** Starts a server under a guard. Resolves when its process exists, which does not mean that the server is ready. */
 export async function startGuarded(options: GuardedOptions): Promise<GuardedServer> {
-  const { folder, command, args, env, watchedPid = process.pid } = options;
+  const { folder, command, args, env, account, watchedPid = process.pid } = options;
   mkdirSync(folder, { recursive: true });
   rmSync(join(folder, 'pid'), { force: true });
   const guard = spawn('sh', ['-c', GUARD, 'guard', String(watchedPid), folder, command, ...args], {
     detached: true,
     stdio: 'ignore',
     env: env ?? process.env,
+    ...(account && { uid: account.uid, gid: account.gid, cwd: folder }),
   });
   guard.unref();
   const pid = await readPid(folder, guard);

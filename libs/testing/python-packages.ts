@@ -14,9 +14,14 @@ export type PythonAvailability =
 
 /**
  * Returns an interpreter with these packages, which are installed on first use, or why there is none. Each list of
- * packages has its own folder. Also lets the programs that this process starts keep their compiled modules.
+ * packages has its own folder. Also lets the programs that this process starts keep their compiled modules. `base` is
+ * the interpreter from which the new one is made.
  */
-export async function pythonWith(name: string, packages: readonly string[]): Promise<PythonAvailability> {
+export async function pythonWith(
+  name: string,
+  packages: readonly string[],
+  base = 'python3',
+): Promise<PythonAvailability> {
   // Many container images set this variable. Each run would then compile all packages again.
   delete process.env['PYTHONDONTWRITEBYTECODE'];
   const hash = createHash('sha256').update(packages.join('\n')).digest('hex').slice(0, 8);
@@ -27,7 +32,7 @@ export async function pythonWith(name: string, packages: readonly string[]): Pro
   try {
     if (existsSync(join(folder, 'complete'))) return available;
     rmSync(folder, { recursive: true, force: true });
-    const problem = await install(folder, packages);
+    const problem = await install(folder, packages, base);
     if (problem !== undefined) return { kind: 'unavailable', reason: problem };
     mkdirSync(join(folder, 'complete.new'));
     renameSync(join(folder, 'complete.new'), join(folder, 'complete'));
@@ -41,12 +46,15 @@ export async function pythonWith(name: string, packages: readonly string[]): Pro
  * Uses the pip of the machine if possible. Installing pip in each folder takes as long as installing some of the
  * packages.
  */
-async function install(folder: string, packages: readonly string[]): Promise<string | undefined> {
+async function install(
+  folder: string,
+  packages: readonly string[],
+  base: string,
+): Promise<string | undefined> {
   const timeoutMs = installMsMax;
   const own = join(folder, 'bin/python');
   const noVenv = 'python3 with venv is needed (Debian: apt-get install python3-venv)';
-  if ((await run('python3', ['-m', 'venv', '--without-pip', folder], { timeoutMs })).code !== 0)
-    return noVenv;
+  if ((await run(base, ['-m', 'venv', '--without-pip', folder], { timeoutMs })).code !== 0) return noVenv;
   let python = 'python3';
   let pip = ['-m', 'pip', '--python', own];
   if ((await run(python, [...pip, '--version'], { timeoutMs })).code !== 0) {

@@ -3,7 +3,7 @@
  *
  * The provider changes only what preflight says, never what pgquorum does: rights are always tried (rights.pg.ts). A
  * service that gives out a real superuser, such as Crunchy Bridge, is an ordinary server. The facts come from the
- * sources in docs/operating/managed.md.
+ * sources in test/membership/managed/sources.md.
  */
 import { settingChangedBy, type Finding, type ProviderId } from './facts.ts';
 

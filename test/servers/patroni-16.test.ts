@@ -1,0 +1,3 @@
+import { describeUnderPatroni } from './under-patroni.ts';
+
+describeUnderPatroni(16);
