@@ -71,6 +71,9 @@ export function primaryFirst(url: string): readonly Host[] {
 /** `begin` throws this if it finds that the server is in recovery. */
 export const standbyError = (): Error => new ConnectError('it is a standby');
 
+/** The part of the shortest timeout of a connection that is kept for another host. */
+const secondHostMs = 1300;
+
 class HostList {
   readonly #url: string;
   readonly #hosts: readonly Host[];
@@ -104,7 +107,7 @@ class HostList {
               found !== known && moved.abort(new ConnectError('another host has become the primary')),
             () => undefined, // this attempt goes on, and reports its own error
           ),
-        connectTimeoutMs({ url: this.#url }, 'brief') / 3,
+        connectTimeoutMs({ url: this.#url }, 'brief') - secondHostMs,
       );
       using _listener = addAbortListener(attempt.signal, () => moved.abort(attempt.signal.reason));
       try {
@@ -197,7 +200,11 @@ const encryptions: Record<SslMode, readonly [first: Encryption, second?: Encrypt
   'verify-full': ['tls'],
 };
 
-class HandshakeError extends TlsError {}
+class HandshakeError extends TlsError {
+  constructor(cause: NodeJS.ErrnoException) {
+    super(`the TLS handshake has failed (${cause.code ?? cause.message})`, { cause });
+  }
+}
 
 async function dialHost(host: Host, tls: TlsSettings, attempt: Attempt): Promise<Socket> {
   const [first, second] = encryptions[host.host.startsWith('/') ? 'disable' : tls.mode];
@@ -267,13 +274,15 @@ async function open(
       watch();
       await next('secureConnect').catch((cause: NodeJS.ErrnoException) => {
         signal.throwIfAborted();
-        throw new HandshakeError(`the TLS handshake has failed (${cause.code ?? cause.message})`, { cause });
+        throw new HandshakeError(cause);
       });
     }
     await Promise.race([begin(socket, { host, port }), lost]);
     return socket;
   } catch (cause) {
     socket.destroy();
-    throw cause;
+    // With TLS 1.3, a server refuses the client's certificate only after the client has finished the handshake.
+    const error = cause as NodeJS.ErrnoException;
+    throw String(error.code).startsWith('ERR_SSL_') ? new HandshakeError(error) : cause;
   }
 }

@@ -16,12 +16,25 @@ const defaultFiles: Record<TlsFile, string> = {
   sslcrl: 'root.crl',
 };
 
+function foundInHome(): (readonly [TlsFile, string])[] {
+  let folder: string;
+  try {
+    folder = join(homedir(), '.postgresql');
+  } catch {
+    return []; // the account has no home
+  }
+  return tlsFiles
+    .map((name) => [name, join(folder, defaultFiles[name])] as const)
+    .filter(([, path]) => existsSync(path));
+}
+
 /** The files that are set, and those that libpq would find in the user's home. */
 export function tlsFilesOf({ mode, files }: TlsSettings): TlsSettings['files'] {
-  const found = tlsFiles
-    .map((name) => [name, join(homedir(), '.postgresql', defaultFiles[name])] as const)
-    .filter(([name, path]) => files[name] === undefined && existsSync(path));
-  return { ...(mode === 'verify-full' && { sslrootcert: 'system' }), ...Object.fromEntries(found), ...files };
+  return {
+    ...(mode === 'verify-full' && { sslrootcert: 'system' }),
+    ...Object.fromEntries(foundInHome()),
+    ...files,
+  };
 }
 
 /** The authorities of `sslrootcert=system`: those of Node.js, and those of the operating system. */
