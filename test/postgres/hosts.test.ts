@@ -1,13 +1,18 @@
 /** A node's URL may list several hosts. The tests of this file follow one primary and its standby, in order. */
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
+import type { Login } from '#core/data/sql/greeting.ts';
+import { logIn } from '#core/data/sql/login.pg.ts';
+import type { Route } from '#core/data/sql/routes.pg.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import { createPool, withConnection } from '#core/postgres/connect.pg.ts';
 import { findProgram, runProgram } from '#core/postgres/programs.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
-import { testInstallation } from '#testing/template.pg.ts';
+import { portRole, testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { baseBackup } from '../identity/copies.ts';
 
@@ -19,6 +24,7 @@ let standby: TestServer;
 
 beforeAll(async () => {
   [primary, standby] = stack.use(await startServers({ count: 2 })).nodes as [TestServer, TestServer];
+  await query({ url: primary.superUrl }, `create role ${portRole} login password 'sesame'`);
   await standby.stop('immediate');
   await baseBackup(primary, standby.dataDir, ['-R']);
   await standby.start();
@@ -78,4 +84,28 @@ test('when the primary falls silent and its standby is promoted, a pool leaves t
   );
   expect(await eventually('the pool finds the new primary', () => portOf(pool))).toBe(standby.port);
   expect(isConnectionError(await hanging)).toBe(true);
+});
+
+test('a primary that has become a standby gets no session, from the driver or from the SQL port', async () => {
+  const promoted = standby;
+  const ofDriver = nodeAt(primary, promoted);
+  // Each URL has its own memory.
+  const address = nodeAt(primary, promoted, closed);
+  const route = {
+    node: { name: 'n1', address },
+    epoch: 1,
+    confirm: () => Promise.resolve(),
+  } as unknown as Route;
+  const login = { parameters: new Map([['user', portRole]]), password: 'sesame' } as unknown as Login;
+  const portsOfSessions = async (): Promise<unknown[]> => {
+    const socket = await logIn(route, login, new AbortController().signal);
+    const { remotePort } = socket;
+    socket.destroy();
+    return [await withConnection(ofDriver, { application }, portOf), remotePort];
+  };
+  await promoted.stop();
+  expect(await portsOfSessions()).toEqual([primary.port, primary.port]);
+  writeFileSync(join(primary.dataDir, 'standby.signal'), '');
+  await Promise.all([primary.restart(), promoted.start()]);
+  expect(await portsOfSessions()).toEqual([promoted.port, promoted.port]);
 });
