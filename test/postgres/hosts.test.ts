@@ -60,6 +60,10 @@ test('the error says why each host is not the primary, or that the login is refu
   );
   const wrong = { url: `${nodeAt(closed, primary).url}?password=wrong` };
   await expect(withConnection(wrong, { application }, portOf)).rejects.toThrow('28P01');
+  const strict = { url: `${nodeAt(closed, primary).url}?sslmode=require` };
+  await expect(withConnection(strict, { application }, portOf)).rejects.toThrow(
+    'host 2: it does not offer TLS',
+  );
 });
 
 test('pg_dump reads the primary', async () => {

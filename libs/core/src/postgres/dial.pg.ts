@@ -134,13 +134,14 @@ class HostList {
       return await Promise.any(this.#hosts.map((host) => this.#check(host, check)));
     } catch (cause) {
       const errors = (cause as AggregateError).errors as NodeJS.ErrnoException[];
-      // If a server has refused the login, its own error says best what to do.
-      const refusal = errors.find((error) => sqlStateOf(error) !== null && !isConnectionError(error));
+      // If a login has failed, its own error says best what to do.
+      const refusal = errors.find((error) => !isConnectionError(error));
       const full = errors.find((error) => hasCondition(error, 'too_many_connections'));
       const reasons = errors.map(
         (error, at) => `host ${at + 1}: ${(sqlStateOf(error) === null && error.code) || error.message}`,
       );
-      throw refusal ?? full ?? new ConnectError(`no primary answers (${reasons.join('; ')})`, { cause });
+      const Failure = errors.some((error) => error instanceof TlsError) ? TlsError : ConnectError;
+      throw refusal ?? full ?? new Failure(`no primary answers (${reasons.join('; ')})`, { cause });
     }
   }
 
@@ -261,7 +262,7 @@ async function open(
       // Further bytes would not be from the server, but from somebody in between.
       const answer = (await next<Buffer>('data')).toString('latin1');
       if (answer !== 'S' && answer !== 'N') throw new ConnectError('it has refused the request for TLS');
-      if (answer === 'N' && encryption === 'tls') throw new ConnectError('it does not offer TLS');
+      if (answer === 'N' && encryption === 'tls') throw new TlsError('it does not offer TLS');
       isEncrypted = answer === 'S';
     }
     if (isEncrypted) {
