@@ -95,6 +95,7 @@ create table pgquorum.event (
   constraint event_pkey primary key (xid, arrival)
 );
 create index event_at on pgquorum.event (at);
+create index event_resync on pgquorum.event (at) where type = 'resync';
 create unique index event_transaction on pgquorum.event
   ((body ->> 'transaction'), (body ->> 'happened'), coalesce(body ->> 'replica', '')) where type = 'transaction';
 comment on table pgquorum.event is

@@ -11351,6 +11351,12 @@ CREATE INDEX embedding_queue_waiting ON pgquorum.embedding_queue USING btree (co
 CREATE INDEX event_at ON pgquorum.event USING btree (at);
 
 --
+-- Name: event_resync; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX event_resync ON pgquorum.event USING btree (at) WHERE (type = 'resync'::text);
+
+--
 -- Name: event_transaction; Type: INDEX; Schema: pgquorum; Owner: -
 --
 

@@ -2063,6 +2063,7 @@ export interface HealthProblem {
     | 'jwks_unavailable'
     | 'login_failed'
     | 'secret_not_reloaded'
+    | 'certificate_expires'
     | 'node_closed'
     | 'table_changed'
     | 'table_inherited'

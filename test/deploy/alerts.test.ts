@@ -1,4 +1,4 @@
-/** The alert rules. running.test.ts evaluates them on the metrics of a real cluster. */
+/** The alert rules. failover-alerts.test.ts and firing.test.ts cause each alert on a real cluster. */
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
@@ -20,11 +20,12 @@ const unitTests = join(projectRoot, 'test/deploy/alerts.yaml');
   });
 });
 
-test('every alert fires in a unit test', () => {
-  const text = readFileSync(unitTests, 'utf8');
-  const fires = (name: string) =>
-    new RegExp(`labels: '{alertname="${name}"|${name}\\n +exp_alerts:\\n`).test(text);
-  expect(alerts.map(({ alert }) => alert).filter((name) => !fires(name))).toEqual([]);
+test('a test causes every alert on a real cluster, and sees it fire', () => {
+  const text = ['failover-alerts', 'firing']
+    .map((name) => readFileSync(join(projectRoot, `test/deploy/${name}.test.ts`), 'utf8'))
+    .join();
+  const fired = [...text.matchAll(/prometheus\.fires\('(\w+)'/g)].map(([, name]) => `Pgquorum${name}`);
+  expect(new Set(fired)).toEqual(new Set(alerts.map(({ alert }) => alert)));
 });
 
 test('every alert links to a page and a heading that exist', () => {
@@ -54,9 +55,12 @@ test('the page lists every alert with its severity and its link', () => {
 });
 
 test('the rules name only problems that health has', () => {
-  const named = alerts.flatMap(
-    ({ expr }) => /problems:\w+\{code=~?"(.+?)"/.exec(expr)?.[1]!.split('|') ?? [],
+  const expressions = rules.groups.flatMap((group) => group.rules.map(({ expr }) => expr)).join();
+  const named = [...expressions.matchAll(/problem[\w:]+\{\s*code[=!]~?"(.+?)"/g)].flatMap(([, codes]) =>
+    codes!.split('|'),
   );
   expect(named).not.toEqual([]);
-  expect(problemCodes).toEqual(expect.arrayContaining(named));
+  expect(named.filter((name) => !problemCodes.some((code) => new RegExp(`^${name}$`).test(code)))).toEqual(
+    [],
+  );
 });

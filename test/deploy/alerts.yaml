@@ -1,241 +1,242 @@
-# Unit tests of the alert rules, for `promtool test rules`. A value is one minute. `AxN` is N + 1 times the value A.
+# Unit tests of the alert rules, for `promtool test rules`. They check the real durations, and what must not fire. A
+# value is one minute. `AxN` is N + 1 times the value A.
 rule_files: [../../deploy/helm/monitoring/alerts.yaml]
 evaluation_interval: 1m
-group_eval_order: [pgquorum-problems, pgquorum-processes, pgquorum-data]
 
 tests:
-  - name: these problems alert after 1 minute, each once, and until they end
+  - name: a long failover raises one alert, through all its stages and with all its effects
     interval: 1m
     input_series:
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="no_writable_node"}', values: 0 1x11 0 }
-      - series: pgquorum_problems{cluster="a", instance="g", code="transaction_in_doubt"}
-        values: 0 1x11 0
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_disk_full"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="dead_letters"}', values: 0 1x11 0 }
+      - series: pgquorum_health{cluster="a", instance="g"}
+        values: 1x40
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="node_unreachable", cause="connection", node="n1"}
+        values: 1x6 stale
+      - series: >-
+          pgquorum_problem_info{cluster="a", instance="r2", code="node_unreachable", cause="connection",
+          node="n1"}
+        values: 1x6 stale
+      - series: >-
+          pgquorum_problem_info{cluster="a", instance="r2", code="node_declared_down", cause="connection",
+          node="n1"}
+        values: _ 1x7 stale
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="node_read_only", cause="read_only", node="n1"}
+        values: _x7 1 stale
+      - series: pgquorum_incident{cluster="a", instance="g", node="n1", cause="unconfirmed"}
+        values: _x8 1 stale
+      - series: pgquorum_incident{cluster="a", instance="g", node="n1", cause="went_back"}
+        values: _x9 1x15 stale
+      - series: >-
+          pgquorum_problem_info{cluster="a", instance="g", code="edge_down", cause="other", node="n2",
+          origin="n1"}
+        values: _x8 1x8 stale
+      - series: >-
+          pgquorum_problem_info{cluster="a", instance="g", code="edge_resync", cause="other", node="n3",
+          origin="n1"}
+        values: _x9 1x15 stale
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="node_returning", cause="other", node="n1"}
+        values: _x9 1x15 stale
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="sql_commits_wait", cause="other"}
+        values: 1x9 stale
+      - series: pgquorum_loop_running{cluster="a", instance="r2", loop="edge n1 n2"}
+        values: 0x20 1
+      - series: pgquorum_pool_connections{cluster="a", instance="g", node="n1", state="waiting"}
+        values: 5x9 0
+      - series: pgquorum_build_info{cluster="a", instance="r1", job="pgquorum-replicator", app="replicator"}
+        values: 1 stale
+      - series: up{instance="r1", job="pgquorum-replicator"}
+        values: 1 0x8 1x30
     promql_expr_test:
       - eval_time: 1m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
         exp_samples: []
       - eval_time: 2m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
         exp_samples:
-          - { labels: '{alertname="PgquorumUnavailable", code="no_writable_node"}', value: 1 }
-          - { labels: '{alertname="PgquorumTransactionInDoubt", code="transaction_in_doubt"}', value: 1 }
-          - { labels: '{alertname="PgquorumDiskFull", code="node_disk_full"}', value: 1 }
-          - { labels: '{alertname="PgquorumDeadLetters", code="dead_letters"}', value: 1 }
-      - eval_time: 12m
-        expr: count(ALERTS{alertname="PgquorumOtherProblem"})
-        exp_samples: []
-      - eval_time: 13m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
+          - { labels: '{alertname="PgquorumNodeFailed", node="n1"}', value: 1 }
+      - eval_time: 30m
+        expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[30m]))
+        exp_samples: [{ labels: '{alertname="PgquorumNodeFailed"}', value: 1 }]
+      - eval_time: 24m # without a gap
+        expr: sum(count_over_time(ALERTS{alertstate="firing"}[30m]))
+        exp_samples: [{ labels: '{}', value: 23 }]
+      - eval_time: 26m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
         exp_samples: []
 
-  - name: these problems alert after 2 minutes, each once, and until they end
+  - name: a short failover and a lost slot alert at once, and a restart does not
     interval: 1m
     input_series:
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="too_few_voters"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="no_leader"}', values: 0 1x11 0 }
-      - series: pgquorum_problems{cluster="a", instance="g", code="shards_without_writer"}
-        values: 0 1x11 0
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_unreachable"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_suspected"}', values: 0 1x11 0 }
-      - series: pgquorum_problems{cluster="a", instance="g", code="node_declared_down"}
-        values: 0 1x11 0
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_read_only"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_commits_hang"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_silent"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="kafka_unavailable"}', values: 0 1x11 0 }
+      - series: pgquorum_health{cluster="a", instance="g"}
+        values: 1x40
+      - series: pgquorum_incident{cluster="a", instance="g", node="n1", cause="promoted"}
+        values: _ 1x9 stale
+      - series: pgquorum_incident{cluster="a", instance="g", node="n2", cause="slot_lost"}
+        values: _ 1x9 stale
+      - series: pgquorum_incident{cluster="a", instance="r", node="n2", cause="slot_lost"}
+        values: _ 1x9 stale
+      - series: >-
+          pgquorum_problem_info{cluster="a", instance="g", code="edge_resync", cause="other", node="n3",
+          origin="n2"}
+        values: _ 1x9 stale
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="node_unreachable", cause="connection", node="n3"}
+        values: 1 stale
+      - series: pgquorum_incident{cluster="a", instance="g", node="n3", cause="unconfirmed"}
+        values: _ 1 stale
     promql_expr_test:
-      - eval_time: 2m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
+      - eval_time: 0m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
         exp_samples: []
-      - eval_time: 3m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
+      - eval_time: 1m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
         exp_samples:
-          - { labels: '{alertname="PgquorumCannotDecide", code="too_few_voters"}', value: 1 }
-          - { labels: '{alertname="PgquorumCannotDecide", code="no_leader"}', value: 1 }
-          - { labels: '{alertname="PgquorumShardsWithoutWriter", code="shards_without_writer"}', value: 1 }
-          - { labels: '{alertname="PgquorumNodeDown", code="node_unreachable"}', value: 1 }
-          - { labels: '{alertname="PgquorumNodeDown", code="node_suspected"}', value: 1 }
-          - { labels: '{alertname="PgquorumNodeDown", code="node_declared_down"}', value: 1 }
-          - { labels: '{alertname="PgquorumNodeCannotWrite", code="node_read_only"}', value: 1 }
-          - { labels: '{alertname="PgquorumNodeCannotWrite", code="node_commits_hang"}', value: 1 }
-          - { labels: '{alertname="PgquorumReplicatorMissing", code="node_silent"}', value: 1 }
-          - { labels: '{alertname="PgquorumKafkaUnavailable", code="kafka_unavailable"}', value: 1 }
+          - { labels: '{alertname="PgquorumNodeFailed", node="n1"}', value: 1 }
+          - { labels: '{alertname="PgquorumResync", node="n2"}', value: 1 }
+      - eval_time: 2m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="PgquorumNodeFailed", node="n1"}', value: 1 }
+          - { labels: '{alertname="PgquorumResync", node="n2"}', value: 1 }
+      - eval_time: 10m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="PgquorumNodeFailed", node="n1"}', value: 1 }
+          - { labels: '{alertname="PgquorumResync", node="n2"}', value: 1 }
       - eval_time: 12m
-        expr: count(ALERTS{alertname="PgquorumOtherProblem"})
-        exp_samples: []
-      - eval_time: 13m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
         exp_samples: []
 
-  - name: these problems alert after 5 minutes, each once, and until they end
+  - name: a problem alerts once for its node, and a failed node hides only its effects
     interval: 1m
     input_series:
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="edge_down"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="edge_starting"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="edge_lagging"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="changes_parked"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="wal_over_budget"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="collection_paused"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="unique_clash"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="rows_orphaned"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="nodes_differ"}', values: 0 1x11 0 }
+      - series: pgquorum_health{cluster="a", instance="g"}
+        values: 1x40
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="node_unreachable", cause="connection", node="n1"}
+        values: 1x9
+      - series: >-
+          pgquorum_problem_info{cluster="a", instance="g", code="edge_down", cause="other", node="n2",
+          origin="n3"}
+        values: 1x9
+      - series: >-
+          pgquorum_problem_info{cluster="a", instance="r", code="edge_down", cause="connection", node="n2",
+          origin="n4"}
+        values: 1x9
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="node_disk_full", cause="disk_full", node="n3"}
+        values: 1x9
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="backup_failed", cause="other"}
+        values: 1x9
+    promql_expr_test:
+      - eval_time: 1m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="PgquorumUrgentProblem", node="n3", code="node_disk_full"}', value: 1 }
+      - eval_time: 4m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="PgquorumUrgentProblem", node="n3", code="node_disk_full"}', value: 1 }
+          - { labels: '{alertname="PgquorumNodeFailed", node="n1"}', value: 1 }
+      - eval_time: 5m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="PgquorumUrgentProblem", node="n3", code="node_disk_full"}', value: 1 }
+          - { labels: '{alertname="PgquorumNodeFailed", node="n1"}', value: 1 }
+          - { labels: '{alertname="PgquorumProblem", node="n2", code="edge_down"}', value: 1 }
+          - { labels: '{alertname="PgquorumProblem", code="backup_failed"}', value: 1 }
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: PgquorumUrgentProblem
+        exp_alerts:
+          - exp_labels: { cluster: a, node: n3, code: node_disk_full, severity: critical }
+            exp_annotations:
+              summary: Node n3 of cluster a has the problem node_disk_full (disk_full).
+              description: Reported by g.
+              runbook_url: docs/operating/health.md#problems
+      - eval_time: 2m
+        alertname: PgquorumNodeFailed
+        exp_alerts:
+          - exp_labels: { cluster: a, node: n1, severity: warning }
+            exp_annotations:
+              summary: 'Node n1 of cluster a has failed: node_unreachable (connection).'
+              runbook_url: docs/operating/README.md#a-node-does-not-answer
+
+  - name: a process that is cut off raises one warning
+    interval: 1m
+    input_series:
+      - series: pgquorum_health{cluster="a", instance="g"}
+        values: 1x40
+      - series: pgquorum_problems{cluster="a", instance="g", code="no_writable_node"}
+        values: 1x9
+      - series: pgquorum_problems{cluster="a", instance="r", code="no_writable_node"}
+        values: 0x9
+      - series: pgquorum_unavailable{cluster="a", instance="g", requests="writes"}
+        values: 1x9
+      - series: pgquorum_unavailable{cluster="a", instance="r", requests="writes"}
+        values: 0x9
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="no_writable_node", cause="connection"}
+        values: 1x9
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="node_unreachable", cause="connection", node="n1"}
+        values: 1x9
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="node_unreachable", cause="connection", node="n2"}
+        values: 1x9
     promql_expr_test:
       - eval_time: 5m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
-        exp_samples: []
-      - eval_time: 6m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
         exp_samples:
-          - { labels: '{alertname="PgquorumReplicationLags", code="edge_down"}', value: 1 }
-          - { labels: '{alertname="PgquorumReplicationLags", code="edge_starting"}', value: 1 }
-          - { labels: '{alertname="PgquorumReplicationLags", code="edge_lagging"}', value: 1 }
-          - { labels: '{alertname="PgquorumReplicationLags", code="changes_parked"}', value: 1 }
-          - { labels: '{alertname="PgquorumWalOverBudget", code="wal_over_budget"}', value: 1 }
-          - { labels: '{alertname="PgquorumCollectionPaused", code="collection_paused"}', value: 1 }
-          - { labels: '{alertname="PgquorumRowsClash", code="unique_clash"}', value: 1 }
-          - { labels: '{alertname="PgquorumRowsClash", code="rows_orphaned"}', value: 1 }
-          - { labels: '{alertname="PgquorumNodesDiffer", code="nodes_differ"}', value: 1 }
-      - eval_time: 12m
-        expr: count(ALERTS{alertname="PgquorumOtherProblem"})
-        exp_samples: []
-      - eval_time: 13m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
-        exp_samples: []
+          - { labels: '{alertname="PgquorumProblem", code="no_writable_node"}', value: 1 }
 
-  - name: these problems alert after 10 minutes, each once, and until they end
+  - name: a changed password raises one alert, also when no connection is left
     interval: 1m
     input_series:
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="clock_drift"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="schemas_differ"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_closed"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="backup_failed"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="backup_overdue"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="archive_behind"}', values: 0 1x11 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="archive_broken"}', values: 0 1x11 0 }
+      - { series: 'pgquorum_health{cluster="a"}', values: 1x9 }
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="login_failed", cause="permission", node="n1"}
+        values: 1x9
+      - series: pgquorum_problem_info{cluster="a", instance="r", code="node_unreachable", cause="permission", node="n2"}
+        values: 1x9
     promql_expr_test:
-      - eval_time: 10m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
-        exp_samples: []
-      - eval_time: 11m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
-        exp_samples:
-          - { labels: '{alertname="PgquorumClockDrift", code="clock_drift"}', value: 1 }
-          - { labels: '{alertname="PgquorumSchemaTrouble", code="schemas_differ"}', value: 1 }
-          - { labels: '{alertname="PgquorumSchemaTrouble", code="node_closed"}', value: 1 }
-          - { labels: '{alertname="PgquorumBackupMissing", code="backup_failed"}', value: 1 }
-          - { labels: '{alertname="PgquorumBackupMissing", code="backup_overdue"}', value: 1 }
-          - { labels: '{alertname="PgquorumArchiveBehind", code="archive_behind"}', value: 1 }
-          - { labels: '{alertname="PgquorumArchiveBehind", code="archive_broken"}', value: 1 }
-      - eval_time: 12m
-        expr: count(ALERTS{alertname="PgquorumOtherProblem"})
-        exp_samples: []
-      - eval_time: 13m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
-        exp_samples: []
+      - eval_time: 9m
+        expr: count by (alertname) (ALERTS)
+        exp_samples: [{ labels: '{alertname="PgquorumLoginFails"}', value: 1 }]
 
-  - name: these problems alert after 60 minutes, each once, and until they end
+  - name: an outage raises one critical alert, and another cluster does not hide it
     interval: 1m
     input_series:
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="edge_resync"}', values: 0 1x61 0 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_returning"}', values: 0 1x61 0 }
+      - series: pgquorum_health{cluster="a", instance="g"}
+        values: 1x40
+      - series: pgquorum_unavailable{cluster="a", instance="g", requests="writes"}
+        values: 1x9
+      - series: pgquorum_unavailable{cluster="a", instance="g", requests="decisions"}
+        values: 1x9
+      - series: pgquorum_unavailable{cluster="b", instance="h", requests="writes"}
+        values: 0x9
+      - series: pgquorum_unavailable_shards{cluster="a", instance="g", collection="docs", requests="writes"}
+        values: 8x9
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="too_few_voters", cause="connection"}
+        values: 1x9
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="node_unreachable", cause="connection", node="n2"}
+        values: 1x9
+      - series: pgquorum_http_request_seconds_count{cluster="a", instance="g", route="/v1/x", status="503"}
+        values: 0+10x9
     promql_expr_test:
-      - eval_time: 60m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
+      - eval_time: 0m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
         exp_samples: []
-      - eval_time: 61m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
+      - eval_time: 1m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
         exp_samples:
-          - { labels: '{alertname="PgquorumCatchingUpSlowly", code="edge_resync"}', value: 1 }
-          - { labels: '{alertname="PgquorumCatchingUpSlowly", code="node_returning"}', value: 1 }
-      - eval_time: 62m
-        expr: count(ALERTS{alertname="PgquorumOtherProblem"})
-        exp_samples: []
-      - eval_time: 63m
-        expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
-        exp_samples: []
-
-  - name: one gateway whose memory is too small alerts
-    interval: 1m
-    input_series:
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="search_memory_full"}', values: 1x16 }
-      - { series: 'pgquorum_problems{cluster="a", instance="h", code="search_memory_full"}', values: 0x16 }
-    alert_rule_test:
-      - { eval_time: 14m, alertname: PgquorumSearchesSlow, exp_alerts: [] }
-      - eval_time: 15m
-        alertname: PgquorumSearchesSlow
-        exp_alerts:
-          - exp_labels: { cluster: a, code: search_memory_full, severity: warning }
-            exp_annotations:
-              summary: Searches in cluster a are slower than they need be (search_memory_full).
-              runbook_url: docs/operating/health.md#vector-indexes
-
-  - name: a problem without a rule of its own alerts too, also while another problem alerts
-    interval: 1m
-    input_series:
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="index_broken"}', values: 1x12 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="dead_letters"}', values: 1x12 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="table_changed"}', values: 0x12 }
-    alert_rule_test:
-      - { eval_time: 9m, alertname: PgquorumOtherProblem, exp_alerts: [] }
-      - eval_time: 10m
-        alertname: PgquorumOtherProblem
-        exp_alerts:
-          - exp_labels: { cluster: a, code: index_broken, severity: warning }
-            exp_annotations:
-              summary: Health of cluster a reports index_broken.
-              runbook_url: docs/operating/health.md#problems
-
-  - name: a process that is cut off is a warning, and another cluster does not hide an outage
-    interval: 1m
-    input_series:
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="no_writable_node"}', values: 1x12 }
-      - { series: 'pgquorum_problems{cluster="a", instance="r", code="no_writable_node"}', values: 0x12 }
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="too_few_voters"}', values: 1x12 }
-      - { series: 'pgquorum_problems{cluster="a", instance="r", code="too_few_voters"}', values: 0x12 }
-      - { series: 'pgquorum_problems{cluster="b", instance="h", code="no_writable_node"}', values: 1x12 }
-    promql_expr_test:
-      - eval_time: 11m
-        expr: count by (alertname, cluster, code) (ALERTS{alertstate="firing", code!=""})
+          - { labels: '{alertname="PgquorumUnavailable"}', value: 1 }
+      - eval_time: 9m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
         exp_samples:
-          - { labels: '{alertname="PgquorumOtherProblem", cluster="a", code="no_writable_node"}', value: 1 }
-          - { labels: '{alertname="PgquorumOtherProblem", cluster="a", code="too_few_voters"}', value: 1 }
-          - { labels: '{alertname="PgquorumUnavailable", cluster="b", code="no_writable_node"}', value: 1 }
+          - { labels: '{alertname="PgquorumUnavailable"}', value: 1 }
+          - { labels: '{alertname="PgquorumNodeFailed", node="n2"}', value: 1 }
     alert_rule_test:
       - eval_time: 1m
         alertname: PgquorumUnavailable
         exp_alerts:
-          - exp_labels: { cluster: b, code: no_writable_node, severity: critical }
+          - exp_labels: { cluster: a, severity: critical }
             exp_annotations:
-              summary: No node of cluster b accepts writes.
-              runbook_url: docs/operating/README.md#a-node-does-not-answer
-
-  - name: unavailable shards alert by collection, if all processes agree and some node takes writes
-    interval: 1m
-    input_series:
-      - series: pgquorum_unavailable_shards{cluster="a", instance="g", collection="docs", requests="reads"}
-        values: 5x3 stale
-      - series: pgquorum_unavailable_shards{cluster="a", instance="g", collection="docs", requests="writes"}
-        values: 9x3 stale
-      - { series: 'pgquorum_unavailable{cluster="a", instance="g", requests="reads"}', values: 1x3 0 }
-      - { series: 'pgquorum_unavailable{cluster="a", instance="r", requests="reads"}', values: 1x3 0 }
-      - { series: 'pgquorum_unavailable{cluster="a", instance="g", requests="writes"}', values: 1x3 0 }
-      - { series: 'pgquorum_unavailable{cluster="a", instance="r", requests="writes"}', values: 0x4 }
-      - series: pgquorum_unavailable_shards{cluster="b", instance="h", collection="docs", requests="writes"}
-        values: 16x4
-      - { series: 'pgquorum_unavailable{cluster="b", instance="h", requests="writes"}', values: 1x4 }
-      - { series: 'pgquorum_problems{cluster="b", instance="h", code="no_writable_node"}', values: 1x4 }
-    alert_rule_test:
-      - { eval_time: 0m, alertname: PgquorumShardsUnavailable, exp_alerts: [] }
-      - eval_time: 1m
-        alertname: PgquorumShardsUnavailable
-        exp_alerts:
-          - exp_labels: { cluster: a, collection: docs, requests: reads, severity: critical }
-            exp_annotations:
-              summary: In 5 shards of docs, reads fail.
+              summary: 'Requests to cluster a fail. too_few_voters (connection). n2: node_unreachable (connection).'
+              description: 'In 8 shards of docs, writes fail. '
               runbook_url: docs/operating/health.md#what-does-not-work-now
-      - { eval_time: 4m, alertname: PgquorumShardsUnavailable, exp_alerts: [] }
 
   - name: lost writes alert at once, and once for each table that does not tolerate them
     interval: 1m
@@ -246,7 +247,8 @@ tests:
         values: _ 92x12 stale
       - series: pgquorum_lost_writes_per_minute{cluster="a", instance="g", collection="cache", tolerated="true"}
         values: 500x14
-      - { series: 'pgquorum_problems{cluster="a", instance="g", code="writes_lost"}', values: 0 1x12 0 }
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="writes_lost", cause="other"}
+        values: _ 1x12 stale
     alert_rule_test:
       - { eval_time: 0m, alertname: PgquorumWritesLost, exp_alerts: [] }
       - eval_time: 1m
@@ -259,7 +261,7 @@ tests:
                 Write each row on one node, or use a leased collection, transactions with locking reads at quorum,
                 If-Match, CRDT counters or a resolver.
               runbook_url: docs/concepts/conflicts.md#lost-writes
-      - { eval_time: 13m, alertname: PgquorumOtherProblem, exp_alerts: [] }
+      - { eval_time: 13m, alertname: PgquorumProblem, exp_alerts: [] }
       - { eval_time: 14m, alertname: PgquorumWritesLost, exp_alerts: [] }
 
   - name: a cluster whose last process falls silent is named
@@ -301,35 +303,34 @@ tests:
               summary: No process of any cluster reports, so no other alert can fire.
               runbook_url: docs/operating/monitoring.md#no-metrics-arrive
 
-  - name: a loop that stands or restarts alerts once, unless a node is down
+  - name: loops that stand or restart raise one alert
     interval: 1m
     input_series:
-      - { series: 'pgquorum_loop_running{cluster="a", instance="ra", loop="stands"}', values: 0x25 }
-      - { series: 'pgquorum_loop_restarts_total{cluster="a", instance="ra", loop="stands"}', values: 1+1x25 }
-      - { series: 'pgquorum_loop_running{cluster="a", instance="ra", loop="flaps"}', values: 1x25 }
-      - { series: 'pgquorum_loop_restarts_total{cluster="a", instance="ra", loop="flaps"}', values: 1+1x25 }
-      - { series: 'pgquorum_loop_running{cluster="a", instance="ra", loop="once"}', values: 1 0 1x23 }
-      - { series: 'pgquorum_loop_restarts_total{cluster="a", instance="ra", loop="once"}', values: _ 1x24 }
-      - { series: 'pgquorum_loop_running{cluster="b", instance="rb", loop="stands"}', values: 0x25 }
-      - { series: 'pgquorum_loop_restarts_total{cluster="b", instance="rb", loop="flaps"}', values: 1+1x25 }
-      - { series: 'pgquorum_problems{cluster="b", instance="rb", code="node_unreachable"}', values: 1x25 }
-    alert_rule_test:
-      - { eval_time: 14m, alertname: PgquorumLoopFails, exp_alerts: [] }
+      - series: pgquorum_health{cluster="a", instance="g"}
+        values: 1x40
+      - series: pgquorum_loop_running{cluster="a", instance="g", loop="stands"}
+        values: 0x25
+      - series: pgquorum_loop_running{cluster="a", instance="r", loop="stands"}
+        values: 0x25
+      - series: pgquorum_loop_running{cluster="a", instance="g", loop="flaps"}
+        values: 1x25
+      - series: pgquorum_loop_restarts_total{cluster="a", instance="g", loop="flaps"}
+        values: 1+1x25
+      - series: pgquorum_loop_running{cluster="a", instance="g", loop="once"}
+        values: 1 0 1x23
+      - series: pgquorum_loop_restarts_total{cluster="a", instance="g", loop="once"}
+        values: _ 1x24
+    promql_expr_test:
+      - eval_time: 14m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples: []
       - eval_time: 15m
-        alertname: PgquorumLoopFails
-        exp_alerts:
-          - exp_labels: { cluster: a, instance: ra, loop: stands, severity: warning }
-            exp_annotations:
-              summary: The loop "stands" of the replicator at ra does not run.
-              runbook_url: docs/operating/monitoring.md#a-loop-fails
-      - { eval_time: 15m, alertname: PgquorumLoopRestarts, exp_alerts: [] }
-      - eval_time: 25m
-        alertname: PgquorumLoopRestarts
-        exp_alerts:
-          - exp_labels: { cluster: a, instance: ra, loop: flaps, severity: warning }
-            exp_annotations:
-              summary: The loop "flaps" of the replicator at ra fails again and again.
-              runbook_url: docs/operating/monitoring.md#a-loop-fails
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="PgquorumLoopFails"}', value: 1 }
+      - eval_time: 15m
+        expr: count by (loop) (instance_loop:pgquorum_loop_failing:group)
+        exp_samples: [{ labels: '{loop="stands"}', value: 2 }, { labels: '{loop="flaps"}', value: 1 }]
 
   - name: failures of the gateway alert above 5 %, but not probes or mistakes of callers
     interval: 1m
@@ -344,76 +345,74 @@ tests:
         values: 0+4x10
       - series: pgquorum_http_request_seconds_count{cluster="b", route="/readyz", status="503"}
         values: 0+50x10
-      - { series: 'pgquorum_grpc_request_seconds_count{cluster="a", code="OK"}', values: 0+80x10 }
-      - { series: 'pgquorum_grpc_request_seconds_count{cluster="a", code="UNAVAILABLE"}', values: 0+20x10 }
+      - { series: 'pgquorum_grpc_request_seconds_count{cluster="c", code="OK"}', values: 0+80x10 }
+      - { series: 'pgquorum_grpc_request_seconds_count{cluster="c", code="UNAVAILABLE"}', values: 0+20x10 }
       - { series: 'pgquorum_grpc_request_seconds_count{cluster="b", code="NOT_FOUND"}', values: 0+96x10 }
       - { series: 'pgquorum_grpc_request_seconds_count{cluster="b", code="INTERNAL"}', values: 0+4x10 }
     alert_rule_test:
-      - { eval_time: 5m, alertname: PgquorumHttpRequestsFail, exp_alerts: [] }
+      - { eval_time: 5m, alertname: PgquorumRequestsFail, exp_alerts: [] }
       - eval_time: 10m
-        alertname: PgquorumHttpRequestsFail
+        alertname: PgquorumRequestsFail
         exp_alerts:
           - exp_labels: { cluster: a, severity: critical }
             exp_annotations:
-              summary: In cluster a, 10% of the HTTP requests fail.
+              summary: In cluster a, 10% of the HTTP or gRPC requests fail.
               runbook_url: docs/operating/README.md#requests-are-refused
-      - { eval_time: 5m, alertname: PgquorumGrpcCallsFail, exp_alerts: [] }
-      - eval_time: 10m
-        alertname: PgquorumGrpcCallsFail
-        exp_alerts:
-          - exp_labels: { cluster: a, severity: critical }
+          - exp_labels: { cluster: c, severity: critical }
             exp_annotations:
-              summary: In cluster a, 20% of the gRPC calls fail.
+              summary: In cluster c, 20% of the HTTP or gRPC requests fail.
               runbook_url: docs/operating/README.md#requests-are-refused
 
   - name: requests that keep waiting for a connection alert, and a burst does not
     interval: 1m
     input_series:
-      - { series: 'pgquorum_pool_connections{instance="g", node="n1", state="waiting"}', values: 3x6 }
-      - { series: 'pgquorum_pool_connections{instance="g", node="n2", state="waiting"}', values: 9 9 0 9x3 }
-      - { series: 'pgquorum_pool_connections{instance="g", node="n2", state="busy"}', values: 12x6 }
-    alert_rule_test:
+      - series: pgquorum_health{cluster="a", instance="g"}
+        values: 1x40
+      - series: pgquorum_pool_connections{cluster="a", instance="g", node="n1", state="waiting"}
+        values: 3x6
+      - series: pgquorum_pool_connections{cluster="a", instance="h", node="n1", state="waiting"}
+        values: 3x6
+      - series: pgquorum_pool_connections{cluster="a", instance="g", node="n2", state="waiting"}
+        values: 9 9 0 9x3
+      - series: pgquorum_pool_connections{cluster="a", instance="g", node="n2", state="busy"}
+        values: 12x6
+    promql_expr_test:
+      - eval_time: 4m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples: []
       - eval_time: 5m
-        alertname: PgquorumConnectionsExhausted
-        exp_alerts:
-          - exp_labels: { instance: g, node: n1, state: waiting, severity: warning }
-            exp_annotations:
-              summary: Requests at g wait for a connection to node n1.
-              runbook_url: docs/operating/running.md#connections
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="PgquorumConnectionsExhausted", node="n1"}', value: 1 }
 
-  - name: an upgrade may stay unfinished for a day
-    interval: 4m
-    input_series:
-      - { series: 'pgquorum_upgrade_unfinished{cluster="a", instance="g"}', values: 1x360 }
-      - { series: 'pgquorum_upgrade_unfinished{cluster="b", instance="h"}', values: 0x360 }
-    alert_rule_test:
-      - { eval_time: 23h, alertname: PgquorumUpgradeUnfinished, exp_alerts: [] }
-      - eval_time: 24h
-        alertname: PgquorumUpgradeUnfinished
-        exp_alerts:
-          - exp_labels: { cluster: a, severity: warning }
-            exp_annotations:
-              summary: Cluster a runs a new release, but its version has not been raised for a day.
-              runbook_url: docs/operating/upgrades.md#raising-the-version
-
-  - name: WAL above 8 GiB alerts once, however many gateways report it
+  - name: kept WAL alerts above half of its limit, or above 8 GiB without a limit
     interval: 1m
     input_series:
+      - series: pgquorum_health{cluster="a", instance="g"}
+        values: 1x40
       - series: pgquorum_wal_kept_bytes{cluster="a", instance="g", node="n1", slot="to_n2"}
         values: 9663676416x6
-      - series: pgquorum_wal_kept_bytes{cluster="a", instance="h", node="n1", slot="to_n2"}
+      - series: pgquorum_wal_kept_bytes{cluster="a", instance="h", node="n1", slot="to_n3"}
         values: 9663676416x6
-      - series: pgquorum_wal_kept_bytes{cluster="a", instance="g", node="n1", slot="to_n3"}
+      - series: pgquorum_wal_kept_bytes{cluster="a", instance="g", node="n2", slot="to_n3"}
+        values: 9663676416x6
+      - series: pgquorum_wal_kept_max_bytes{cluster="a", instance="g", node="n2"}
+        values: 21474836480x6
+      - series: pgquorum_wal_kept_bytes{cluster="a", instance="g", node="n3", slot="to_n2"}
+        values: 2147483648x6
+      - series: pgquorum_wal_kept_max_bytes{cluster="a", instance="g", node="n3"}
+        values: 3221225472x6
+      - series: pgquorum_wal_kept_bytes{cluster="a", instance="g", node="n4", slot="to_n2"}
         values: 8589934592x6
-    alert_rule_test:
-      - { eval_time: 4m, alertname: PgquorumWalGrows, exp_alerts: [] }
+    promql_expr_test:
+      - eval_time: 4m
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples: []
       - eval_time: 5m
-        alertname: PgquorumWalGrows
-        exp_alerts:
-          - exp_labels: { cluster: a, node: n1, slot: to_n2, severity: warning }
-            exp_annotations:
-              summary: Node n1 keeps 9GiB of WAL for slot to_n2.
-              runbook_url: docs/operating/README.md#wal-grows-or-a-disk-is-full
+        expr: count by (alertname, node, code) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="PgquorumWalGrows", node="n1"}', value: 1 }
+          - { labels: '{alertname="PgquorumWalGrows", node="n3"}', value: 1 }
 
   - name: verify_differences_total alerts for an hour after its first value, and after it rises
     interval: 1m

@@ -149,7 +149,7 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
       const vectors = [{ id: `k${round++}`, embedding: [1, round] }];
       await client.transactions.run([{ op: 'upsert', collection: 'docs', vectors }]);
       await grpc.call('Vectors', 'Get', { collection: 'docs', ids: ['k0'] });
-      expect(await emptyQueries()).toEqual([expect.stringMatching(/^Problems: /)]);
+      expect(await emptyQueries()).toEqual(Array(2).fill(expect.stringMatching(/^Problems: /)));
     };
     await eventually('the panels are filled', () => work().then(() => true), forScrapes);
     const variable = dashboard.templating.list.find(({ name }) => name === 'cluster')!;
@@ -160,7 +160,7 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
   test('raises no alert while it is healthy', async () => {
     const isQuiet = async () => {
       expect(await ask('count(up{job=~"pgquorum-.+"} == 1) == 4')).toHaveLength(1);
-      expect(await ask('cluster_code:pgquorum_problems:max')).not.toEqual([]);
+      expect(await ask('cluster_code:pgquorum_problems:min')).not.toEqual([]);
       expect(await ask('ALERTS')).toEqual([]);
       expect([await shown('Cluster'), await shown('Nodes down')]).toEqual(['0', '0']);
       return true;
@@ -172,7 +172,7 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
     // A counter that was never incremented has no series. So check the metadata, in which its process declares it.
     const declared = await prometheus.get<object>('metadata');
     const named = rules.groups.flatMap((group) =>
-      group.rules.flatMap(({ expr }) => expr.match(/\bpgquorum_\w+/g) ?? []),
+      group.rules.flatMap(({ expr }) => expr.match(/(?<![:\w])pgquorum_\w+/g) ?? []),
     );
     expect(named.filter((name) => !(name.replace(/_count$/, '') in declared))).toEqual([]);
   });
@@ -180,20 +180,6 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
   test('shows a server that has stopped, and raises its alert', async () => {
     await servers.nodes[2]!.stop('immediate');
     const isShown = async () => {
-      const { alerts } = await prometheus.get<{ alerts: object[] }>('alerts');
-      expect(alerts).toContainEqual(
-        expect.objectContaining({
-          labels: {
-            alertname: 'PgquorumNodeDown',
-            cluster: 'example',
-            code: 'node_unreachable',
-            severity: 'warning',
-          },
-          annotations: expect.objectContaining({
-            summary: 'A node of cluster example does not answer (node_unreachable).',
-          }),
-        }),
-      );
       expect([await shown('Cluster'), await shown('Nodes down'), await shown('Problems')]).toEqual([
         '1',
         '1',
@@ -207,7 +193,8 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
         expect(await ask(`pgquorum_wal_kept_bytes{node="n1", slot="${slot}"} > 0`)).toHaveLength(1);
       return true;
     };
-    await eventually('the alert is pending', isShown, forScrapes);
+    await eventually('the dashboard shows it', isShown, forScrapes);
+    await prometheus.fires('NodeFailed', { cluster: 'example', node: 'n3', severity: 'warning' });
     const { groups } = await prometheus.get<{ groups: { rules: { health: string }[] }[] }>('rules');
     expect(groups.flatMap((group) => group.rules).filter(({ health }) => health !== 'ok')).toEqual([]);
   });

@@ -1,15 +1,18 @@
 /** A proxy that terminates TLS in front of a Postgres server, because the test servers are built without TLS. */
 import { execFileSync } from 'node:child_process';
 import net from 'node:net';
-import { createSecureContext, TLSSocket } from 'node:tls';
+import { createSecureContext, TLSSocket, type SecureContextOptions } from 'node:tls';
 
 export interface TlsFront extends AsyncDisposable {
   readonly host: string;
   readonly port: number;
 }
 
-/** Accepts only TLS 1.2, which needs one round trip more than TLS 1.3. Clients connect with `sslmode=require`. */
-export async function tlsBefore(url: string): Promise<TlsFront> {
+/**
+ * Accepts only TLS 1.2, which needs one round trip more than TLS 1.3. Without `current`, which returns a certificate
+ * and its key, clients connect with `sslmode=require`.
+ */
+export async function tlsBefore(url: string, current?: () => SecureContextOptions): Promise<TlsFront> {
   const request =
     'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost -keyout -';
   const pem = execFileSync('openssl', request.split(' '), { stdio: 'pipe' });
@@ -22,7 +25,10 @@ export async function tlsBefore(url: string): Promise<TlsFront> {
     // The first message of the client asks whether the server speaks TLS.
     plain.once('data', () => {
       plain.write('S');
-      const client = new TLSSocket(plain, { isServer: true, secureContext });
+      const client = new TLSSocket(plain, {
+        isServer: true,
+        secureContext: current ? createSecureContext(current()) : secureContext,
+      });
       const server = net.connect({ host, port: Number(port), noDelay: true });
       client.pipe(server).pipe(client);
       client.on('error', () => undefined).on('close', () => server.destroy());

@@ -26,4 +26,12 @@ test('a promoted standby with failover slots continues where its primary was, an
         (await query(stage.first, 'select from pgquorum.source where awaited is not null')).length === 0,
     );
     expect(await copiesOf(stage)).toEqual([]);
+    await using gateway = await stage.cluster.startGateway();
+    await eventually('the metrics show the failover, and no resync', async () => {
+      const metrics = (await gateway.send('GET', '/metrics')).body as string;
+      expect(metrics.match(/(?<=^pgquorum_incident\{)node="\w+",cause="\w+"/gm)).toEqual([
+        'node="n1",cause="promoted"',
+      ]);
+      return true;
+    });
   }));

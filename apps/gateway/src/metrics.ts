@@ -144,7 +144,7 @@ export class GatewayMetrics {
       registers: [this.registry],
     });
     this.#refresh = async (): Promise<void> => {
-      const [status, examined] = await Promise.all([board.read(), board.health()]);
+      const [status, examined] = await Promise.all([board.read(), board.examine()]);
       state.show(status);
       health.show(examined, nodes.clusterVersion);
       pool.reset();
@@ -152,13 +152,13 @@ export class GatewayMetrics {
       peers.reset();
       for (const { name } of nodes.all) peers.set({ node: name }, peersOf(nodes.topology, name).length);
       for (const node of nodes.all) breaker.set({ node: node.name, state: node.breaker }, 1);
-      for (const { name, pool: connections, connections: all } of nodes.all) {
+      for (const { name, pool: connections, connections: all, waitingCount } of nodes.all) {
         pool.set({ node: name, state: 'idle' }, connections.idleCount);
         pool.set({ node: name, state: 'busy' }, connections.totalCount - connections.idleCount);
         pool.set({ node: name, state: 'other' }, all.others);
         const room = connections.options.max - connections.totalCount;
         pool.set({ node: name, state: 'unopened' }, Math.max(0, room));
-        pool.set({ node: name, state: 'waiting' }, connections.waitingCount);
+        pool.set({ node: name, state: 'waiting' }, waitingCount);
       }
     };
   }

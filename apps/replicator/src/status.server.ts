@@ -48,7 +48,7 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
     const [path, query] = (request.url ?? '/').split('?');
     if (path === '/metrics') {
       const { metrics, view } = this.#replication;
-      health.show(await view.board.health(), view.nodes.clusterVersion);
+      health.show(await view.board.examine(), view.nodes.clusterVersion);
       const text = await metrics.registry.metrics();
       response.writeHead(200, { 'content-type': metrics.registry.contentType }).end(text);
     } else if (path === '/healthz')

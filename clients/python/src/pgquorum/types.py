@@ -2390,8 +2390,8 @@ class HealthProblem(TypedDict):
         "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters", "nodes_differ",
         "collection_paused", "collection_behind", "no_writer", "shards_without_writer", "transaction_in_doubt",
         "sql_commits_wait", "sql_port_full", "jwks_unavailable", "login_failed", "secret_not_reloaded",
-        "node_closed", "table_changed", "table_inherited", "large_objects", "merge_unfit", "schemas_differ",
-        "rows_unversioned", "index_broken", "index_failed", "index_invalid", "sql_needs_index",
+        "certificate_expires", "node_closed", "table_changed", "table_inherited", "large_objects", "merge_unfit",
+        "schemas_differ", "rows_unversioned", "index_broken", "index_failed", "index_invalid", "sql_needs_index",
         "search_memory_full", "codes_unreadable", "embedding_behind", "embedding_failed", "sequence_near_end",
         "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind", "archive_broken"]
     )

@@ -161,11 +161,12 @@ export async function beginResyncWithin(client: Client, options: BeginOptions): 
     await client.query('delete from pgquorum.resync where origin = $1 and log = $2', [origin, log]);
     // If the previous resync had to restore lost data (`went_back`), the new resync inherits that task, because the
     // previous one has not finished.
+    const lacksOwn = wentBack || row.went_back === true;
     await client.query(
       'insert into pgquorum.resync (origin, log, reason, phase, went_back) values ($1, $2, $3, $4, $5)',
-      [origin, log, reason, phase, wentBack || row.went_back === true],
+      [origin, log, reason, phase, lacksOwn],
     );
-    await emitResyncEvent(client, { origin, happened: 'started', reason });
+    await emitResyncEvent(client, { origin, happened: 'started', reason, wentBack: lacksOwn });
   }
   if (!begins && wentBack)
     await client.query('update pgquorum.resync set went_back = true where origin = $1 and log = $2', [

@@ -6,8 +6,10 @@
  */
 import type { Node } from '../cluster/nodes/index.pg.ts';
 import { monotonicMs, setTimer } from '../platform/runtime.ts';
-import { isLoginFailure } from '../postgres/classify.ts';
+import { isDatabaseError, isLoginFailure } from '../postgres/classify.ts';
 import { connectionProblem, withConnection } from '../postgres/connect.pg.ts';
+import { certificatesOfConnection } from './certificates.pg.ts';
+import type { Certificate } from './problems/certificate-problems.ts';
 
 /** A failed login is tried again sooner, so that the process is ready soon after a repair. */
 const failedAgainMs = 1000;
@@ -19,6 +21,7 @@ interface Trial {
   /** Infinite while the login is being tried. */
   dueAtMs: number;
   problem: string | null;
+  certificates?: readonly Certificate[];
 }
 
 export class Logins {
@@ -47,6 +50,28 @@ export class Logins {
     );
   }
 
+  /** The certificates of the last login to each node. Before the first, those of an open connection. */
+  async certificates(nodes: readonly Node[]): Promise<Certificate[]> {
+    const read = async (node: Node): Promise<readonly Certificate[]> => {
+      const trial = this.#trialOf(node);
+      if (trial.certificates === undefined && node.statusPool.idleCount > 0) {
+        const client = await node.statusPool.connect();
+        try {
+          trial.certificates ??= certificatesOfConnection(client, node.name);
+        } finally {
+          client.release();
+        }
+      }
+      return trial.certificates ?? [];
+    };
+    const unlessLost = (cause: unknown): readonly Certificate[] => {
+      // Other callers may have taken the idle connection. The probes report a node that gives no new one.
+      if (!isDatabaseError(cause) && !/timeout/i.test(String(cause))) throw cause;
+      return [];
+    };
+    return (await Promise.all(nodes.map((node) => read(node).catch(unlessLost)))).flat();
+  }
+
   #trialOf(node: Node): Trial {
     if (!this.#trials.has(node))
       this.#trials.set(node, { dueAtMs: this.#startedAtMs + this.#everyMs, problem: null });
@@ -57,7 +82,9 @@ export class Logins {
     const trial = this.#trialOf(node);
     trial.dueAtMs = Infinity;
     try {
-      await withConnection({ url: node.address.url }, connection, () => Promise.resolve());
+      trial.certificates = await withConnection({ url: node.address.url }, connection, (client) =>
+        Promise.resolve(certificatesOfConnection(client, node.name)),
+      );
       trial.problem = null;
     } catch (error) {
       // The probes report a node that is down, or has no connection left.

@@ -9,8 +9,11 @@ import { secretsOf } from '../platform/secrets/secrets.ts';
 import type { Settings } from '../platform/config/settings.ts';
 import { monotonicMs, setTimer, wallClockMs } from '../platform/runtime.ts';
 import { connectionProblem } from '../postgres/connect.pg.ts';
+import { certificatesInFiles } from './certificates.pg.ts';
 import { Logins } from './logins.pg.ts';
+import { expiriesOf } from './problems/certificate-problems.ts';
 import { Examiner } from './problems/examiner.pg.ts';
+import type { Examination } from './problems/metrics.ts';
 import type { Health } from './problems/problem.ts';
 import { drifts } from '../model/clock-drift.ts';
 import {
@@ -81,7 +84,7 @@ export class StatusBoard {
   /** True if the last reading shows no new writes, and all edges active without lag. */
   #isUnchanged = false;
   /** `untilMs` is infinite while the answer is being computed. */
-  #health: { readonly answer: Promise<Health>; untilMs: number } | null = null;
+  #health: { readonly answer: Promise<Examination>; untilMs: number } | null = null;
 
   constructor(nodes: Nodes, limits: Settings, { keptMs = keptDefaultMs, ...ofGateway }: BoardOptions = {}) {
     this.#ofGateway = ofGateway;
@@ -157,19 +160,30 @@ export class StatusBoard {
   }
 
   /** All problems with their causes. This asks the nodes for more than `read` does. */
-  health(): Promise<Health> {
+  async health(): Promise<Health> {
+    return (await this.examine()).health;
+  }
+
+  /** Health, and what only the metrics show. */
+  examine(): Promise<Examination> {
     if (this.#health !== null && monotonicMs() < this.#health.untilMs) return this.#health.answer;
     let untilMs = 0;
     const answer = Promise.all([this.read(), this.failedLogins()])
-      .then(([{ reports, edges }, failedLogins]) => {
+      .then(async ([{ reports, edges }, failedLogins]) => {
         untilMs = this.#kept!.untilMs;
+        const secrets = secretsOf(this.#limits);
+        const certificates = [
+          ...certificatesInFiles(secrets, wallClockMs()),
+          ...(await this.#logins.certificates(this.#nodes.all.filter(({ isDormant }) => !isDormant))),
+        ];
         const { searchMemory, sqlPort, keySet } = this.#ofGateway;
         return this.#examiner.examine(reports, edges, {
           searchMemory: searchMemory?.state,
           sqlPort: sqlPort?.state,
           keySetOutage: keySet?.check(),
           failedLogins,
-          refusedSecrets: secretsOf(this.#limits).problems,
+          refusedSecrets: secrets.problems,
+          expiries: expiriesOf(certificates, wallClockMs()),
         });
       })
       .finally(() => (this.#health!.untilMs = untilMs));

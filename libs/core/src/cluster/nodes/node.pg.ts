@@ -492,6 +492,11 @@ export class Node implements RoutedNode, StatusSession {
     }
   }
 
+  /** The requests that wait for a connection. */
+  get waitingCount(): number {
+    return this.#callers.waiting + this.pool.waitingCount;
+  }
+
   get connectionsMax(): number {
     return poolMaxOf(this.pool);
   }

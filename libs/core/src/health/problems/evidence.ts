@@ -6,6 +6,7 @@ import type { SearchMemoryState } from '../../collections/index-state.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { NodeDetails, PlacedFacts } from '../status/report.ts';
 import type { Edge, NodeReport, StatusLimits } from '../status/status.ts';
+import type { CertificateExpiry } from './certificate-problems.ts';
 import type { NamedSchema } from './schema-problems.ts';
 
 export interface ExaminedNode extends NodeReport {
@@ -50,6 +51,7 @@ export interface Evidence {
   /** Of this process: node -> why a new login has failed, and why changed files are not used. */
   readonly failedLogins?: ReadonlyMap<string, string>;
   readonly refusedSecrets?: readonly string[];
+  readonly expiries?: readonly CertificateExpiry[];
 }
 
 /** The Raft member that has the newest topology. */

@@ -22,9 +22,11 @@ import { reportedTopology, type Edge, type NodeReport } from '../status/status.t
 import { needsWitnesses } from './control-problems.ts';
 import { newestMember, type Evidence, type ExaminedNode, type HealthLimits } from './evidence.ts';
 import { findProblems, healthOf, oncePerCause } from './findings.ts';
+import { findIncidents } from './incidents.ts';
 import { readLockHolders } from './lock-holders.pg.ts';
 import { explainLock } from './lock-holders.ts';
-import { FirstSeen, type Finding, type Health } from './problem.ts';
+import type { Examination } from './metrics.ts';
+import { FirstSeen, type Finding } from './problem.ts';
 import { readNodeSchema } from './schema-objects.pg.ts';
 import type { NamedSchema } from './schema-problems.ts';
 
@@ -64,9 +66,9 @@ export class Examiner {
     edges: readonly Edge[],
     ofGateway: Pick<
       Evidence,
-      'searchMemory' | 'sqlPort' | 'keySetOutage' | 'failedLogins' | 'refusedSecrets'
+      'searchMemory' | 'sqlPort' | 'keySetOutage' | 'failedLogins' | 'refusedSecrets' | 'expiries'
     >,
-  ): Promise<Health> {
+  ): Promise<Examination> {
     const nodes = await this.#withUndone(await Promise.all(reports.map((report) => this.#examined(report))));
     const schemas = await this.#recentSchemas(nodes);
     const known = { nodes, edges, schemas, ...ofGateway, limits: this.#limits, waiting: this.#nodes.waiting };
@@ -74,7 +76,8 @@ export class Examiner {
     const findings = oncePerCause(await this.#withLocks(findProblems(evidence)));
     const placed =
       findings.length === 0 ? nodes : await Promise.all(nodes.map((node) => this.#withPlaced(node)));
-    return healthOf({ ...evidence, nodes: placed }, this.#firstSeen.date(findings, wallClockMs()));
+    const health = healthOf({ ...evidence, nodes: placed }, this.#firstSeen.date(findings, wallClockMs()));
+    return { health, incidents: findIncidents(evidence), nodes, expiries: evidence.expiries ?? [] };
   }
 
   async #withPlaced(node: ExaminedNode): Promise<ExaminedNode> {

@@ -3,6 +3,7 @@ import { inDoubtSummary } from '../status/in-doubt.ts';
 import { nodeStatus } from '../status/status.ts';
 import { archiveFindings, archiveStatus } from './archive-problems.ts';
 import { backupScheduleFindings } from './backup-schedule-problems.ts';
+import { certificateFindings } from './certificate-problems.ts';
 import { constraintFindings } from './constraint-problems.ts';
 import { controlFindings } from './control-problems.ts';
 import { edgeFindings, kafkaFindings } from './edge-problems.ts';
@@ -45,6 +46,7 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...archiveFindings(evidence),
     ...sqlPortFindings(evidence),
     ...keySetFindings(evidence),
+    ...certificateFindings(evidence.expiries),
   ];
   return oncePerCause(all.filter((finding) => !isExplained(finding, all)));
 }

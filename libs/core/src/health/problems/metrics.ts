@@ -2,7 +2,45 @@
  * Health as metrics, for gateways and replicators. Each problem code always has a series, so alerts see it drop to 0.
  */
 import { Gauge, type Registry } from '../../platform/observability/metrics.ts';
+import type { CertificateExpiry } from './certificate-problems.ts';
+import type { ExaminedNode } from './evidence.ts';
+import type { Incident } from './incidents.ts';
 import { healthStatuses, problemCodes, requestKinds, type Health } from './problem.ts';
+
+export interface Examination {
+  readonly health: Health;
+  readonly incidents: readonly Incident[];
+  readonly nodes: readonly ExaminedNode[];
+  readonly expiries: readonly CertificateExpiry[];
+}
+
+/** The metrics from which alerts take the node and the cause. */
+const alertGauges = (registry: Registry) => ({
+  problems: new Gauge({
+    name: 'pgquorum_problem_info',
+    help: '1 for each problem that health reports. For an edge, node receives the changes of origin.',
+    labelNames: ['code', 'cause', 'node', 'origin', 'collection'] as const,
+    registers: [registry],
+  }),
+  incidents: new Gauge({
+    name: 'pgquorum_incident',
+    help: '1 during a failover or resync, and for 10 minutes after it began, by the node that has caused it.',
+    labelNames: ['node', 'cause'] as const,
+    registers: [registry],
+  }),
+  expiries: new Gauge({
+    name: 'pgquorum_certificate_expiry_timestamp_seconds',
+    help: 'When a certificate that this process uses expires. soon is true if health reports it.',
+    labelNames: ['certificate', 'node', 'soon'] as const,
+    registers: [registry],
+  }),
+  walLimits: new Gauge({
+    name: 'pgquorum_wal_kept_max_bytes',
+    help: 'The max_slot_wal_keep_size of a node. No value without a limit.',
+    labelNames: ['node'] as const,
+    registers: [registry],
+  }),
+});
 
 const indexGauges = (registry: Registry): Record<'unindexed' | 'build', Gauge<'node' | 'collection'>> => ({
   unindexed: new Gauge({
@@ -29,6 +67,7 @@ const embeddingGauge = (registry: Registry): Gauge<'node' | 'collection' | 'stat
 
 export class HealthMetrics {
   readonly #unembedded: ReturnType<typeof embeddingGauge>;
+  readonly #forAlerts: ReturnType<typeof alertGauges>;
   readonly #health: Gauge<'status'>;
   readonly #problems: Gauge<'code'>;
   readonly #unavailable: Gauge<'requests'>;
@@ -73,6 +112,7 @@ export class HealthMetrics {
       labelNames: ['collection', 'tolerated'],
       registers,
     });
+    this.#forAlerts = alertGauges(registry);
     this.#indexes = indexGauges(registry);
     this.#unembedded = embeddingGauge(registry);
     this.#archiveLag = new Gauge({
@@ -105,7 +145,9 @@ export class HealthMetrics {
     });
   }
 
-  show(health: Health, clusterVersion: number): void {
+  show(examination: Examination, clusterVersion: number): void {
+    const { health } = examination;
+    this.#showForAlerts(examination);
     this.#clusterVersion.set(clusterVersion);
     this.#upgrade.set(Number(health.upgrade !== undefined));
     this.#writer.reset();
@@ -124,6 +166,18 @@ export class HealthMetrics {
     this.#lostWrites.reset();
     for (const { collection, tolerated, perMinute } of health.lostWrites ?? [])
       this.#lostWrites.set({ collection, tolerated: String(tolerated) }, perMinute);
+  }
+
+  #showForAlerts({ health, incidents, nodes, expiries }: Examination): void {
+    const gauges = this.#forAlerts;
+    for (const gauge of Object.values(gauges)) gauge.reset();
+    for (const { code, cause, node = '', origin = '', collection = '' } of health.problems)
+      gauges.problems.set({ code, cause, node, origin, collection }, 1);
+    for (const { node, cause } of incidents) gauges.incidents.set({ node, cause }, 1);
+    for (const { use: certificate, node = '', isSoon, untilMs } of expiries)
+      gauges.expiries.set({ certificate, node, soon: String(isSoon) }, untilMs / 1000);
+    for (const { name: node, details } of nodes)
+      if (details?.walKeptMaxBytes != null) gauges.walLimits.set({ node }, details.walKeptMaxBytes);
   }
 
   #showIndexes({ vectorIndexes = [], embedding = [] }: Health): void {

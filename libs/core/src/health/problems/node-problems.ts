@@ -20,6 +20,7 @@ import {
   readOnly,
 } from './causes.ts';
 import type { Evidence, ExaminedNode, HealthLimits } from './evidence.ts';
+import { hasLostSlotOfAbsent } from './incidents.ts';
 import type { Explanation, Finding } from './problem.ts';
 
 type Reached = ExaminedNode & { readonly facts: NodeFacts };
@@ -80,7 +81,10 @@ function unreachable(node: ExaminedNode, all: readonly ExaminedNode[]): OfNode {
           why: `the server of node ${name} does not answer, or the connection to it breaks`,
           ...advise`check the server and the network; ${ifLost(name)}`,
         });
-  const what = `node ${name} cannot be reached${problem === null ? '' : `: ${problem}`}`;
+  const without = all.filter((peer) => hasLostSlotOfAbsent(peer, node)).map((peer) => peer.name);
+  const what =
+    `node ${name} cannot be reached${problem === null ? '' : `: ${problem}`}` +
+    (without.length === 0 ? '' : `; its slot on ${without.join(', ')} is lost, so it will be resynced`);
   return { code: 'node_unreachable', what, sinceMs: lostSinceMs(node, all), ...explanation };
 }
 

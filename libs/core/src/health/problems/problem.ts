@@ -51,6 +51,7 @@ export const problemCodes = [
   'jwks_unavailable',
   'login_failed',
   'secret_not_reloaded',
+  'certificate_expires',
   'node_closed',
   'table_changed',
   'table_inherited',

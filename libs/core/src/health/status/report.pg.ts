@@ -34,7 +34,7 @@ import { reachedSql } from '../../replication/apply/reached.ts';
 import { plainSearchesSql } from '../../schema/index.pg.ts';
 import { localTablesSql } from '../../schema/whole/local-tables.ts';
 import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../shards/index.ts';
-import { lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
+import { incidentWindowMs, lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
 import { versionsSql } from '../../cluster/versions/processes.pg.ts';
 
 const countedMax = 10_000;
@@ -53,9 +53,12 @@ export const inDoubtSql = (partsMax: number, { withCollections = false } = {}): 
     from (select * from doubted order by "sinceMs", id limit ${partsMax}) f) o))
   from doubted a having count(*) > 0)`;
 
+/** An invalidated slot counts as missing. It keeps no WAL, and would otherwise look like a slot without lag. */
+const slotsSql = `select s.slot_name, s.active, s.restart_lsn from pg_replication_slots s
+  where s.database = current_database() and s.wal_status is distinct from 'lost'`;
+
 /** Reads pg_replication_slots only once, so that `steady` and `moving` below list the same slots. */
-const head = `with slot as materialized (select s.slot_name, s.active, s.restart_lsn from pg_replication_slots s
-  where s.database = current_database())`;
+const head = `with slot as materialized (${slotsSql})`;
 
 const steady = `${nodeStateSql},
   'identity', case when n.started is distinct from pg_postmaster_start_time()
@@ -259,9 +262,24 @@ const embeddingSql = `select i.collection, ${embeddingStateColumns} from pgquoru
 const movesSql = `select m.collection, count(*) as shards from pgquorum.shard_map m where m.next is not null
   group by 1 order by 1`;
 
+const recentSql = (happened: string): string => `pgquorum.event e
+  where e.type = 'resync' and e.body ->> 'happened' = '${happened}'
+    and e.at between statement_timestamp() - interval '${incidentWindowMs} ms' and statement_timestamp()`;
+
+const resyncsSql = `select r.origin, r.reason, r.went_back as "wentBack" from pgquorum.resync r
+  union select (e.body ->> 'from')::smallint, e.body ->> 'reason', e.body @> '{"wentBack": true}'
+    from ${recentSql('started')}`;
+
+/** Former numbers match too, because a slot keeps its name when a node gets another number. */
+const slotsForSql = `select m.name from pgquorum.member m
+  join (${slotsSql}) s on s.slot_name ~ ('^pgquorum_.+_[0-9]+_' || m.number || '$')`;
+
 const detailsSql = `select pg_is_in_recovery() as "isStandby", ${rowsSql(movesSql)} as moves,
   exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",
   ${absentStandbysSql} as "absentStandbys",
+  ${rowsSql(resyncsSql)} as resyncs, exists (select from ${recentSql('renumbered')}) as "isRenumbered",
+  array(${slotsForSql}) as "slotsFor",
+  pg_size_bytes(nullif(current_setting('max_slot_wal_keep_size'), '-1')) as "walKeptMaxBytes",
   (select case when n.pg_upgrade ? 'drained' then 'done' else 'begun' end from pgquorum.node n
     where n.pg_upgrade is not null) as preparation,
   ${isFullSql} as "isFull",

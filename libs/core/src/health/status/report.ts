@@ -70,6 +70,7 @@ export interface NodeFacts extends NodeState {
     readonly commitTimeMs: number | null;
     readonly changes: string;
   }[];
+  /** Without invalidated slots. */
   readonly slots: readonly {
     readonly name: string;
     readonly active: boolean;
@@ -168,6 +169,16 @@ export interface LostWritesFacts {
   readonly counts: readonly (readonly [shard: number, origin: number, count: number])[];
 }
 
+/** For how long a failover or a resync is reported after it began. */
+export const incidentWindowMs = 600_000;
+
+export interface ResyncFacts {
+  readonly origin: number;
+  readonly reason: string;
+  /** This node may have lost data that it had. */
+  readonly wentBack: boolean;
+}
+
 /** The section that is read only when somebody asks for health. */
 export interface NodeDetails {
   readonly isStandby: boolean;
@@ -175,6 +186,14 @@ export interface NodeDetails {
   readonly awaitsStandby?: boolean;
   /** The slots in synchronized_standby_slots that no standby reads. */
   readonly absentStandbys?: readonly string[];
+  /** The resyncs into this node that run, or have begun in the last `incidentWindowMs`. */
+  readonly resyncs?: readonly ResyncFacts[];
+  /** The node has taken a new number in that time. */
+  readonly isRenumbered?: boolean;
+  /** The peers for which the node has a valid slot. */
+  readonly slotsFor?: readonly string[];
+  /** max_slot_wal_keep_size. Null if there is no limit. */
+  readonly walKeptMaxBytes?: number | null;
   /** How far the node is prepared for pg_upgrade. */
   readonly preparation?: 'begun' | 'done' | null;
   /** The server has no free connection for an ordinary role. */

@@ -289,11 +289,11 @@ const slotOf = (from: NodeReport, name: string | null) =>
   from.facts?.slots.find((slot) => slot.name === name);
 
 /**
- * Whether somebody has dropped the slot of the edge. Changes that were committed since then do not arrive. The reader
- * of the slot also reports this, if it is running. A node that is prepared for pg_upgrade is an exception: it has no
- * slots, but no changes either.
+ * Whether the slot of the edge was dropped or invalidated. Changes that were committed since then do not arrive. The
+ * reader of the slot also reports this, if it is running. A node that is prepared for pg_upgrade is an exception: it
+ * has no slots, but no changes either.
  */
-const slotIsGone = (from: NodeReport, source: NonNullable<Source>): boolean =>
+export const slotIsGone = (from: NodeReport, source: NonNullable<Source>): boolean =>
   source.log === 'wal' &&
   source.state === 'ready' &&
   from.facts !== null &&
