@@ -5,7 +5,7 @@ import { expect, test } from '@jest/globals';
 import { parquetWriteFile } from 'hyparquet-writer';
 import { withClient, withDatabase } from '#embedded/database.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
-import { psql, scriptsIn } from '../cli/administrator.ts';
+import { psql, runScripts } from '../cli/administrator.ts';
 import { readerOf } from './transcript.ts';
 
 test('an ML engineer imports a Parquet file, searches it, cleans it up and exports it', async () => {
@@ -63,14 +63,9 @@ test('a DBA joins two databases that are in use, and loses no row of either', as
     '@db1/': `@127.0.0.1:${berlin.port}/`,
     '@db2/': `@127.0.0.1:${tokyo.port}/`,
   });
-  // The page leaves two things to the reader: running the printed scripts, and restarting the servers.
-  const administer = async (printed: string): Promise<void> => {
-    const scripts = scriptsIn(printed);
-    for (const [at, server] of [berlin, tokyo].entries()) await psql(server, scripts[at]!);
-  };
-  await administer(await reader.follow('pgquorum init'));
+  // The page leaves two things to the reader: running the scripts, and restarting the servers.
+  await runScripts(await reader.follow('pgquorum init'), reader.folder, servers.nodes);
   await Promise.all([berlin.restart(), tokyo.restart()]);
-  await administer(await reader.follow('pgquorum init'));
   await reader.follow();
   const sums = 'select count(*)::int as rows, sum(price)::int as price from products';
   for (const { superUrl } of servers.nodes) {

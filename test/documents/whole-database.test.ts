@@ -11,7 +11,7 @@ import { testInstallation } from '#testing/template.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { pythonClientsProblem, runClients } from '../attach/foreign-clients/python-clients.ts';
 import { objectsOf } from '../attach/schema-dump.ts';
-import { psql, scriptsIn } from '../cli/administrator.ts';
+import { psql } from '../cli/administrator.ts';
 import { readerOf } from './transcript.ts';
 
 const problem = await pythonClientsProblem();
@@ -57,12 +57,9 @@ const rowsOn = (server: TestServer) =>
     // The pg_dump of this machine may be older than the servers.
     const programs = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder };
     await using reader = await readerOf('docs/guides/whole-database.md', Object.fromEntries(hosts), programs);
-    const administer = async (printed: string, on: readonly TestServer[]): Promise<void> => {
-      const scripts = scriptsIn(printed);
-      expect(scripts).toHaveLength(on.length);
-      for (const [at, server] of on.entries()) await psql(server, scripts[at]!);
-    };
-    await administer(await reader.follow('pgquorum init'), servers);
+    for (const [at, { superUrl }] of servers.entries())
+      writeFileSync(join(reader.folder, `db${at + 1}.url`), superUrl);
+    await reader.follow('pgquorum init');
     for (const access of servers.map(({ dataDir }) => join(dataDir, 'pg_hba.conf')))
       writeFileSync(access, `host all app 127.0.0.1/32 scram-sha-256\n${readFileSync(access, 'utf8')}`);
     await Promise.all(servers.map((server) => server.restart()));
@@ -70,7 +67,7 @@ const rowsOn = (server: TestServer) =>
     const port = Number(
       / SQL postgres:\/\/app@127.0.0.1:(\d+)\/shop/.exec(await reader.follow('pgquorum up'))![1],
     );
-    expect(scriptsIn(await reader.follow())).toEqual([]);
+    await reader.follow();
     const asOwner = `create schema if not exists public; alter database shop reset work_mem`;
     for (const server of empty) await withClient(appUrl(server), (client) => client.query(asOwner));
 

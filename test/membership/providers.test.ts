@@ -7,7 +7,8 @@ import { expect, test } from '@jest/globals';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { inspectNodes } from '#core/membership/preflight/preflight.pg.ts';
 import { preflightReport } from '#core/membership/preflight/preflight.ts';
-import { setupOf } from '#core/membership/preflight/setup-script.ts';
+import { settingsScript } from '#core/membership/preflight/settings-script.ts';
+import { psqlText, setupOf } from '#core/membership/preflight/setup-script.ts';
 import { whyNoSchemaChanges } from '#core/schema/changes/place.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { withClient, withDatabase } from '#embedded/database.pg.ts';
@@ -44,7 +45,9 @@ const needs = {
 async function check({ node }: ManagedServer) {
   const inspections = await inspectNodes({ nodes: [node], ...needs });
   const { ok, findings } = preflightReport(inspections, needs);
-  return { ok, findings, script: setupOf(node, inspections[0]!, findings).script };
+  const { script, isRefused } = setupOf(node, inspections[0]!, findings);
+  const settings = isRefused ? settingsScript('shop', 2, needs) : '';
+  return { ok, findings, script: script.length === 0 ? null : `${psqlText(script)}\n${settings}` };
 }
 
 async function prepare(managed: ManagedServer): Promise<void> {

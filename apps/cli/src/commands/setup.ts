@@ -8,23 +8,31 @@ export const init = command({
   use: 'init',
   about: 'Set up a cluster on your own databases',
   details:
-    'It asks for the databases, checks them, prints the SQL that an administrator must run, and writes ' +
-    'pgquorum.yaml. It changes no database. The role and the database of an address need not exist yet. The exit ' +
-    'code is 1 while a database is not ready.',
+    'It asks for the databases, checks them and pg_dump, and writes pgquorum.yaml and one script for each server. ' +
+    'It changes no database, unless it may run the scripts as an administrator. The role and the database of an ' +
+    'address need not exist yet. The exit code is 1 while a database is not ready.',
   options: {
     node: repeated(
       option('name=url', 'A database, instead of the questions; the URL may be @file', readPair),
     ),
     zone: repeated(option('name=zone', 'The zone of a node', readPair)),
+    admin: repeated(
+      option(
+        'url',
+        "Run a server's script as this administrator; the URL may be @file, and is not stored",
+        readIndirect,
+      ),
+    ),
     role: text('name', 'The role that owns your tables: the scripts then also prepare for its migrations'),
   },
   destroys: true,
   examples: [
     'pgquorum init',
     'pgquorum init --node berlin=@berlin.url --node tokyo=@tokyo.url --zone tokyo=asia',
+    'pgquorum init --node berlin=@berlin.url --admin @berlin-admin.url',
   ],
-  run: async ({ node, zone, role }, cli) =>
-    (await import('../setup/init.ts')).init({ node, zone, role }, cli),
+  run: async ({ node, zone, role, admin }, cli) =>
+    (await import('../setup/init.ts')).init({ node, zone, role, admin }, cli),
 });
 
 export const rehearse = command({

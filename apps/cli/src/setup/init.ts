@@ -1,48 +1,89 @@
-/** `pgquorum init`: makes the settings of a cluster from a list of databases. It changes no database. */
+/**
+ * `pgquorum init`: makes the settings of a cluster from a list of databases, and says what is left to do on their
+ * servers. It changes a database only if it is given the URL of an administrator.
+ */
 import { existsSync } from 'node:fs';
 import { isDeepStrictEqual } from 'node:util';
-import {
-  inspectNodes,
-  servesApplication,
-  setupOf,
-  withApplication,
-  type Setup,
-} from '#core/membership/index.pg.ts';
-import { preflightReport, type PreflightNode } from '#core/membership/index.ts';
-import { settingsTable, type NodeAddress } from '#core/platform/config/settings.ts';
-import { hasCode } from '#core/platform/errors/error.ts';
-import { findProgram } from '#core/postgres/programs.ts';
+import { standbysFirst } from '#core/membership/index.pg.ts';
+import { nodeAddress, settingsTable, type NodeAddress } from '#core/platform/config/settings.ts';
+import { shellWord } from '#core/platform/errors/actions.ts';
 import type { Cli } from '../cli.ts';
 import { exitCodes, usageError } from '../exit.ts';
-import { managerLines, needsOf, serverText } from '../direct/doctor.ts';
+import { managerLines, serverText } from '../direct/doctor.ts';
 import { changeSettingsFile, isInEnvironment, settingsFile } from '../settings.ts';
 import { bold, green, red, yellow } from '../text.ts';
-import { askForNodes, askHowToGoOn } from './questions.ts';
+import {
+  addressOf,
+  checkPgDump,
+  hostsAt,
+  prepare,
+  type Prepared,
+  type PreparedNode,
+  type PreparedServer,
+} from './prepare.ts';
+import { askForAdministrator, askForNodes, askHowToGoOn } from './questions.ts';
 
 type Pairs = readonly (readonly [name: string, value: string])[];
-type Checked = PreflightNode & Setup & { readonly isReady: boolean };
 
-export async function init(
-  args: { readonly node?: Pairs; readonly zone?: Pairs; readonly role?: string | undefined },
-  cli: Cli,
-): Promise<number> {
+interface Arguments {
+  readonly node?: Pairs;
+  readonly zone?: Pairs;
+  readonly role?: string | undefined;
+  readonly admin?: readonly string[];
+}
+
+export async function init(args: Arguments, cli: Cli): Promise<number> {
   const mayAsk = cli.canAsk;
   let nodes = fromFlags(args) ?? cli.settings.nodes ?? (mayAsk ? await askForNodes() : undefined);
   if (nodes === undefined)
     throw usageError('there is no terminal to ask for the databases: give each one as --node name=url');
+  const administrators = administratorsOf(args.admin ?? [], nodes);
   for (;;) {
-    const checked = await check(nodes, args.role, cli);
-    const isReady = checked.every((node) => node.isReady);
-    if (isReady) await warnWithoutPgDump(checked, cli);
-    if (!cli.options.json) cli.print(null, checked.map(nodeText).join('\n\n'));
-    const choice = isReady ? 'save' : mayAsk ? await askHowToGoOn() : 'end';
+    const prepared = await prepare(nodes, { role: args.role, administrators }, cli);
+    administrators.clear();
+    const pgDump = await checkPgDump(prepared.nodes, cli);
+    if (!cli.options.json) cli.print(null, preparedText(prepared, nodes));
+    if (pgDump.problem !== null)
+      cli.warn(`backups, and attaching a whole database, will not work: ${pgDump.problem}`);
+    else if (!cli.options.json)
+      cli.print(null, `\nThe pg_dump of this machine can back up servers up to Postgres ${pgDump.major}.`);
+    const isReady = prepared.nodes.every((node) => node.isReady);
+    const unrun = prepared.servers.filter(({ file, hasRun }) => file !== null && !hasRun);
+    const unasked = isReady || isSettled(prepared) ? 'save' : 'end';
+    const hasQuestion = !isReady && (unrun.length > 0 || unasked === 'end');
+    const choice = mayAsk && hasQuestion ? await askHowToGoOn(unrun.length > 0) : unasked;
     if (choice === 'change') nodes = await askForNodes();
-    if (choice === 'change' || choice === 'check') continue;
+    if (choice === 'run')
+      for (const server of unrun)
+        administrators.set(server.address, await askForAdministrator(urlOf(server, nodes), server.address));
+    if (choice !== 'save' && choice !== 'end') continue;
     if (choice === 'save') await save(nodes, cli);
     const file = choice === 'save' ? settingsFile : null;
-    cli.print({ ok: isReady, nodes: checked, file }, `\n${lastWords(isReady, file, nodes.length)}`);
+    cli.print({ ok: isReady, ...prepared, pgDump, file }, lastWords(isReady, file, nodes.length));
     return isReady ? exitCodes.done : exitCodes.failed;
   }
+}
+
+/** Whether the steps that are printed should make all nodes ready, so that init need not run again. */
+const isSettled = ({ nodes, servers }: Prepared): boolean =>
+  nodes.every(({ others }) => others.every(({ severity }) => severity !== 'error')) &&
+  servers.every(
+    ({ failure, hasRun, afterRestart }) => failure === null && !(hasRun && afterRestart === null),
+  );
+
+const urlOf = (server: PreparedServer, nodes: readonly NodeAddress[]): string =>
+  nodes.find(({ name }) => name === server.nodes[0])!.url;
+
+/** A URL belongs to the nodes with the same hosts and ports. So no script can run on another server by mistake. */
+function administratorsOf(urls: readonly string[], nodes: readonly NodeAddress[]): Map<string, string> {
+  const entries = urls.map((url) => {
+    const mistake = nodeAddress.shape.url.safeParse(url).error?.issues[0]?.message;
+    if (mistake !== undefined) throw usageError(`--admin: ${mistake}`);
+    if (!nodes.some((node) => addressOf(node.url) === addressOf(url)))
+      throw usageError('--admin: a URL does not have the hosts and ports of any node');
+    return [addressOf(url), url] as const;
+  });
+  return new Map(entries);
 }
 
 function fromFlags({ node = [], zone = [] }: { readonly node?: Pairs; readonly zone?: Pairs }) {
@@ -57,50 +98,75 @@ function fromFlags({ node = [], zone = [] }: { readonly node?: Pairs; readonly z
   return nodes.data;
 }
 
-/** Checks each database, and makes its setup script. `role` is the database role of the user's application. */
-async function check(nodes: readonly NodeAddress[], role: string | undefined, cli: Cli): Promise<Checked[]> {
-  const needs = needsOf(cli.settings);
-  const inspections = await inspectNodes({ nodes, ...needs });
-  const report = preflightReport(inspections, needs);
-  const checked = nodes.map(async (node, at) => {
-    const inspection = inspections[at]!;
-    const findings = report.findings.filter((finding) => finding.node === node.name);
-    const isReady = findings.every(({ severity }) => severity !== 'error');
-    const checkedNode = { ...report.nodes[at]!, isReady, ...setupOf(node, inspection, findings) };
-    // Adds the setup of the application's role to the script, unless no role was given, the role is already set up, or
-    // the server does not answer.
-    if (
-      role === undefined ||
-      (inspection.reached ? await servesApplication(node, role) : checkedNode.script === null)
-    )
-      return checkedNode;
-    return { ...checkedNode, isReady: false, script: withApplication(checkedNode.script, node, role) };
-  });
-  return Promise.all(checked);
-}
-
-const afterwards: Readonly<Record<Setup['restart'], readonly string[]>> = {
-  yes: ['Then restart the server.'],
-  'unless-logical': ['Then restart the server, unless its wal_level was logical before.'],
-  no: [],
-};
-
-function nodeText(node: Checked): string {
-  const { name, isReady, others, script, restart } = node;
-  const lead = isReady ? 'It is not needed for a start, but a superuser should run' : 'A superuser must run';
+function nodeLines(node: PreparedNode): string[] {
+  const { name, isReady, refusal, others } = node;
+  const state = refusal === null ? serverText(node) : `its role cannot log in yet (${refusal})`;
   return [
-    `${bold(name)} ${isReady ? green('is ready') : red('is not ready')}: ${serverText(node)}`,
+    `${bold(name)} ${isReady ? green('is ready') : red('is not ready')}: ${state}`,
     ...others.map(({ severity, check, seen, why }) => {
       const advice =
-        check === 'superuser' ? '. Name a new role in the address, and init shows how to create it' : '';
+        check === 'superuser' ? '. Name a new role in the address, and the script creates it' : '';
       return `  ${(severity === 'error' ? red : yellow)(severity)}: ${seen}: ${why}${advice}`;
     }),
-    ...(script === null ? [] : [`${lead} this with psql on the server of ${name}:`, '', script, '']),
-    ...afterwards[restart],
-    ...managerLines(node),
+  ];
+}
+
+function psqlCommand(url: string, file: string): string {
+  const hosts = hostsAt(url);
+  const list = (key: 'host' | 'port'): string => shellWord(hosts.map((host) => host[key]).join());
+  const primary = hosts.length > 1 ? ' -d target_session_attrs=primary' : '';
+  return `psql -h ${list('host')} -p ${list('port')} -U postgres${primary} -f ${file}`;
+}
+
+const nameOf = ({ nodes, address }: PreparedServer): string => `${nodes.join(' and ')} (${address})`;
+
+function runLines(server: PreparedServer): string[] {
+  const { file, failure, messages, afterRestart } = server;
+  const isStillRefused = failure === null && afterRestart === null;
+  return [
+    failure === null
+      ? `Ran ${file} on ${nameOf(server)}.`
+      : `${red('error')}: ${file} has failed on ${nameOf(server)}: ${failure}`,
+    ...messages.map((message) => `  ${message}`),
+    ...(isStillRefused
+      ? [`  ${red('error')}: the role still cannot log in: check its password and pg_hba.conf`]
+      : []),
+  ];
+}
+
+/** The state of the nodes, and then the steps that are left, in their order. */
+function preparedText({ nodes, servers }: Prepared, addresses: readonly NodeAddress[]): string {
+  const withScript = servers.filter(({ file }) => file !== null);
+  const toRun = withScript.filter(({ hasRun, failure }) => !hasRun && failure === null);
+  const toRestart = servers.filter(({ afterRestart, failure }) => failure === null && afterRestart?.length);
+  const isOptional = toRun.every((server) =>
+    nodes.every(({ name, isReady }) => isReady || !server.nodes.includes(name)),
+  );
+  const paragraph = (lead: string, lines: string[]): string[] => (lines.length === 0 ? [] : [lead, ...lines]);
+  return [
+    nodes.flatMap(nodeLines),
+    withScript.filter((server) => !toRun.includes(server)).flatMap(runLines),
+    paragraph(
+      `${isOptional ? 'It is not needed for a start, but run' : 'Run'} these scripts as a superuser, ` +
+        'or repeat this command with --admin:',
+      toRun.map((server) => `  ${psqlCommand(urlOf(server, addresses), server.file!)}`),
+    ).concat(
+      toRun.some(({ afterRestart }) => afterRestart === null)
+        ? ['A script for a new role ends with what is left to do on its server, such as one restart.']
+        : [],
+    ),
+    ...nodes.map(managerLines),
+    paragraph(
+      'Restart these servers, once:',
+      toRestart.map(
+        (server) =>
+          `  ${nameOf(server)}${server.hasStandbys ? `. ${standbysFirst}: ${server.afterRestart!.join(', ')}` : ''}`,
+      ),
+    ),
   ]
-    .join('\n')
-    .trimEnd();
+    .filter((lines) => lines.length > 0)
+    .map((lines) => lines.join('\n'))
+    .join('\n\n');
 }
 
 async function save(nodes: readonly NodeAddress[], cli: Cli): Promise<void> {
@@ -116,18 +182,12 @@ async function save(nodes: readonly NodeAddress[], cli: Cli): Promise<void> {
     cli.warn(`unset PGQUORUM_NODES and PGQUORUM_DISCOVERY: the environment wins over ${settingsFile}`);
 }
 
-async function warnWithoutPgDump(nodes: readonly PreflightNode[], cli: Cli): Promise<void> {
-  const major = Math.max(...nodes.map(({ version }) => Math.floor(version! / 10_000)));
-  await findProgram('pg_dump', { pgBin: cli.settings.pgBin, major }).catch((cause: unknown) => {
-    if (!hasCode(cause, 'pg_dump_missing')) throw cause;
-    cli.warn(`backups, and attaching a whole database, will not work: ${cause.detail}`);
-  });
-}
-
 function lastWords(isReady: boolean, file: string | null, count: number): string {
-  if (file === null) return 'Nothing was written. When the databases are prepared, run this command again.';
-  const written = `The databases are in ${file}, with their passwords: keep it out of version control.`;
-  if (!isReady) return `${written}\nWhen they are prepared, check them again: ${bold('pgquorum init')}`;
-  const ofTwo = 'With two nodes, a write needs both, unless it asks for the consistency `one`.\n';
-  return `${written}\n${count === 2 ? ofTwo : ''}Next: ${bold('pgquorum up')}`;
+  if (file === null)
+    return `\n${settingsFile} was not written. Correct the errors, and run this command again.`;
+  return [
+    `\nThe databases are in ${file}, with their passwords: keep it out of version control.`,
+    ...(count === 2 ? ['With two nodes, a write needs both, unless it asks for the consistency `one`.'] : []),
+    isReady ? `Next: ${bold('pgquorum up')}` : `After these steps: ${bold('pgquorum doctor && pgquorum up')}`,
+  ].join('\n');
 }

@@ -80,12 +80,24 @@ async function askForAddress(number: number, newPassword: string): Promise<strin
   return editNodeUrl(url, (edited) => Object.assign(edited, { username, password: secret }));
 }
 
-export const askHowToGoOn = (): Promise<'check' | 'save' | 'change'> =>
+/** Returns the URL of an administrator of the server that has the node with `nodeUrl`. */
+export async function askForAdministrator(nodeUrl: string, address: string): Promise<string> {
+  const message = `Administrator of ${address}`;
+  const role = await answerTo(text({ output, message, placeholder: 'postgres', defaultValue: 'postgres' }));
+  const secret = await answerTo(password({ output, message: `Password of ${role} (it is not stored)` }));
+  const login = { username: encodeURIComponent(role), password: encodeURIComponent(secret ?? '') };
+  return editNodeUrl(nodeUrl, (edited) => Object.assign(edited, login, { pathname: '/postgres' }));
+}
+
+type Choice = 'run' | 'check' | 'save' | 'change';
+
+export const askHowToGoOn = (hasScripts: boolean): Promise<Choice> =>
   answerTo(
-    select<'check' | 'save' | 'change'>({
+    select<Choice>({
       output,
       message: 'Not all databases are ready',
       options: [
+        ...(hasScripts ? [{ value: 'run' as const, label: 'Run the scripts now, as an administrator' }] : []),
         { value: 'check', label: 'Check again' },
         { value: 'save', label: 'Save them, and finish later' },
         { value: 'change', label: 'Enter the databases again' },

@@ -12,10 +12,11 @@ export { removeReplicaWork, type RemoveWorkOptions } from './leaving/remove-work
 
 export { cancelPgUpgrade, prepareForPgUpgrade } from './pg-upgrade/prepare.pg.ts';
 
-export { servesApplication, withApplication } from './preflight/application-setup.pg.ts';
 export { readServer } from './preflight/check-server.pg.ts';
 export { inspectNodes, preflight, preflightJob, preflightWork } from './preflight/preflight.pg.ts';
-export { setupOf, type Setup } from './preflight/setup-script.ts';
+export { settingsScript, standbysFirst } from './preflight/settings-script.ts';
+export { psqlText, setupOf, type Setup } from './preflight/setup-script.ts';
+export { runSetup, servesApplication } from './preflight/setup.pg.ts';
 
 export { resizeWork } from './resize/resize-work.pg.ts';
 

@@ -1,7 +1,7 @@
 /** Other folders import membership/ through this file. None of these parts talks to a server. */
 export { unconfirmed } from './identity/identity.ts';
 
-export type { PreflightNeeds } from './preflight/facts.ts';
+export type { Finding, PreflightNeeds } from './preflight/facts.ts';
 export {
   isPgvectorTooOld,
   preflightReport,

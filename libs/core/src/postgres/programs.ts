@@ -51,19 +51,26 @@ async function probe(file: string): Promise<Program[]> {
   return major === undefined ? [] : [{ file, major: Number(major) }];
 }
 
-/**
- * Returns the oldest program that is at least as new as `major`, because a pg_restore cannot read the archive of a
- * newer pg_dump. If `pgBin` is set, no other folder is tried. Throws `pg_dump_missing`.
- */
-export async function findProgram(
-  name: 'pg_dump' | 'pg_restore',
-  { pgBin, major }: { readonly pgBin?: string | undefined; readonly major: number },
-): Promise<Program> {
+type ProgramName = 'pg_dump' | 'pg_restore';
+
+/** Returns all programs of this name, the oldest first. If `pgBin` is set, no other folder is tried. */
+export async function findPrograms(name: ProgramName, pgBin: string | undefined): Promise<Program[]> {
   const files =
     pgBin === undefined
       ? [...(await usualFolders()).map((folder) => join(folder, name)), name]
       : [join(pgBin, name)];
-  const found = (await Promise.all(files.map(probe))).flat().toSorted((a, b) => a.major - b.major);
+  return (await Promise.all(files.map(probe))).flat().toSorted((a, b) => a.major - b.major);
+}
+
+/**
+ * Returns the oldest program that is at least as new as `major`, because a pg_restore cannot read the archive of a
+ * newer pg_dump. Throws `pg_dump_missing`.
+ */
+export async function findProgram(
+  name: ProgramName,
+  { pgBin, major }: { readonly pgBin?: string | undefined; readonly major: number },
+): Promise<Program> {
+  const found = await findPrograms(name, pgBin);
   const fitting = found.find((program) => program.major >= major);
   if (fitting !== undefined) return fitting;
   const newest = found.at(-1);

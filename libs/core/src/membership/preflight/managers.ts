@@ -74,19 +74,26 @@ export const managerSql = `case when ${providerSql} is not null then null
       .map(([id, { sign }]) => `when ${sign} then '${id}'`)
       .join('\n    ')} end`;
 
-/** SQL: the manager's name for the server and its standbys. It is pasted into a shell, so only plain names are shown. */
-export const managedClusterSql = `coalesce(substring(current_setting('cluster_name') from '^[[:alnum:]][[:alnum:]_.-]*$'), 'NAME')`;
+/** SQL: the manager's name for the server and its standbys. Only plain names, because it goes into a shell. */
+export const managedClusterSql = `coalesce(
+    substring(current_setting('cluster_name') from '^[[:alnum:]][[:alnum:]_.-]*$'), 'NAME')`;
 
-/** Turns a finding for an ordinary server into one that the operator of a managed server can follow. */
-export function underManager(id: ManagerId | null, finding: Finding): Finding {
-  if (id === null) return finding;
-  const { name, derived } = managers[id];
-  const field = derived[finding.check];
-  if (field !== undefined) return { ...finding, why: `${finding.why}. ${name} sets it if you use ${field}` };
-  const setting = finding.fix && settingChangedBy(finding.fix);
+/** Turns a finding for an ordinary server into one that works where `alter system` does not. */
+export function underManager({ manager, settings }: ServerFacts, finding: Finding): Finding {
+  const { check, why, fix } = finding;
+  const field = manager && managers[manager].derived[check];
+  if (field) return { ...finding, why: `${why}. ${managers[manager].name} sets it if you use ${field}` };
+  const setting = fix && settingChangedBy(fix);
   if (!setting) return finding;
-  const statements = [`${setting.name} = ${setting.value}`];
-  return { ...finding, fix: { as: 'manager', statements, restart: finding.fix.restart } };
+  const statement = `${setting.name} = ${setting.value}`;
+  if (manager !== null)
+    return { ...finding, fix: { as: 'manager', statements: [statement], restart: fix.restart } };
+  if (settings[setting.name]?.source !== 'command line') return finding;
+  return {
+    ...finding,
+    why: `${why}. Set ${statement} on the command line of the server, and restart it`,
+    fix: null,
+  };
 }
 
 /** No role of pgquorum can read Patroni's configuration, so this is advice that stays. */
@@ -116,17 +123,12 @@ export interface ManagerSetup {
   readonly restart: string | null;
 }
 
-/** `fixes` have been through `underManager`. */
+/** `fixes` are those of `fixedInSetup`. */
 export function managerSetupOf(facts: ServerFacts, fixes: readonly Fix[]): ManagerSetup | null {
   if (facts.manager === null) return null;
   const { name, apply, head, parameter, hasSlotRule, restart } = managers[facts.manager];
   const own = fixes.filter((fix) => fix.as === 'manager');
-  // Two findings may raise the same limit. The greater value comes last, and stays.
-  const values = new Map(
-    own
-      .map(({ statements }) => statements[0]!.split(' = ') as [string, string])
-      .toSorted(([, a], [, b]) => a.localeCompare(b, 'en', { numeric: true })),
-  );
+  const values = new Map(own.map(({ statements }) => statements[0]!.split(' = ') as [string, string]));
   const parameters = [...values.keys()].toSorted().map((setting) => parameter(setting, values.get(setting)!));
   return {
     name,

@@ -191,16 +191,19 @@ const foreignSql = `
       where p.pubname = any ('{${publicationNames.join()}}')
   ) o(kind, name, owner) where pg_get_userbyid(o.owner) <> current_user order by 1, 2`;
 
+/** SQL: whether `c` of pg_class, in `n` of pg_namespace, is a user's table with a vector column. */
+export const vectorTableSql = `c.relkind = 'r' and c.relpersistence = 'p' and not c.relispartition
+    and n.nspname <> 'pgquorum'
+    and exists (select from ${columnsFrom('typeOid')} a join pg_type t on t.oid = a."typeOid"
+      where a.relation = c.oid and t.typname in ('vector', 'halfvec', 'sparsevec'))`;
+
 /** Tables of other roles with a vector column. $1: the quoted names of the tables of collections. */
 const foreignTablesSql = `
   select format('%I.%I', n.nspname, c.relname) as name, r.rolname as owner,
     not (${reachesSuperuserSql('r.oid')} or pg_has_role(r.oid, current_user, 'member')) as "isOwnerGrantable"
   from pg_class c join pg_namespace n on n.oid = c.relnamespace join pg_roles r on r.oid = c.relowner
-  where c.relkind = 'r' and c.relpersistence = 'p' and not c.relispartition and n.nspname <> 'pgquorum'
-    and r.rolname <> current_user
+  where ${vectorTableSql} and r.rolname <> current_user
     and not exists (select from unnest($1::text[]) t where parse_ident(t) = array[n.nspname, c.relname]::text[])
-    and exists (select from ${columnsFrom('typeOid')} a join pg_type t on t.oid = a."typeOid"
-      where a.relation = c.oid and t.typname in ('vector', 'halfvec', 'sparsevec'))
   order by 1`;
 
 /** Statements after which Postgres refuses PREPARE TRANSACTION. */

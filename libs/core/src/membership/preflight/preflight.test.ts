@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import type { Inspection, ServerFacts } from './facts.ts';
 import { compareVersions, preflightReport } from './preflight.ts';
-import { setupOf } from './setup-script.ts';
+import { psqlText, setupOf } from './setup-script.ts';
 
 type Reached = Extract<Inspection, { reached: true }>;
 
@@ -109,7 +109,8 @@ test('Patroni and CloudNativePG get their own configuration, and no alter system
   ]);
   expect(JSON.stringify(managed)).not.toContain('alter system');
   expect(managed.nodes.map(({ manager }) => manager!.configuration)).toEqual([
-    String.raw`patronictl edit-config main --set 'ignore_slots=[{type: logical, plugin: pgoutput, database: "it\u0027s"}]'` +
+    'patronictl edit-config main --set ' +
+      String.raw`'ignore_slots=[{type: logical, plugin: pgoutput, database: "it\u0027s"}]'` +
       ' --pg max_replication_slots=20 --pg max_slot_wal_keep_size=16GB --pg wal_level=logical',
     'spec:\n  postgresql:\n    parameters:\n      max_slot_wal_keep_size: "16GB"\n      wal_level: "logical"',
     null,
@@ -262,8 +263,10 @@ test('the setup script allows prepared transactions only if the server must be r
       report([inspection]).findings,
     );
   };
-  expect(setup('logical')).toMatchObject({ script: null, restart: 'no' });
-  expect(setup('replica').script).toMatch(/standbys.*\nalter system set max_prepared_transactions = '64'/);
+  expect(setup('logical')).toMatchObject({ script: [], afterRestart: [] });
+  expect(psqlText(setup('replica').script)).toMatch(
+    /standbys.*\nalter system set max_prepared_transactions = '64'/,
+  );
 });
 
 test('a disk that can not hold what slots may keep is found', () => {
@@ -283,6 +286,13 @@ test('a setting is corrected where it was set', () => {
   expect(statements('user')).toEqual([`alter role "pgquorum" set fsync = 'on'`]);
   expect(statements('database')).toEqual([`alter database "db" set fsync = 'on'`]);
   expect(statements('database user')).toEqual([`alter role "pgquorum" in database "db" set fsync = 'on'`]);
+});
+
+test('a setting from the command line of the server gets no alter system, which it would override', () => {
+  const settings = { ...facts.settings, wal_level: { value: 'replica', source: 'command line' } };
+  expect(report([node(1, { settings })]).findings).toMatchObject([
+    { why: expect.stringContaining('Set wal_level = logical on the command line'), fix: null },
+  ]);
 });
 
 test('a database that is a node of another cluster, or under another name or log, is refused', () => {

@@ -57,8 +57,8 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
     ...vectors(reached),
     ...together(reached, needs),
   ].map((found) => {
-    const { provider = null, manager = null } = reached.find(({ name }) => name === found.node)?.facts ?? {};
-    return underManager(manager, atProvider(provider, found));
+    const facts = reached.find(({ name }) => name === found.node)?.facts;
+    return facts === undefined ? found : underManager(facts, atProvider(facts.provider, found));
   });
   const fixesOf = (name: string): Fix[] =>
     fixedInSetup(findings.filter(({ node }) => node === name)).map(({ fix }) => fix!);
@@ -102,7 +102,10 @@ export function fixedInSetup(findings: readonly Finding[]): Finding[] {
   );
   // Advice alone is no reason for a restart.
   const restarts = fixable.some(({ fix, severity }) => fix!.restart && severity !== 'advice');
-  return fixable.filter(({ fix }) => restarts || !fix!.restart);
+  // Two findings may raise the same limit. The greater value must come last, so that it stays.
+  const limitOf = ({ fix }: Finding): number => Number(/(\d+)'?$/.exec(fix!.statements[0]!)?.[1] ?? 0);
+  const afterwards = fixable.filter(({ fix }) => fix!.restart).toSorted((a, b) => limitOf(a) - limitOf(b));
+  return [...fixable.filter(({ fix }) => !fix!.restart), ...(restarts ? afterwards : [])];
 }
 
 /**
@@ -651,6 +654,8 @@ const wanted =
 const isOff = (value: string): boolean => value === 'off';
 const isPositive = (value: string): boolean => Number(value) > 0;
 
+export const walKeptAdvised = '16GB';
+
 const settingRules: readonly Rule[] = [
   // This rule comes first, because the fixes of all other rules fail while default_transaction_read_only is on.
   wanted(readOnly, {
@@ -687,7 +692,7 @@ const settingRules: readonly Rule[] = [
   wanted('max_slot_wal_keep_size', {
     severity: 'warning',
     bad: (value) => value === '-1',
-    to: '16GB',
+    to: walKeptAdvised,
     why: 'slots keep WAL for nodes that are down: without a limit this fills the disk and stops the node',
   }),
   wanted('idle_replication_slot_timeout', {
