@@ -4490,7 +4490,9 @@ begin
           floor(extract(epoch from a.first_at) * 1000)) end as ms
       from pgquorum.archive a cross join lateral (
         select array(select c.name from pgquorum.collection c
-          except select jsonb_object_keys(a.fingerprints -> 'collections') order by 1 limit 10)) l(names)
+          where a.fingerprints #>> array['collections', c.name, 'created']
+            is distinct from extract(epoch from c.created_at)::text
+          order by a.fingerprints -> 'collections' ? c.name desc, c.name limit 10)) l(names)
       where a.fingerprints is not null and a.ended is null
     )
     select jsonb_build_object('atMs', now_ms, 'sentMs', coalesce(sent_ms, (previous ->> 'sentMs')::numeric, 0),

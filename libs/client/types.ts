@@ -1845,7 +1845,7 @@ export interface Backup {
   /** The time of the snapshot. */
   readonly at: string;
   readonly finishedAt: string;
-  /** The size of the files, without the archive. */
+  /** The size of its own files, without the archive. */
   readonly bytes: number;
   readonly collections: readonly BackupCollection[];
   /** The nodes that were dumped. */
@@ -1855,6 +1855,8 @@ export interface Backup {
   readonly archive: boolean;
   /** Reasons why the backup may lack writes that were made before it. */
   readonly warnings: readonly string[];
+  /** Only for an incremental backup: the backup that it builds on. */
+  readonly base?: string;
 }
 
 export interface BackupCollection {

@@ -11,6 +11,7 @@ import {
   pointBefore,
   readArchive,
 } from '#core/backup/archive/read.ts';
+import type { ArchiveFacts } from '#core/backup/archive/state.ts';
 import { Frontier } from '#core/backup/archive/writer.pg.ts';
 import { manifestName } from '#core/backup/format/manifest.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
@@ -133,7 +134,17 @@ test('a collection that is created or dropped needs a new backup, and the archiv
   await archiving.untilReached(backup, after);
   expect(await archiving.replayed(backup, Infinity)).toEqual(after.state);
   await cluster.create('other');
-  expect(await archiving.untilEnded(backup)).toMatch(/other was altered, replaced/);
+  await archiving.untilReached(backup, await archiving.moment());
+  // A restore must not take the earlier collection for this one.
+  await eventually('the heartbeat says what the backup lacks', async () => {
+    const [{ received, ended }] = (await archiving.archives()) as [ArchiveFacts];
+    expect({ ended, ...received!.backups![backup.backup] }).toMatchObject({
+      ended: null,
+      lacks: ['other', 'third'],
+    });
+    return true;
+  });
+  expect(await archiving.needs()).toMatchObject({ base: backup.backup });
 });
 
 test('a slot that is lost is found, also while the target cannot be reached', async () => {

@@ -116,6 +116,23 @@ test('only expired backups of the own schedule are removed, each with its archiv
   expect(readdirSync(folder.path).sort()).toEqual([damaged, bad, good, ...others].sort());
 });
 
+test('a backup stays as long as an incremental one builds on it, and is removed after that one', async () => {
+  using folder = temporaryFolder();
+  const target = await openTarget({ backupTarget: folder.path });
+  const on = (...ids: string[]) => {
+    const at = daysAgo(9).toISOString();
+    const nodes = [{ name: 'n1', number: 1, position: '1', at, postgres: '18' }];
+    return { earlier: ids.map((id) => ({ id, startedAt: at, nodes })) };
+  };
+  const full = await storeBackup(target, 4);
+  const first = await storeBackup(target, 3, on(full));
+  const second = await storeBackup(target, 2, on(full, first));
+  expect(await retain(target, { count: 1 })).toEqual({ isComplete: true, removed: [] });
+  await storeBackup(target, 1);
+  expect(await retain(target, { count: 1 }, [first])).toEqual({ isComplete: false, removed: [second] });
+  expect(await retain(target, { count: 1 })).toEqual({ isComplete: true, removed: [first, full] });
+});
+
 test('a backup stays while it is read or archived, and a hold that nobody renews runs out', async () => {
   using folder = temporaryFolder();
   const target = await openTarget({ backupTarget: folder.path });

@@ -174,7 +174,7 @@ test('a backup that fails is a problem with its cause, until one succeeds', asyn
   expect(await eventsAbout(target)).toContainEqual(expect.objectContaining({ happened: 'failed' }));
 });
 
-test('a new collection causes an extra backup, which does not push out the regular one', async () => {
+test('a new collection causes an incremental backup, which does not push out the regular one', async () => {
   const target = join(folder.path, 'extra');
   await set(target, { keep: { count: 1 } });
   const regular = await untilGood(target);
@@ -186,6 +186,7 @@ test('a new collection causes an extra backup, which does not push out the regul
   );
   expect(await untilGood(target)).toEqual(regular);
   expect(countedIn(target)).toEqual([regular.backup]);
+  expect(await backupsIn(target)).toMatchObject([{ base: regular.backup }, { id: regular.backup }]);
 });
 
 test('a backup that fails its verification is a problem, and does not push out the good one', async () => {

@@ -26,7 +26,7 @@ export const backup = shows<BackupView>()(
       cluster: z.string(),
       at: time.describe('The time of the snapshot.'),
       finishedAt: time,
-      bytes: z.number().describe('The size of the files, without the archive.'),
+      bytes: z.number().describe('The size of its own files, without the archive.'),
       collections: z.array(
         z
           .object({ name: z.string(), rows: z.number(), table: tableOfCollection })
@@ -38,6 +38,7 @@ export const backup = shows<BackupView>()(
       warnings: z
         .array(z.string())
         .describe('Reasons why the backup may lack writes that were made before it.'),
+      base: z.string().optional().describe('Only for an incremental backup: the backup that it builds on.'),
     })
     .meta({ id: 'Backup' }),
 );

@@ -35,6 +35,7 @@ const list = command({
         SIZE: (listed) => bytesText(listed.bytes),
         ROWS: (listed) => rowsOf(listed.collections),
         ARCHIVE: (listed) => listed.archive,
+        BASE: (listed) => listed.base,
         COLLECTIONS: (listed) => namesOf(listed.collections),
         WARNINGS: (listed) => listed.warnings.join('; '),
       },

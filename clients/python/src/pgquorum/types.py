@@ -2209,7 +2209,7 @@ class Backup(TypedDict):
     """The time of the snapshot."""
     finishedAt: str
     bytes: float
-    """The size of the files, without the archive."""
+    """The size of its own files, without the archive."""
     collections: Sequence[BackupCollection]
     nodes: Sequence[str]
     """The nodes that were dumped."""
@@ -2218,6 +2218,8 @@ class Backup(TypedDict):
     """Whether the changes after the snapshot are archived."""
     warnings: Sequence[str]
     """Reasons why the backup may lack writes that were made before it."""
+    base: NotRequired[str]
+    """Only for an incremental backup: the backup that it builds on."""
 
 
 @final

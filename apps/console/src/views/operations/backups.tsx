@@ -88,9 +88,10 @@ function Backups({ backups, onAsk }: { backups: readonly Backup[]; onAsk: (asked
       )}
     </div>
   );
-  const kind = ({ scheduled, archive, warnings }: Backup) => (
+  const kind = ({ scheduled, archive, base, warnings }: Backup) => (
     <div class="row">
       <Badge>{scheduled ? 'Scheduled' : 'By hand'}</Badge>
+      {base !== undefined && <Badge>Incremental</Badge>}
       {archive && <Badge tone="accent">With archive</Badge>}
       {warnings.map((warning) => (
         <span key={warning} class="warn">

@@ -6,6 +6,7 @@
  */
 import { pipeline } from 'node:stream';
 import { createGunzip } from 'node:zlib';
+import type { Position } from '../../model/changes/change.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { BackupTarget } from '../targets/target.ts';
 import {
@@ -112,6 +113,34 @@ export async function pointBefore(source: ArchiveSource, timeMs: number): Promis
     for (const entry of entries)
       if (entry.kind === 'commit' && entry.point.timeMs <= timeMs) point = entry.point;
   return point;
+}
+
+const gapOf = ({ target, backup, node }: ArchiveSource, { end }: Chain, position: Position): string | null =>
+  end.position >= position
+    ? null
+    : `a file is missing in ${target.place}/${archiveFolder(backup, node.name)}, which the next backup needs`;
+
+/** Says what is missing if the archive does not reach the position, judging only by the names of the files. */
+export const gapBefore = async (source: ArchiveSource, position: Position): Promise<string | null> =>
+  gapOf(source, chainOf(await listArchive(source), snapshotOf(source)), position);
+
+/** The transactions that have committed before the position. Throws if the archive does not reach it. */
+export async function* readUntil(
+  source: ArchiveSource,
+  position: Position,
+): AsyncGenerator<readonly ArchiveEntry[]> {
+  const chain = await readChain(source);
+  const gap = gapOf(source, chain, position);
+  if (gap !== null) throw missing(gap);
+  // The last commit before the position is in the first file that ends after it, or ends the file before that one.
+  const later = chain.files.findLastIndex(({ to }) => to.position <= position) + 1;
+  const before = chain.files[later - 1];
+  let point = before ? { position: before.to.position, timeMs: before.timeMs } : snapshotOf(source);
+  if (later < chain.files.length)
+    for await (const entries of readFile(source, chain.files[later]!, { position: point.position, rows: 0 }))
+      for (const entry of entries)
+        if (entry.kind === 'commit' && entry.point.position <= position) point = entry.point;
+  yield* readArchive(source, point);
 }
 
 /**

@@ -20,7 +20,7 @@ export interface ReceivedFrom {
 
 /** An archive has only the collections of its backup. */
 export interface Coverage {
-  /** The first ten collections that the node has, and the backup does not. */
+  /** Ten of the collections that the node has, and the backup does not. Names that were used again come first. */
   readonly lacks: readonly string[];
   /** No node had written to a collection outside the backup by this time. */
   readonly coveredMs: number;

@@ -13,8 +13,9 @@ import { quoteName } from '../../postgres/identifier.ts';
 import { SendBuffer } from '../../postgres/send-buffer.ts';
 import { binaryRows } from '../../replication/index.ts';
 import { runCopy } from '../../replication/index.pg.ts';
+import type { EarlierArchive } from './earlier.ts';
 import { conflictsLabel, versionsLabel, type ArchiveEntry, type RestorePoint } from './files.ts';
-import { readAfter, readArchive, type ArchiveSource } from './read.ts';
+import { readAfter, readArchive, readUntil, type ArchiveSource } from './read.ts';
 
 /**
  * The tables that hold the dump of one collection, as quoted names. Each has a unique index on its key (`id` for the
@@ -26,6 +27,8 @@ export interface ReplayTables {
   readonly rows: string;
   readonly versions: string;
   readonly conflicts: string;
+  /** The earlier backup that has made the dump, if any. */
+  readonly dumpedIn?: string | undefined;
 }
 
 export interface ReplayPoint extends RestorePoint {
@@ -66,31 +69,40 @@ async function* entriesOf(
 
 /**
  * Replays the archive on the given tables, and skips other collections. After an error the state of the tables is
- * undefined.
+ * undefined. A dump of an earlier backup is first rolled forward with the `earlier` archives, from that backup's on.
  */
 export async function replayArchive(
   client: pg.Client,
   source: ArchiveSource,
   point: ReplayPoint,
   collections: readonly ReplayTables[],
+  earlier: readonly EarlierArchive[] = [],
 ): Promise<void> {
   const byLabel = new Map<string, TableReplay>();
-  for (const { collection, keyColumns, rows, versions, conflicts } of collections) {
+  const follow = ({ collection, keyColumns, rows, versions, conflicts }: ReplayTables): void => {
     byLabel.set(collection, new TableReplay(client, rows, keyColumns));
     byLabel.set(versionsLabel(collection), new TableReplay(client, versions, keyColumns.map(versionKeyName)));
     byLabel.set(`${conflictsLabel} ${collection}`, new TableReplay(client, conflicts, ['id']));
-  }
+  };
   let heldBytes = 0;
   const flush = async (): Promise<void> => {
     for (const table of byLabel.values()) await table.flush();
     heldBytes = 0;
   };
-  for await (const entries of entriesOf(source, point))
-    for (const entry of entries) {
-      if (entry.kind !== 'commit')
-        heldBytes += byLabel.get(labelOf(entry.row))?.add(entry.row, entry.formerKey) ?? 0;
-      if (heldBytes > heldBytesMax) await flush();
-    }
+  const archives = [
+    ...earlier.map((archive) => ({ backup: archive.backup, batches: readUntil(archive, archive.until) })),
+    { backup: source.backup, batches: entriesOf(source, point) },
+  ];
+  for (const { backup, batches } of archives) {
+    // An archive from before a dump may have rows of an earlier collection with the same name.
+    for (const tables of collections) if ((tables.dumpedIn ?? source.backup) === backup) follow(tables);
+    for await (const entries of batches)
+      for (const entry of entries) {
+        if (entry.kind !== 'commit')
+          heldBytes += byLabel.get(labelOf(entry.row))?.add(entry.row, entry.formerKey) ?? 0;
+        if (heldBytes > heldBytesMax) await flush();
+      }
+  }
   await flush();
   // The publication does not include deletes, so the archive has only the tombstones in the version table. Delete the
   // rows that have a tombstone.

@@ -29,6 +29,9 @@ export interface ArchivedTable {
 
 /** Fingerprints: texts that change when a collection is altered. */
 interface CollectionFingerprints {
+  /** Tells the collection from a later one of the same name. pgquorum.received reads it too. */
+  readonly created: string;
+  readonly relation: string;
   /** Covers the collection's tables, their columns and partitions, and their membership in the publication. */
   readonly tables: string;
   /** Changes whenever a column is altered in any way. */
@@ -65,6 +68,7 @@ export const fingerprintsSql = `jsonb_build_object(
     ${memberSql(`'pgquorum.heartbeat'::regclass`)}, ${columnsFingerprintSql(`'pgquorum.conflict'::regclass`)})
     from pg_publication p where p.pubname = '${publicationName}'),
   'collections', (select coalesce(jsonb_object_agg(c.name, jsonb_build_object(
+    'created', extract(epoch from c.created_at)::text, 'relation', c.relation::oid::text,
     'tables', concat_ws(' ', ${columnsFingerprintSql('c.relation')}, ${memberSql('c.relation')},
       ${columnsFingerprintSql(versionsOidSql)}, ${memberSql(versionsOidSql)},
       md5(nullif(pgquorum.partitions_of(c.relation), '{}')::text)),
@@ -106,24 +110,30 @@ export interface Drift {
   readonly ends: boolean;
 }
 
+/** Returns how one collection differs, or null. */
+export function collectionDrift(name: string, before: Fingerprints, now: Fingerprints): Drift | null {
+  const [old, present] = [before, now].map(({ collections }) =>
+    Object.hasOwn(collections, name) ? collections[name] : undefined,
+  );
+  if (old === undefined) return { reason: `collection ${name} was created`, ends: false };
+  if (present === undefined) return { reason: `collection ${name} was dropped`, ends: false };
+  // The archive follows tables by their oids, so it ignores the new table.
+  if (present.created !== old.created && present.relation !== old.relation)
+    return { reason: `collection ${name} was dropped and created again`, ends: false };
+  const isAltered = present.columnRows !== old.columnRows;
+  if (present.tables !== old.tables || (isAltered && present.file !== old.file))
+    return { reason: `the table of collection ${name} was altered, replaced or not published`, ends: true };
+  if (isAltered || present.definition !== old.definition)
+    return { reason: `the definition of collection ${name} was changed`, ends: false };
+  return null;
+}
+
 /** Returns the most serious difference, or null. */
 export function driftOf(before: Fingerprints, now: Fingerprints): Drift | null {
   if (now.publication !== before.publication)
     return { reason: `the publication ${publicationName} was changed`, ends: true };
-  const drifts = Object.keys({ ...before.collections, ...now.collections }).flatMap((name): Drift[] => {
-    const [old, present] = [before, now].map(({ collections }) =>
-      Object.hasOwn(collections, name) ? collections[name] : undefined,
-    );
-    if (old === undefined) return [{ reason: `collection ${name} was created`, ends: false }];
-    if (present === undefined) return [{ reason: `collection ${name} was dropped`, ends: false }];
-    const isAltered = present.columnRows !== old.columnRows;
-    if (present.tables !== old.tables || (isAltered && present.file !== old.file))
-      return [
-        { reason: `the table of collection ${name} was altered, replaced or not published`, ends: true },
-      ];
-    if (isAltered || present.definition !== old.definition)
-      return [{ reason: `the definition of collection ${name} was changed`, ends: false }];
-    return [];
-  });
+  const drifts = Object.keys({ ...before.collections, ...now.collections }).flatMap(
+    (name) => collectionDrift(name, before, now) ?? [],
+  );
   return drifts.find(({ ends }) => ends) ?? drifts[0] ?? null;
 }

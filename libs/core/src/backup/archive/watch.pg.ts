@@ -24,6 +24,8 @@ export interface WatchOptions {
 export interface ArchiveNeeds {
   /** Why a new backup must begin now, or null. */
   readonly newBackup: string | null;
+  /** Set if only collections have changed, so that the new backup can be incremental: the backup to build on. */
+  readonly base: string | undefined;
   /** The backups whose archive is still written. */
   readonly archiving: readonly string[];
 }
@@ -74,6 +76,8 @@ export class ArchiveWatch {
     await this.#limitUnread(all);
     return {
       newBackup: this.#notTooOften(this.#whyNewBackup(all[0], nodes), all[0]?.backup),
+      base:
+        all[0]?.broken === null && all[0].parts.some(({ outdated }) => outdated) ? all[0].backup : undefined,
       archiving: all.flatMap(({ backup, parts }) =>
         parts.some(({ ended }) => ended === null) ? backup : [],
       ),

@@ -12,13 +12,14 @@ import type pg from 'pg';
 import { lsnText, parsePgoutput, type PgoutputMessage } from '../../changelog/index.ts';
 import { SlotStream } from '../../changelog/index.pg.ts';
 import type { Position } from '../../model/changes/change.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { monotonicMs, timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { manifestName } from '../format/manifest.ts';
+import { findManifest } from '../format/backups.ts';
 import type { BackupTarget } from '../targets/target.ts';
 import { RowDecoder } from './decoder.pg.ts';
+import { earlierArchives } from './earlier.ts';
 import {
   archiveFolder,
   chainOf,
@@ -30,7 +31,7 @@ import {
   type Cursor,
   type RestorePoint,
 } from './files.ts';
-import { listArchive } from './read.ts';
+import { gapBefore, listArchive } from './read.ts';
 import type { Received } from './received.ts';
 import type { ArchivedTable } from './shape.pg.ts';
 import { Timeline } from './timeline.ts';
@@ -166,6 +167,7 @@ export class ArchiveWriter {
   #hasOrigin = false;
   #writtenAtMs = monotonicMs();
   #checkedAtMs = monotonicMs();
+  #checks = 0;
 
   constructor(options: WriterOptions) {
     const { node, client, slot, tables, stored } = options;
@@ -335,14 +337,29 @@ export class ArchiveWriter {
     this.#stream.confirm(position);
   }
 
+  /** Checks that the manifest exists. Of the earlier archives that an incremental backup needs, checks one in turn. */
+  async #checkBackup(): Promise<void> {
+    const { target, backup, node, signal } = this.#options;
+    const manifest = await findManifest(target, backup, { signal }).catch((cause: unknown) => {
+      if (hasCode(cause, 'backup_damaged')) return 'damaged' as const;
+      throw cause;
+    });
+    if (manifest === null) throw lost(`the manifest of the backup is missing in ${target.place}`);
+    // Lists and restores report a damaged manifest. If somebody puts back a copy, this archive is still of use.
+    if (manifest === 'damaged') return;
+    const earlier = earlierArchives({ target, manifest, signal }, node.name);
+    const archive = earlier[this.#checks++ % earlier.length];
+    const gap = archive && (await gapBefore(archive, archive.until));
+    if (gap) throw lost(gap);
+  }
+
   /**
    * Checks that the target has all files written so far, and the manifest once the backup is complete. `unfinished` are
    * the files of a transaction whose commit is not archived.
    */
   async #check(): Promise<{ end: RestorePoint; commitUs: number; unfinished: string[] }> {
     const { target, backup, node, client, snapshot, isWhole, signal } = this.#options;
-    if (isWhole() && (await target.readWhole(manifestName(backup), { signal })) === null)
-      throw lost(`the manifest of the backup is missing in ${target.place}`);
+    if (isWhole()) await this.#checkBackup();
     const files = await listArchive({ target, backup, node, signal });
     const { end, afterGap, files: chained } = chainOf(files, snapshot);
     if (afterGap !== null || end.position < this.#written.position)

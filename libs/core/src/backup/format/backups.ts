@@ -90,6 +90,18 @@ export async function listBackups(target: BackupTarget): Promise<BackupList> {
   };
 }
 
+/** Whether the target has every file that the manifest lists. Their contents are not read. */
+export async function hasFiles(
+  target: BackupTarget,
+  { files }: Manifest,
+  options?: Cancellable,
+): Promise<boolean> {
+  const present = new Set<string>();
+  for (const id of new Set(files.map(({ name }) => name.split('/')[0]!)))
+    for await (const { name } of target.list(`${id}/dumps`, options)) present.add(name);
+  return files.every(({ name }) => present.has(name));
+}
+
 /** Removes the manifest first, so that no backup is ever listed whose files are gone. */
 export async function removeBackup(target: BackupTarget, id: string, options?: Cancellable): Promise<void> {
   await target.remove(manifestName(id), options);

@@ -8,7 +8,7 @@
  *     <id>/changes/<node>/                        the archive (backup/archive/)
  *
  * All data files are in the text format of `copy`, compressed with gzip. Everything that was read from one node is from
- * one snapshot.
+ * one snapshot. An incremental backup has dumps only of some collections, and names earlier folders for the others.
  */
 import { z } from 'zod';
 import {
@@ -82,6 +82,8 @@ const dumpSchema = z.object({
   shards: z.array(count),
   /** The file toc.dat. */
   toc: fileName,
+  /** A checksum of the statements in toc.dat. Only in a backup with an archive. */
+  definitions: z.string().optional(),
   rows: copiedSchema,
   versions: copiedSchema,
   conflicts: copiedSchema,
@@ -96,8 +98,10 @@ const collectionSchema = z.object({
   epoch: count,
   table: z.custom<CollectionTable>(isObject),
   definition: z.custom<CollectionDefinition>(isObject),
-  /** The number of rows. Each shard counts once, even if several dumps have it. */
+  /** The number of rows when it was dumped. Each shard counts once, even if several dumps have it. */
   rows: count,
+  /** The backup in `earlier` that has made the dumps. Missing if they are from this backup's snapshots. */
+  dumpedIn: z.string().regex(backupIdPattern).optional(),
   /**
    * Statements that complete the table, but need other tables or roles: foreign keys, grants, policies and rules.
    * They are not in the dump, because `pg_restore` would fail on them in an empty database.
@@ -147,6 +151,12 @@ const nodeSchema = z.object({
  */
 const splitSchema = z.object({ id: z.string(), dumped: z.array(simpleName), missing: z.array(simpleName) });
 
+const earlierSchema = z.object({
+  id: z.string().regex(backupIdPattern),
+  startedAt: z.iso.datetime(),
+  nodes: z.array(nodeSchema).min(1),
+});
+
 export const manifestSchema = z.object({
   format: z.literal(1),
   id: z.string().regex(backupIdPattern),
@@ -164,13 +174,15 @@ export const manifestSchema = z.object({
   /** The dumped nodes. The first one has a dump of every collection. */
   nodes: z.array(nodeSchema).min(1),
   collections: z.array(collectionSchema),
+  /** Only in an incremental backup: the backups whose dumps or archives it needs, oldest first. */
+  earlier: z.array(earlierSchema).min(1).optional(),
   /** Maps each alias to the name of a collection in `collections`. Missing if there are no aliases. */
   aliases: z.record(simpleName, simpleName).optional(),
   /**
    * Transactions that the dumps may contain only in part. If the backup has an archive, the missing parts are there.
    */
   splitTransactions: z.array(splitSchema),
-  /** All files but the manifest and the archive. */
+  /** All files but the manifest and the archives, also the dumps in the folders of `earlier`. */
   files: z.array(fileSchema),
   /** Reasons why the backup may lack writes that were made before it. */
   warnings: z.array(z.string()),
@@ -183,6 +195,15 @@ export type Dump = z.infer<typeof dumpSchema>;
 export type CopiedTable = z.infer<typeof copiedSchema>;
 export type SplitTransaction = z.infer<typeof splitSchema>;
 export type BackupFile = z.infer<typeof fileSchema>;
+
+export function filesOf({ files }: Manifest, dumps: readonly Dump[]): BackupFile[] {
+  const folderOf = (name: string): string => name.slice(0, name.lastIndexOf('/'));
+  const folders = new Set(dumps.map(({ toc }) => folderOf(toc)));
+  return files.filter(({ name }) => folders.has(folderOf(name)));
+}
+
+export const ownFiles = ({ id, files }: Manifest): BackupFile[] =>
+  files.filter(({ name }) => name.startsWith(`${id}/`));
 
 /** Whether one transaction may write the collection on several nodes. Then no single node has the whole transaction. */
 export const isSpread = ({ replicationFactor, writes }: CollectionDefinition): boolean =>
@@ -204,6 +225,7 @@ export interface BackupView {
   readonly nodes: readonly string[];
   readonly scheduled: boolean;
   readonly archive: boolean;
+  readonly base?: string;
   readonly warnings: readonly string[];
 }
 
@@ -212,7 +234,7 @@ export const backupView = (manifest: Manifest): BackupView => ({
   cluster: manifest.cluster,
   at: manifest.nodes.map(({ at }) => at).toSorted()[0]!,
   finishedAt: manifest.finishedAt,
-  bytes: manifest.files.reduce((sum, { bytes }) => sum + bytes, 0),
+  bytes: ownFiles(manifest).reduce((sum, { bytes }) => sum + bytes, 0),
   collections: manifest.collections.map(({ name, rows, definition, table }) => ({
     name,
     rows,
@@ -221,5 +243,6 @@ export const backupView = (manifest: Manifest): BackupView => ({
   nodes: manifest.nodes.map(({ name }) => name),
   scheduled: manifest.isScheduled,
   archive: manifest.hasArchive,
+  ...(manifest.earlier && { base: manifest.earlier.at(-1)!.id }),
   warnings: manifest.warnings,
 });

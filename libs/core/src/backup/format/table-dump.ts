@@ -170,7 +170,7 @@ function rightsOf(
 }
 
 /** The parts that are left out of the dump, because they need other tables or roles. */
-export type LeftOut = Pick<BackupCollection, 'additions' | 'rights'>;
+type LeftOut = Pick<BackupCollection, 'additions' | 'rights'>;
 
 /** `columns` are the columns of the data file. */
 export function tableDump(

@@ -244,7 +244,7 @@ async function keepRecords(
   stage: Stage,
   from: StageSource,
 ): Promise<void> {
-  const { name, table, definition } = creation;
+  const { name, table, definition, source } = creation;
   const columns = conflictColumns.filter((column) => column !== 'id' && column !== 'collection').join(', ');
   const statements = [
     `insert into pgquorum.conflict (id, collection, ${columns}, applied, found_at, lost)
@@ -255,9 +255,10 @@ async function keepRecords(
   ];
   // The archive has no rows of pgquorum.request. Rebuild them from the versions: each version has the request id of its
   // key's last write.
-  if (hasReplay(from)) {
+  if (hasReplay(from, source)) {
     const hasFields = definition.conflicts.strategy === 'crdt';
-    const sinceMs = Date.parse(from.manifest.startedAt) - 3_600_000;
+    const { startedAt } = from.manifest.earlier?.find(({ id }) => id === source.dumpedIn) ?? from.manifest;
+    const sinceMs = Date.parse(startedAt) - 3_600_000;
     statements.push(`insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock)
       select $1, ${keyTextSql(inVersions(table), 'v.')}, v.request, v.origin, v.counter, v.hlc,
       ${hasFields ? 'v.clock' : 'null'} from ${stage.versions} v where v.hlc >> 16 > ${sinceMs}

@@ -101,9 +101,11 @@ export async function findMissing(cut: Cut, { namedMs, isOfAll }: Wanted): Promi
       found.isUndecided ||= isUndecided;
     }
   }
-  if (isOfAll && lacking.size > 0)
+  // If the name of a wanted collection is among them, the backup has an earlier collection of that name.
+  const lacked = [...lacking].filter((name) => isOfAll || names.includes(name));
+  if (lacked.length > 0)
     found.warnings.push(
-      `backup ${manifest.id} lacks the collections that were created after it, such as ${[...lacking].join(', ')}`,
+      `backup ${manifest.id} lacks the collections that were created after it, such as ${lacked.join(', ')}`,
     );
   return found;
 }

@@ -28,9 +28,10 @@ import { begin, dryRun, transactionWith } from '../../postgres/transaction.pg.ts
 import { awaitBarriers, barriersOf, CopyRefused } from '../../replication/index.ts';
 import { logsOf, prepareTagging } from '../../replication/index.pg.ts';
 import { failedOn, withNodes, type OpenNode } from '../../schema/index.pg.ts';
-import { readArchive, timeText } from '../archive/read.ts';
+import { earlierArchives } from '../archive/earlier.ts';
+import { readArchive, readUntil, timeText } from '../archive/read.ts';
 import { readManifest } from '../format/backups.ts';
-import type { BackupCollection, Manifest } from '../format/manifest.ts';
+import { filesOf, type BackupCollection, type Manifest } from '../format/manifest.ts';
 import { holdBackup } from '../targets/hold.ts';
 import { openTarget, type TargetSettings } from '../targets/open.ts';
 import type { BackupTarget } from '../targets/target.ts';
@@ -315,9 +316,9 @@ class Restore {
   async #checkFiles(): Promise<void> {
     const { target, manifest, signal, job } = this.#run;
     const { collections, points } = this.#at.plan;
-    const dumps = collections.flatMap((planned) => usedDumps(this.#sourceOf(planned), points));
-    const folders = dumps.map(({ toc }) => toc.slice(0, toc.lastIndexOf('/') + 1));
-    const files = manifest.files.filter(({ name }) => folders.some((folder) => name.startsWith(folder)));
+    const sources = collections.map((planned) => this.#sourceOf(planned));
+    const dumps = sources.flatMap((source) => usedDumps(source, points));
+    const files = filesOf(manifest, dumps);
     const total = files.reduce((sum, { bytes }) => sum + bytes, 0);
     let done = 0;
     for (const file of files) {
@@ -327,6 +328,9 @@ class Restore {
     // Decrypt one file of each dump to test the private key. The checksums do not test it, because they cover the
     // encrypted bytes.
     for (const { toc } of dumps) await target.readWhole(toc, { signal });
+    for (const node of Object.keys(points))
+      for (const archive of earlierArchives(this.#run, node, sources))
+        for await (const _entries of readUntil(archive, archive.until));
     if (this.#at.plan.completed !== null) return;
     for (const node of manifest.nodes.filter(({ name }) => Object.hasOwn(points, name))) {
       const { position, timeMs } = points[node.name]!;

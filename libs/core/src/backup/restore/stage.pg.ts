@@ -6,6 +6,7 @@
  */
 import type pg from 'pg';
 import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
+import { versionEpoch } from '../../collections/epoch.ts';
 import { createVersionsSql } from '../../collections/install.ts';
 import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
 import { shardSql } from '../../collections/trigger.ts';
@@ -16,6 +17,7 @@ import { hasCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import type { Tagging } from '../../replication/index.pg.ts';
 import { runAll } from '../../schema/index.pg.ts';
+import { earlierArchives } from '../archive/earlier.ts';
 import { replayArchive } from '../archive/replay.pg.ts';
 import { readCopied, readDumpToc } from '../format/backups.ts';
 import {
@@ -113,8 +115,8 @@ export async function loadStages(
     pieces.push(own);
   }
   const checks = new Map<Piece, string[]>();
-  if (hasReplay(source))
-    for (const piece of pieces.flat()) checks.set(piece, await dropChecks(client, piece.stage.rows));
+  for (const piece of pieces.flat())
+    if (hasReplay(source, piece.collection)) checks.set(piece, await dropChecks(client, piece.stage.rows));
   await replayAll(client, source, pieces.flat());
   for (const [at, own] of pieces.entries()) {
     const { collection, shards, into } = wanted[at]!;
@@ -132,7 +134,8 @@ export async function loadStages(
   return pieces.map((own) => own[0]!.stage);
 }
 
-export const hasReplay = ({ manifest, points }: StageSource): boolean =>
+export const hasReplay = ({ manifest, points }: StageSource, { dumpedIn }: BackupCollection): boolean =>
+  dumpedIn !== undefined ||
   manifest.nodes.some(
     ({ name, position }) =>
       (points[name]?.position ?? position) !== position || points[name]?.later !== undefined,
@@ -248,15 +251,22 @@ async function replayAll(client: pg.Client, source: StageSource, pieces: readonl
   for (const node of manifest.nodes) {
     const tables = pieces
       .filter(({ dump }) => dump.node === node.name)
-      .map(({ collection: { name, table }, stage }) => ({
+      .map(({ collection: { name, table, dumpedIn }, stage }) => ({
         ...stage,
+        dumpedIn,
         collection: name,
         keyColumns: table.key.map((column) => column.name),
       }));
     if (tables.length === 0) continue;
     const point = { ...points[node.name]!, position: BigInt(points[node.name]!.position) };
-    await replayArchive(client, { target, backup: manifest.id, node, signal }, point, tables);
+    const earlier = earlierArchives(source, node.name, tables);
+    await replayArchive(client, { target, backup: manifest.id, node, signal }, point, tables, earlier);
   }
+  // All collections share the table of conflicts, so the archive may have those of a later collection of this name.
+  for (const { collection, stage } of pieces)
+    await client.query(
+      `delete from ${stage.conflicts} where loser_epoch >= ${versionEpoch(collection.epoch + 1)}`,
+    );
 }
 
 async function dropOthers(

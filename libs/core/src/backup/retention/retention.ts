@@ -1,10 +1,10 @@
 /**
  * Removes the backups that the schedule no longer keeps, and the remains of backups that were interrupted.
  *
- * A restore to a moment needs only the last backup before that moment, with the archive in its folder. So retention
- * finds the oldest backup that it must keep, and removes only whole backups that are older. It never removes a backup
- * that was made by hand, belongs to another cluster, has an unreadable manifest, or is protected by a hold
- * (targets/hold.ts).
+ * A restore to a moment needs the last backup before that moment, with the archive in its folder. So retention finds
+ * the oldest backup that it must keep, and removes only whole backups that are older. It never removes a backup that
+ * was made by hand, belongs to another cluster, has an unreadable manifest, or is protected by a hold
+ * (targets/hold.ts). Nor does it remove one that a remaining incremental backup builds on.
  */
 import { slowestClockMs } from '../../platform/runtime.ts';
 import type { BackupRetention } from '../../cluster/topology/index.ts';
@@ -71,15 +71,26 @@ export interface RetentionOptions extends Cancellable {
 export async function removeExpired(target: BackupTarget, options: RetentionOptions): Promise<boolean> {
   const { cluster, keep, archiving, signal } = options;
   const backups: RetainedBackup[] = [];
-  for (const manifest of (await listBackups(target)).backups) {
+  const remaining = new Map((await listBackups(target)).backups.map((manifest) => [manifest.id, manifest]));
+  for (const manifest of remaining.values()) {
     if (!manifest.isScheduled || manifest.cluster !== cluster) continue;
     const isCounted = (await target.readWhole(countedName(manifest.id), { signal })) !== null;
     backups.push({ id: manifest.id, fromMs: fromMsOf(manifest), isCounted });
   }
+  const expired = expiredBackups(backups, keep, slowestClockMs());
+  // Remove an incremental backup before those that it builds on, so that every listed backup can be restored.
+  const isFull = (id: string): boolean => remaining.get(id)!.earlier === undefined;
+  const ordered = [...expired.filter((id) => !isFull(id)).toReversed(), ...expired.filter(isFull)];
   let isComplete = true;
-  for (const id of expiredBackups(backups, keep, slowestClockMs()))
-    if (!archiving.includes(id) && (await removeUnlessHeld(target, id, signal))) await options.onRemoved(id);
-    else isComplete = false;
+  for (const id of ordered) {
+    if (remaining.values().some(({ earlier }) => earlier?.some((backup) => backup.id === id))) continue;
+    if (archiving.includes(id) || !(await removeUnlessHeld(target, id, signal))) {
+      isComplete = false;
+      continue;
+    }
+    remaining.delete(id);
+    await options.onRemoved(id);
+  }
   return isComplete;
 }
 

@@ -37,7 +37,7 @@ import { monotonicMs, randomId, wallClockMs, wallClockText } from '../../platfor
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { ArchiveWatch, tryOnNode, type WatchOptions } from '../archive/watch.pg.ts';
+import { ArchiveWatch, tryOnNode, type ArchiveNeeds, type WatchOptions } from '../archive/watch.pg.ts';
 import { markCounted, removeExpired, removeLeftovers } from '../retention/retention.ts';
 import { backupJob, type BackupResult } from '../take/backup-job.ts';
 import { openTarget, type TargetSettings } from '../targets/open.ts';
@@ -128,10 +128,10 @@ class Scheduler {
       const { running } = this.#runs;
       if (running !== null && running.target !== schedule?.target) await this.#abandon(running);
       if (schedule === null) return await this.#store(null);
-      const { newBackup, archiving } = await this.#archives.round();
-      await this.#beginIfDue(schedule, newBackup);
+      const needs = await this.#archives.round();
+      await this.#beginIfDue(schedule, needs);
       await this.#follow(schedule);
-      await this.#retain(schedule, archiving);
+      await this.#retain(schedule, needs.archiving);
     } catch (cause) {
       // `version_mismatch` means that another holder of the lease has stored its step first. The next round reads that
       // step.
@@ -151,19 +151,23 @@ class Scheduler {
     return backupRunsOf(this.#topology) ?? noBackupRuns;
   }
 
-  /** `reason` says why the archive needs a new backup, or is null. */
-  async #beginIfDue(schedule: BackupSchedule, reason: string | null): Promise<void> {
-    const { running } = this.#runs;
+  async #beginIfDue(schedule: BackupSchedule, { newBackup: reason, base }: ArchiveNeeds): Promise<void> {
+    const { running, failure } = this.#runs;
     const isNeeded = reason !== null;
     if (!beginsAt(wallClockMs(), schedule, this.#runs, isNeeded)) return;
     if (running !== null) await this.#abandon(running);
+    const isRegular = !isNeeded || isRegularDue(wallClockMs(), schedule, this.#runs);
+    // A regular backup is full, unless it replaces a regular one whose verification it has interrupted. After a
+    // failure, the base may be the bad backup.
+    const isIncremental = isNeeded && failure === null && (!isRegular || running?.isRegular === true);
     const run: BackupRun = {
       step: 'backup',
       job: randomId(),
       node: this.#options.node.name,
       target: schedule.target,
       startedAt: wallClockText(),
-      isRegular: !isNeeded || isRegularDue(wallClockMs(), schedule, this.#runs),
+      isRegular,
+      ...(isIncremental && base !== undefined && { base, isBaseVerified: running === null }),
     };
     await this.#store({ running: run });
     await this.#announce('started', {
@@ -301,7 +305,10 @@ const logLines: Readonly<Record<BackupHappening, string>> = {
   removed: 'removed a backup that the schedule no longer keeps',
 };
 
-const requestOf = ({ target, backup }: BackupRun, { verify }: BackupSchedule): JobRequest =>
+const requestOf = (
+  { target, backup, base, isBaseVerified }: BackupRun,
+  { verify }: BackupSchedule,
+): JobRequest =>
   backup === undefined
-    ? backupJob.request({ target, scheduled: true, archive: true })
-    : verifyBackupJob.request({ target, backup, restore: verify === 'restore' });
+    ? backupJob.request({ target, scheduled: true, archive: true, base })
+    : verifyBackupJob.request({ target, backup, restore: verify === 'restore', isBaseVerified });

@@ -13,6 +13,8 @@ export interface BackupJob {
     readonly scheduled?: boolean;
     /** Also begins an archive of the changes after the snapshot. */
     readonly archive?: boolean;
+    /** With `archive`: the backup whose archive runs now. If possible, the new one is incremental, and builds on it. */
+    readonly base?: string | undefined;
   };
   readonly unit: 'rows';
   /** The checkpoint is stored when all files except the manifest are written. */

@@ -12,7 +12,7 @@ import { pause, timeoutSignal, wallClockMs, wallClockText } from '../../platform
 import type { Logger } from '../../platform/observability/logger.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { beginArchive } from '../archive/begin.pg.ts';
-import { backupFolders, findManifest, removeBackup } from '../format/backups.ts';
+import { backupFolders, findManifest, hasFiles, removeBackup } from '../format/backups.ts';
 import { idsText } from '../format/ids-text.ts';
 import {
   backupView,
@@ -28,7 +28,15 @@ import { openTarget, type TargetSettings } from '../targets/open.ts';
 import type { BackupTarget } from '../targets/target.ts';
 import type { BackupJob } from './backup-job.ts';
 import { chooseNodes } from './choose-nodes.pg.ts';
-import { DumpWriter, planDumps, rowsToRead, warningsOf, type PlannedCollection } from './dump.pg.ts';
+import {
+  DumpWriter,
+  isWarningOf,
+  planDumps,
+  rowsToRead,
+  warningsOf,
+  type PlannedCollection,
+} from './dump.pg.ts';
+import { awaitBase, carryOver, findBase, inheritedBy } from './increment.pg.ts';
 import { openSnapshot, type NodeSnapshot } from './snapshot.pg.ts';
 import { exportAtOnce, findSplit, hasTransactions } from './transactions.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
@@ -38,6 +46,7 @@ export interface BackupNeeds {
     readonly cluster: string;
     readonly pgBin?: string | undefined;
     readonly failureTimeoutMs?: number;
+    readonly archiveIntervalMs?: number;
   };
   readonly logger: Logger;
   /** How long a backup waits for replication, and for a transaction in doubt, before it goes on with a warning. */
@@ -55,6 +64,8 @@ interface Attempt extends BackupNeeds {
 
 const reportEveryMs = 250;
 const rollbackWithinMs = 10_000;
+/** How long an incremental backup waits for the archive of its base, beyond the interval between two files. */
+const baseWithinMs = 120_000;
 
 export const backupWork =
   (needs: BackupNeeds): JobWork<BackupJob> =>
@@ -119,12 +130,6 @@ async function archivedBackups(nodes: readonly JobNode[]): Promise<string[]> {
   return found.flatMap(({ rows }) => rows.map(({ backup }) => backup));
 }
 
-async function hasFiles(target: BackupTarget, { id, files }: Manifest): Promise<boolean> {
-  const present = new Set<string>();
-  for await (const { name } of target.list(id)) present.add(name);
-  return files.every(({ name }) => present.has(name));
-}
-
 /** The manifest is not encrypted, so that gateways and retention can read it without the private key. */
 async function writeManifest(target: BackupTarget, manifest: Manifest): Promise<void> {
   await target.write(manifestName(manifest.id), `${JSON.stringify(manifest, null, 2)}\n`, { plain: true });
@@ -148,17 +153,38 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
   held.adopt(await holdBackup(target, id, job.id, { signal }), (hold) => hold.release());
   try {
     const silentAfterMs = hasArchive ? settings.failureTimeoutMs : undefined;
-    const choice = await chooseNodes({ ...attempt, collections, catchUpWithinMs, silentAfterMs, signal });
+    const baseId = hasArchive ? job.arguments.base : undefined;
+    const base = baseId === undefined ? null : await findBase(target, baseId, signal);
+    const preferred = base?.nodes.map(({ name }) => name);
+    const choice = await chooseNodes({
+      ...attempt,
+      collections,
+      catchUpWithinMs,
+      silentAfterMs,
+      preferred,
+      signal,
+    });
     const { snapshots, split } = await openSnapshots({ ...attempt, catchUpWithinMs }, choice.nodes, {
       hasArchive,
       held,
       signal,
     });
     const allEverywhere = hasArchive || (snapshots.length > 1 && (await hasTransactions(snapshots)));
-    const planned = await planDumps(snapshots, { allEverywhere });
+    const increment = base && { id, base, nodes: choice.nodes, snapshots };
+    const carried = increment === null ? [] : await carryOver(increment);
+    const planned = await planDumps(snapshots, { allEverywhere, except: carried.map(({ name }) => name) });
     const { aliases } = await readTopology(snapshots[0]!.sessions[0]);
-    const writer = new DumpWriter(target, id, { failure, signal });
+    const writer = new DumpWriter(target, { id, hasArchive }, { failure, signal });
     const dumped = await writeDumps(planned, writer, job);
+    const all = [...carried, ...dumped].toSorted((a, b) => (a.name < b.name ? -1 : 1));
+    let inherited: Pick<Manifest, 'earlier' | 'files'> = { files: [] };
+    if (increment !== null && carried.length > 0) {
+      // Release the locks on the tables first, so that no migration waits for the archive.
+      await awaitAll(snapshots.map(async (snapshot) => snapshot[Symbol.asyncDispose]()));
+      const withinMs = baseWithinMs + (settings.archiveIntervalMs ?? 0);
+      await awaitBase(increment, { target, withinMs, signal });
+      inherited = inheritedBy(carried, increment.base);
+    }
     const manifest: Manifest = {
       format: 1,
       id,
@@ -170,13 +196,17 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
       hasArchive,
       nodeNumbers: choice.nodeNumbers,
       nodes: snapshots.map(({ node }) => node),
-      collections: dumped,
-      aliases: aliasesIn(aliases, dumped),
+      collections: all,
+      earlier: inherited.earlier,
+      aliases: aliasesIn(aliases, all),
       splitTransactions: split,
-      files: writer.files.toSorted((a, b) => (a.name < b.name ? -1 : 1)),
+      files: [...inherited.files, ...writer.files].toSorted((a, b) => (a.name < b.name ? -1 : 1)),
       warnings: [
         ...choice.warnings,
         ...planned.flatMap((plan, at) => warningsOf(plan, dumped[at]!)),
+        ...(base?.warnings ?? []).filter((text) =>
+          carried.some((collection) => isWarningOf(collection, text)),
+        ),
         ...(hasArchive ? [] : splitWarnings(split)),
       ],
     };

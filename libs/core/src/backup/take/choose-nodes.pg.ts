@@ -7,6 +7,7 @@ import { newestTopology } from '../../cluster/control/index.pg.ts';
 import { numbersOf, type DecidedCollection } from '../../cluster/topology/index.ts';
 import type { JobNode } from '../../jobs/job.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/loops.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
@@ -26,6 +27,8 @@ export interface ChoiceOptions {
    * that could write its archive.
    */
   readonly silentAfterMs?: number | undefined;
+  /** The nodes of the base of an incremental backup. Any other node would have to be dumped in full. */
+  readonly preferred?: readonly string[] | undefined;
   readonly signal: AbortSignal;
 }
 
@@ -52,23 +55,36 @@ interface Survey {
 }
 
 export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
-  const { home, nodes, collections, catchUpWithinMs: withinMs, signal } = options;
+  const { home, nodes, collections, catchUpWithinMs: withinMs, preferred = [], signal } = options;
   await using sessions = new Sessions(nodes, { application: 'pgquorum backup', answerWithinMs: 30_000 });
   const live = await sessions.onLive();
-  const topology = await newestTopology(live.map(({ node }) => node));
-  const wanted = [...topology.collections.values()].filter(
-    ({ name, live }) => live !== null && (collections?.includes(name) ?? true),
-  );
+  const readWanted = async () => {
+    const topology = await newestTopology(live.map(({ node }) => node));
+    const wanted = [...topology.collections.values()].filter(
+      ({ name, live }) => live !== null && (collections?.includes(name) ?? true),
+    );
+    return { topology, wanted };
+  };
+  let { topology, wanted } = await readWanted();
   const unknown = collections?.find((name) => !wanted.some((collection) => collection.name === name));
   if (unknown !== undefined) throw new PgquorumError('collection_not_found', `collection ${unknown}`);
   const logs = logsOf(live);
   const barriers = (await awaitAll(logs.map((log) => log.barrier().catch(withoutBarrier)))).flat();
   const behind = await awaitBarriers(barriers, logs, { withinMs, signal });
-  const surveys = await awaitAll(live.map((session) => survey(session, wanted, behind)));
+  const isPreferred = ({ node }: Survey): boolean => preferred.includes(node.name);
+  let surveys: Survey[] = [];
+  // An incremental backup begins while collections are being created, so wait until its nodes have them.
+  const arePreferredFit = async (pauses: number): Promise<boolean> => {
+    if (pauses > 0) ({ topology, wanted } = await readWanted());
+    surveys = await awaitAll(live.map((session) => survey(session, wanted, behind)));
+    return surveys.filter(isPreferred).every(({ refusals }) => refusals.length === 0);
+  };
+  await until(arePreferredFit, { everyMs: 250, withinMs, signal });
   const fit = surveys
     .filter(({ refusals }) => refusals.length === 0)
     .toSorted(
       (a, b) =>
+        Number(isPreferred(b)) - Number(isPreferred(a)) ||
         a.warnings.length - b.warnings.length ||
         Number(b.node.name === home.name) - Number(a.node.name === home.name),
     );

@@ -1,4 +1,5 @@
 /** Decides which collection is dumped from which snapshot, and writes the dumps. No row touches a local disk. */
+import { createHash } from 'node:crypto';
 import { pipeline } from 'node:stream';
 import { createGzip } from 'node:zlib';
 import type pg from 'pg';
@@ -18,8 +19,9 @@ import {
   type CopiedTable,
   type Dump,
   type DumpPart,
+  type Manifest,
 } from '../format/manifest.ts';
-import { rowsFile, tableDump, type LeftOut } from '../format/table-dump.ts';
+import { rowsFile, tableDump } from '../format/table-dump.ts';
 import { writeToc } from '../../postgres/dump-toc.ts';
 import type { BackupTarget, Content } from '../targets/target.ts';
 import { countOpenConflicts, readPart, shapeOf, Tally } from './copy-table.pg.ts';
@@ -64,11 +66,12 @@ async function holdingOf(snapshot: NodeSnapshot, { name, table }: CollectionRow)
  */
 export async function planDumps(
   snapshots: readonly NodeSnapshot[],
-  { allEverywhere }: { readonly allEverywhere: boolean },
+  { allEverywhere, except }: { readonly allEverywhere: boolean; readonly except: readonly string[] },
 ): Promise<PlannedCollection[]> {
   const planned: PlannedCollection[] = [];
   for (const collection of snapshots[0]!.collections) {
     const { name, epoch, definition } = collection;
+    if (except.includes(name)) continue;
     const isEverywhere = allEverywhere || definition.replicationFactor !== undefined;
     const having = (isEverywhere ? snapshots : snapshots.slice(0, 1)).filter(({ collections }) =>
       collections.some((candidate) => candidate.name === name && candidate.epoch === epoch),
@@ -102,6 +105,8 @@ const rowsIn = ({ rowsByShard }: Holding): number => Object.values(rowsByShard).
 export const rowsToRead = (planned: readonly PlannedCollection[]): number =>
   planned.flatMap(({ holdings }) => holdings.map(rowsIn)).reduce((a, b) => a + b, 0);
 
+const fewerText = (collection: string): string => `rows of ${collection} fewer than it has versions`;
+
 /**
  * Warns if a dump has fewer rows than versions. Row-level security may hide rows, or somebody may have deleted rows
  * while the triggers were disabled.
@@ -109,8 +114,12 @@ export const rowsToRead = (planned: readonly PlannedCollection[]): number =>
 export const warningsOf = ({ holdings }: PlannedCollection, { name, dumps }: BackupCollection): string[] =>
   dumps.flatMap(({ node, rows }, at) => {
     const missing = rowsIn(holdings[at]!) - rows.rows;
-    return missing > 0 ? [`${node} showed ${missing} rows of ${name} fewer than it has versions`] : [];
+    return missing > 0 ? [`${node} showed ${missing} ${fewerText(name)}`] : [];
   });
+
+/** Whether `warningsOf` has made the warning for this collection. */
+export const isWarningOf = ({ name }: BackupCollection, warning: string): boolean =>
+  warning.endsWith(fewerText(name));
 
 /** The fastest gzip level. Higher levels take several times as long, and hardly make embeddings smaller. */
 const compression = { level: 1, chunkSize: 256 * 1024 };
@@ -120,12 +129,31 @@ async function* withEnd(rows: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
   yield endOfRows;
 }
 
-async function readTies({ snapshot }: Holding, { table }: CollectionRow): Promise<string[][]> {
+async function readTies(snapshot: NodeSnapshot, { table }: CollectionRow): Promise<string[][]> {
   const { rows } = await snapshot.sessions[0].query<{ ties: string[][] }>(
     'select pgquorum.planned_ties($1) as ties',
     [quoteTable(tableNameOf(table))],
   );
   return rows[0]!.ties;
+}
+
+/** What the manifest says about a collection, except for its rows. */
+export async function describeCollection(
+  snapshot: NodeSnapshot,
+  collection: CollectionRow,
+): Promise<Omit<BackupCollection, 'rows' | 'dumps'>> {
+  const { name, epoch, table, definition } = collection;
+  const ownRole = await sessionRole(snapshot.sessions[0]);
+  const { additions, rights } = tableDump(snapshot.toc, tableNameOf(table), { columns: [], ownRole });
+  const ties = mergesColumns(definition.conflicts) && { ties: await readTies(snapshot, collection) };
+  return { name, epoch, table, definition, additions, rights, ...ties };
+}
+
+/** A checksum of the statements that create the table and all that it needs, without the sequences' values. */
+export function definitionsOf(snapshot: NodeSnapshot, { table }: CollectionRow): string {
+  const { toc } = tableDump(snapshot.toc, tableNameOf(table), { columns: [], ownRole: '' });
+  const statements = toc.entries.map(({ kind, create }) => (kind === 'SEQUENCE SET' ? '' : (create ?? '')));
+  return createHash('sha256').update(statements.toSorted().join('')).digest('hex');
 }
 
 /**
@@ -138,14 +166,20 @@ export class DumpWriter {
   readonly files: BackupFile[] = [];
   readonly #target: BackupTarget;
   readonly #id: string;
+  readonly #hasArchive: boolean;
   readonly #failure: AbortController;
   readonly #signal: AbortSignal;
   readonly #tallies: Tally[] = [];
 
   /** The first error aborts `failure`, and with it `signal`, so that all other work of the backup stops too. */
-  constructor(target: BackupTarget, id: string, ending: { failure: AbortController; signal: AbortSignal }) {
+  constructor(
+    target: BackupTarget,
+    { id, hasArchive }: Pick<Manifest, 'id' | 'hasArchive'>,
+    ending: { failure: AbortController; signal: AbortSignal },
+  ) {
     this.#target = target;
     this.#id = id;
+    this.#hasArchive = hasArchive;
     this.#failure = ending.failure;
     this.#signal = ending.signal;
   }
@@ -155,29 +189,14 @@ export class DumpWriter {
   }
 
   async write({ collection, holdings, rows }: PlannedCollection): Promise<BackupCollection> {
-    const written = await inLanes(holdings, nodesAtOnce(rows), (holding) => this.#dump(collection, holding));
-    const { name, epoch, table, definition } = collection;
-    const dumps = written.map(({ dump }) => dump);
+    const dumps = await inLanes(holdings, nodesAtOnce(rows), (holding) => this.#dump(collection, holding));
     // Where possible, count the dumped rows instead of the versions: a table that is being attached has rows without
     // versions.
-    const counted = definition.replicationFactor === undefined ? dumps[0]!.rows.rows : rows;
-    const ties = mergesColumns(definition.conflicts) && { ties: await readTies(holdings[0]!, collection) };
-    return {
-      name,
-      epoch,
-      table,
-      definition,
-      rows: counted,
-      ...written[0]!.leftOut,
-      ...ties,
-      dumps,
-    };
+    const counted = collection.definition.replicationFactor === undefined ? dumps[0]!.rows.rows : rows;
+    return { ...(await describeCollection(holdings[0]!.snapshot, collection)), rows: counted, dumps };
   }
 
-  async #dump(
-    collection: CollectionRow,
-    { snapshot, shards }: Holding,
-  ): Promise<{ dump: Dump; leftOut: LeftOut }> {
+  async #dump(collection: CollectionRow, { snapshot, shards }: Holding): Promise<Dump> {
     const node = snapshot.node.name;
     const folder = dumpFolder(this.#id, collection.name, node);
     const [first, second] = snapshot.sessions;
@@ -195,13 +214,13 @@ export class DumpWriter {
       openConflicts: await countOpenConflicts(second, collection.name),
     });
     const [rows, others] = await awaitAll([copy(first, 'rows'), copyOthers()]);
-    const { toc, ...leftOut } = tableDump(snapshot.toc, tableNameOf(collection.table), {
+    const { toc } = tableDump(snapshot.toc, tableNameOf(collection.table), {
       columns: rows.columns,
       ownRole: await sessionRole(first),
     });
     const dump = { node, shards, toc: `${folder}/toc.dat`, rows, ...others };
     await this.#store(dump.toc, writeToc(toc));
-    return { dump, leftOut };
+    return this.#hasArchive ? { ...dump, definitions: definitionsOf(snapshot, collection) } : dump;
   }
 
   async #copy(

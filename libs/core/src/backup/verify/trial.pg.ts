@@ -8,6 +8,7 @@ import type pg from 'pg';
 import { tableNameOf } from '../../collections/definition.ts';
 import { inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
 import { keyPartTextsSql, versionTable } from '../../collections/trigger.ts';
+import type { JobNode } from '../../jobs/job.ts';
 import { initCluster } from '../../membership/index.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -16,9 +17,10 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { copyIn } from '../../postgres/driver/copy-in.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
-import { readCopied, readDumpToc } from '../format/backups.ts';
+import { readCopied, readDumpToc, readManifest } from '../format/backups.ts';
 import type { BackupCollection, CopiedTable, Manifest } from '../format/manifest.ts';
 import { keyOf } from '../restore/complete.ts';
+import type { RestoreResult } from '../restore/restore-job.ts';
 import { restore } from '../restore/restore.pg.ts';
 import { countOpenConflicts, prepareReading, readPart, Tally } from '../take/copy-table.pg.ts';
 import type { BackupTarget } from '../targets/target.ts';
@@ -45,21 +47,44 @@ export async function restoreOnTrial(
   manifest: Manifest,
   trial: Trial,
 ): Promise<Pick<BackupVerified, 'restored' | 'completedTransactions' | 'warnings'>> {
-  const { target, logger, signal } = trial;
+  const { target, signal } = trial;
   // Read one encrypted file first, so that a missing private key fails before a server is started.
   const [first] = manifest.collections;
-  if (first !== undefined) await readDumpToc(target, manifest, first.dumps[0]!);
+  if (first === undefined) return { restored: [], completedTransactions: [], warnings: [] };
+  await readDumpToc(target, manifest, first.dumps[0]!);
   await using node = await trial.startNode(signal);
   await createExtensions(node, manifest, trial);
   const nodes = await initCluster({ nodes: [node.address], cluster: 'trial', log: 'wal' });
+  // Each dump is restored from the backup that has made it, because only that snapshot can be compared with it.
+  const results: RestoreResult[] = [];
+  for (const [id, its] of Map.groupBy(manifest.collections, ({ dumpedIn }) => dumpedIn ?? manifest.id)) {
+    const names = its.map(({ name }) => name);
+    const maker = await readManifest(target, id);
+    const isWhole = names.length === maker.collections.length;
+    results.push(await restoreAndCompare(maker, isWhole ? undefined : names, nodes, trial));
+  }
+  return {
+    restored: results.flatMap(({ collections }) => collections.map(({ name, rows }) => ({ name, rows }))),
+    completedTransactions: results.flatMap(({ completedTransactions }) => completedTransactions),
+    warnings: results.flatMap(({ warnings }) => warnings),
+  };
+}
+
+async function restoreAndCompare(
+  manifest: Manifest,
+  collections: readonly string[] | undefined,
+  nodes: readonly JobNode[],
+  { target, logger, signal }: Trial,
+): Promise<RestoreResult> {
   let completedKeys: ReadonlySet<string> = new Set();
-  const { collections, completedTransactions, warnings } = await restore(
-    { backup: manifest.id, to: 'snapshot' },
+  const result = await restore(
+    { backup: manifest.id, to: 'snapshot', collections },
     { target, nodes, logger, signal, onCompletion: ({ keys }) => (completedKeys = keys) },
   );
-  await withConnection(node.address, { application, signal }, async (client) => {
+  await withConnection(nodes[0]!.address, { application, signal }, async (client) => {
     await prepareReading(client);
     for (const collection of manifest.collections) {
+      if (collections?.includes(collection.name) === false) continue;
       const differing =
         collection.dumps.length === 1
           ? await compareWithDump(client, collection)
@@ -74,7 +99,7 @@ export async function restoreOnTrial(
         );
     }
   });
-  return { restored: collections.map(({ name, rows }) => ({ name, rows })), completedTransactions, warnings };
+  return result;
 }
 
 /** Creates the extensions of the dumps as a superuser, because an ordinary role may not create most of them. */

@@ -17,7 +17,13 @@ export interface BackupVerified {
 }
 
 export interface VerifyBackupJob {
-  readonly arguments: { readonly target: string; readonly backup: string; readonly restore: boolean };
+  readonly arguments: {
+    readonly target: string;
+    readonly backup: string;
+    readonly restore: boolean;
+    /** Skips what an incremental backup has carried over from earlier ones. */
+    readonly isBaseVerified?: boolean | undefined;
+  };
   readonly unit: 'bytes';
   readonly checkpoint: null;
   readonly result: BackupVerified;

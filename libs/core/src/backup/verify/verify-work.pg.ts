@@ -2,9 +2,10 @@
 import type { JobWork } from '../../jobs/job.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { archiveReach, checkArchive, listArchive, type ArchiveSource } from '../archive/read.ts';
+import { earlierArchives, type EarlierArchive } from '../archive/earlier.ts';
+import { archiveReach, checkArchive, listArchive, readUntil, type ArchiveSource } from '../archive/read.ts';
 import { readManifest } from '../format/backups.ts';
-import { backupView } from '../format/manifest.ts';
+import { filesOf } from '../format/manifest.ts';
 import { holdBackup } from '../targets/hold.ts';
 import { openTarget, type TargetSettings } from '../targets/open.ts';
 import { restoreOnTrial, type StartThrowAwayNode } from './trial.pg.ts';
@@ -20,19 +21,29 @@ export const verifyBackupWork =
   ({ settings, startNode, logger }: VerifyNeeds): JobWork<VerifyBackupJob> =>
   async (job) => {
     const { signal } = job;
-    const { backup, restore } = job.arguments;
+    const { backup, restore, isBaseVerified = false } = job.arguments;
     const target = await openTarget(settings, job.arguments.target);
     // Check first that the backup exists, because taking a hold would create its folder.
     await readManifest(target, backup);
     const hold = await holdBackup(target, backup, job.id);
     try {
       const manifest = await readManifest(target, backup);
-      const { bytes } = backupView(manifest);
+      const collections = manifest.collections.filter(
+        ({ dumpedIn }) => !isBaseVerified || dumpedIn === undefined,
+      );
+      const dumped = filesOf(
+        manifest,
+        collections.flatMap(({ dumps }) => dumps),
+      );
+      const bytes = dumped.reduce((sum, file) => sum + file.bytes, 0);
       let done = 0;
-      for (const file of manifest.files) {
+      for (const file of dumped) {
         await target.check(file.name, file, { signal });
         await job.report({ done: (done += file.bytes), total: bytes, unit: 'bytes' });
       }
+      for (const { name } of manifest.nodes)
+        for (const archive of earlierArchives({ target, manifest, signal }, name, collections))
+          await verifyEarlier(archive);
       const archives = [];
       for (const node of manifest.hasArchive ? manifest.nodes : [])
         archives.push(await verifyArchive({ target, backup, node, signal }));
@@ -40,17 +51,26 @@ export const verifyBackupWork =
       return {
         backup,
         target: target.place,
-        files: archives.reduce((sum, { files }) => sum + files, manifest.files.length),
+        files: archives.reduce((sum, { files }) => sum + files, dumped.length),
         bytes,
         archivedUntil: manifest.hasArchive ? new Date(untilMs).toISOString() : null,
         ...(restore
-          ? await restoreOnTrial(manifest, { target, startNode, logger, signal })
+          ? await restoreOnTrial({ ...manifest, collections }, { target, startNode, logger, signal })
           : { restored: null, completedTransactions: [], warnings: [] }),
       };
     } finally {
       await hold.release();
     }
   };
+
+/** Checks the part of an earlier archive that an incremental backup needs. Without the private key, only its names. */
+async function verifyEarlier(archive: EarlierArchive): Promise<void> {
+  try {
+    for await (const _entries of readUntil(archive, archive.until));
+  } catch (cause) {
+    if (!hasCode(cause, 'backup_key_missing')) throw cause;
+  }
+}
 
 /** Checks the archive of one node. Without the private key, checks only the file names for a gap. */
 async function verifyArchive(source: ArchiveSource): Promise<{ files: number; timeMs: number }> {

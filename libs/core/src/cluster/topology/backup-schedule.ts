@@ -56,6 +56,10 @@ export interface BackupRun {
    * False if the backup was not due, and is made only because the archive of changes cannot go on without a new one.
    */
   readonly isRegular: boolean;
+  /** The backup on which this one builds, if it may be incremental. */
+  readonly base?: string | undefined;
+  /** True if the base was verified, so that the verification can skip it. */
+  readonly isBaseVerified?: boolean | undefined;
   /** The backup that is being verified. Set only in the step `verify`. */
   readonly backup?: string | undefined;
 }
