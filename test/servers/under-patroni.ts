@@ -144,9 +144,8 @@ export function describeUnderPatroni(major: TestMajor): void {
             await query({ url: one.superUrl }, 'select pg_log_standby_snapshot()');
             await query({ url: two.superUrl }, 'select pg_reload_conf()');
             expect(await query(two, slotsSql)).toEqual(await query(one, slotsSql));
-            return (await query(two, 'select mirrored from pgquorum.nonce order by lsn desc limit 1'))[0]?.[
-              'mirrored'
-            ];
+            const sql = 'select mirrored from pgquorum.nonce order by lsn desc limit 1';
+            return (await query<{ mirrored: boolean }>(two, sql))[0]?.mirrored;
           },
           { ...longWait, everyMs: 500 },
         );
