@@ -15,7 +15,7 @@ import {
 import { GrantMistake, rightsOfClaim, type Rights } from '#core/platform/access/rights.ts';
 import { pemBlocks, readSettingFile } from '#core/platform/secrets/certificates.ts';
 import { Reloaded, secretsOf } from '#core/platform/secrets/secrets.ts';
-import type { Settings } from '#core/platform/config/settings.ts';
+import { linesOf, type Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
 import { KeySet } from './key-set.ts';
@@ -133,7 +133,7 @@ function findersOf(settings: Settings, keySet: KeySet | null): (algorithm: strin
 }
 
 const secretKeysOf = ({ jwtSecret }: Settings): VerifyingKey[] =>
-  (jwtSecret?.split(/\r?\n/) ?? []).map((secret) => ({
+  (jwtSecret === undefined ? [] : linesOf(jwtSecret)).map((secret) => ({
     algorithm: 'HS256',
     key: createSecretKey(secret, 'utf8'),
   }));

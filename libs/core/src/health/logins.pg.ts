@@ -15,7 +15,7 @@ import type { Certificate } from './problems/certificate-problems.ts';
 const failedAgainMs = 1000;
 /** A slower login counts at the next question. */
 const patienceMs = 250;
-const connection = { application: 'pgquorum login check', plain: true, patience: 'brief' } as const;
+const connection = { application: 'pgquorum health login', plain: true, patience: 'brief' } as const;
 
 interface Trial {
   /** Infinite while the login is being tried. */

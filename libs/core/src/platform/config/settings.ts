@@ -35,7 +35,12 @@ const integer = (min: number, max: number) =>
 const commaList = z
   .union([
     z.array(z.string()),
-    z.string().transform((value) => value.split(/,\s*|\n/).map((part) => part.trim())),
+    z.string().transform((value) =>
+      value
+        .trim()
+        .split(/,\s*|\n/)
+        .map((part) => part.trim()),
+    ),
   ])
   .pipe(z.array(z.string().min(1)).min(1));
 
@@ -105,6 +110,8 @@ export const kafkaSecuritySettings = {
  */
 const secretCharactersMin = 32;
 
+export const linesOf = (value: string): string[] => value.replace(/[\r\n]+$/, '').split(/\r?\n/);
+
 const loopback = /^http:\/\/(localhost|127\.\d+\.\d+\.\d+|\[::1\])(:\d+)?(\/|$)/;
 const keySetUrl = z
   .string()
@@ -132,7 +139,7 @@ export const accessSettings = {
     z
       .string()
       .refine(
-        (secrets) => secrets.split(/\r?\n/).every(({ length }) => length >= secretCharactersMin),
+        (secrets) => linesOf(secrets).every(({ length }) => length >= secretCharactersMin),
         `must have at least ${secretCharactersMin} characters`,
       ),
     undefined,
