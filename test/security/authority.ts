@@ -49,33 +49,9 @@ export class Authority {
       'database=issued\nnew_certs_dir=.\nrand_serial=yes\ndefault_md=sha256\npolicy=any\n[any]\ncommonName=supplied';
     writeFileSync(join(this.#folder, 'config'), `[ours]\n${config}\n`);
     writeFileSync(join(this.#folder, 'issued'), '');
-    this.#openssl(
-      ...[
-        'ca',
-        '-batch',
-        '-notext',
-        '-config',
-        'config',
-        '-name',
-        'ours',
-        '-cert',
-        this.cert,
-        '-keyfile',
-        this.#key,
-      ],
-      ...[
-        '-startdate',
-        inDays(-365),
-        '-enddate',
-        inDays(10),
-        '-extfile',
-        'san',
-        '-in',
-        'request',
-        '-out',
-        files.cert,
-      ],
-    );
+    const signer = ['-config', 'config', '-name', 'ours', '-cert', this.cert, '-keyfile', this.#key];
+    const contents = ['-startdate', inDays(-365), '-enddate', inDays(10), '-extfile', 'san'];
+    this.#openssl('ca', '-batch', '-notext', ...signer, ...contents, '-in', 'request', '-out', files.cert);
     return files;
   }
 
