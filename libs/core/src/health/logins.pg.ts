@@ -10,6 +10,7 @@ import { isDatabaseError, isLoginFailure } from '../postgres/classify.ts';
 import { connectionProblem, withConnection } from '../postgres/connect.pg.ts';
 import { certificatesOfConnection } from './certificates.pg.ts';
 import type { Certificate } from './problems/certificate-problems.ts';
+import { refusalAt } from '../postgres/passwords.ts';
 
 /** A failed login is tried again sooner, so that the process is ready soon after a repair. */
 const failedAgainMs = 1000;
@@ -44,7 +45,9 @@ export class Logins {
     }
     return new Map(
       watched.flatMap((node) => {
-        const { problem } = this.#trialOf(node);
+        // Other work may have met a refusal since the last trial.
+        const refusal = refusalAt(node.address.url);
+        const problem = refusal === undefined ? this.#trialOf(node).problem : connectionProblem(refusal);
         return problem === null ? [] : [[node.name, problem] as const];
       }),
     );

@@ -116,6 +116,12 @@ export const hasKnownPassword = (url: string, nodes: readonly { readonly url: st
       [passwordOf(node.url), ...changedInSettings(node.url)].includes(passwordOf(url)),
   );
 
+/** By URL. */
+const refusals = new Map<string, unknown>();
+
+/** The error of the last login to this address, if no password was accepted. */
+export const refusalAt = (url: string): unknown => refusals.get(url);
+
 type Account = Pick<Login, 'role' | 'database'>;
 
 /** The passwords for one new connection. */
@@ -143,6 +149,7 @@ export class PasswordTrial {
   }
 
   succeeded(): void {
+    refusals.delete(this.#url);
     if (this.#sent !== null) accepted.set(this.#sent.key, this.#sent.password);
   }
 
@@ -153,6 +160,8 @@ export class PasswordTrial {
     if (sent === null || !hasCondition(cause, 'any_invalid_authorization')) throw cause;
     const host = this.#hosts.get(sent.key)!;
     host.next = host.rest.next().then(({ value }) => value);
-    if ((await host.next) === undefined) throw cause;
+    if ((await host.next) !== undefined) return;
+    if (hasCondition(cause, 'invalid_password')) refusals.set(this.#url, cause);
+    throw cause;
   }
 }
