@@ -61,6 +61,7 @@ const loadedLater = [
   { name: '@aws-sdk/client-s3', file: 's3-client.mjs', mainFields: ['module', 'main'] },
   { name: 'age-encryption', file: 'age-encryption.mjs' },
   { name: '@modelcontextprotocol/server', file: 'mcp-server.mjs' },
+  { name: '@opentelemetry/sdk-node', file: 'otel-sdk.mjs' },
 ];
 
 const common = {

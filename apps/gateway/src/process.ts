@@ -8,6 +8,7 @@ import { setTimer } from '#core/platform/runtime.ts';
 import { supervisorOf } from '#embedded/channel.ts';
 import { limitGarbage } from '#core/platform/garbage.ts';
 import { createGateway } from './gateway.ts';
+import { startTracing } from './tracing.ts';
 
 /** On shutdown, requests that still run after this time are ended. */
 const closeTimeoutMs = 10_000;
@@ -19,21 +20,26 @@ async function run(tuning: Partial<Tuning>): Promise<void> {
   const logger = createLogger({ app: 'gateway', level: settings.logLevel });
   const faults = armFaults(process.env);
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');
+  const flushSpans = await startTracing(process.env, logger);
   const gateway = await createGateway(settings, logger, supervisorOf(process));
   const ports = { http: gateway.httpPort, grpc: gateway.grpcPort, sql: gateway.sqlPort };
   logger.info({ host: gateway.host, ...ports }, 'listening');
   process.send?.({ kind: 'listening', ...ports });
+  const exit = async (code: number): Promise<void> => {
+    await flushSpans?.();
+    process.exit(code);
+  };
   let closing = false;
   const close = (signal: string, exitCode = 0): void => {
     if (closing) return;
     closing = true;
     logger.info({ signal }, 'stopping');
     setTimer(() => process.exit(1), closeTimeoutMs).unref();
-    gateway.close({ graceMs }).then(
-      () => process.exit(exitCode),
+    void gateway.close({ graceMs }).then(
+      () => exit(exitCode),
       (cause: unknown) => {
         logger.error({ err: cause }, 'the gateway did not stop cleanly');
-        process.exit(1);
+        return exit(1);
       },
     );
   };

@@ -14,6 +14,7 @@ import { packageVersion } from '#core/platform/config/project-root.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { readJsonBytes, ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
+import { activeSpan } from '#core/platform/observability/tracing.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { allows } from '../access/guard.ts';
 import { SETTINGS } from '../core.module.ts';
@@ -120,6 +121,7 @@ class McpController {
         remoteAddress: ownAddress,
         headers: {
           ...Object.fromEntries(headers),
+          ...activeSpan()?.headers(),
           'x-request-id': request.id,
           'x-forwarded-for': request.source.client ?? 'unknown',
           ...(payload === undefined ? {} : { 'content-type': 'application/json' }),

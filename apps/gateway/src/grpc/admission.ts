@@ -7,12 +7,14 @@
  */
 import {
   ServerInterceptingCall,
+  status as grpcStatus,
   type Metadata,
   type ServerInterceptor,
   type ServiceError,
 } from '@grpc/grpc-js';
 import { operationOfMethod } from '#api/catalog.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { beginRequest, inSpan, isTracing, type Span } from '#core/platform/observability/tracing.ts';
 import { clearTimer, setTimer, type Timer } from '#core/platform/runtime.ts';
 import type { Access } from '../access/access.ts';
 import type { Source } from '../access/audit.ts';
@@ -46,14 +48,29 @@ interface Arrival {
   readonly source: Source;
   readonly gone: AbortSignal;
   readonly refuse: (cause: unknown) => void;
+  readonly span: Span | undefined;
 }
 
 interface Waiting extends Admitted {
   readonly timer: Timer;
+  readonly span: Span | undefined;
 }
 
 /** `path`: `<full service name>/<method>`. */
 type Refuse = (path: string, cause: unknown) => ServiceError;
+
+function beginCallSpan(path: string, metadata: Metadata): Span | undefined {
+  if (!isTracing() || path.startsWith('grpc.')) return undefined;
+  return beginRequest(path, { 'rpc.system.name': 'grpc', 'rpc.method': path }, metadata.getMap());
+}
+
+/** The statuses that OpenTelemetry counts as a failure of the server. */
+const failures = ['UNKNOWN', 'DEADLINE_EXCEEDED', 'UNIMPLEMENTED', 'INTERNAL', 'UNAVAILABLE', 'DATA_LOSS'];
+
+export function endCallSpan(span: Span | undefined, status: string, error?: string): void {
+  span?.note({ 'rpc.response.status_code': status, 'pgquorum.error': error });
+  span?.end(failures.includes(status) ? (error ?? status) : undefined);
+}
 
 export class Admission {
   readonly #access: Access;
@@ -71,15 +88,19 @@ export class Admission {
     if (path.startsWith('/grpc.health.')) return new ServerInterceptingCall(call);
     const source: Source = { transport: 'grpc', client: call.getPeer().replace(/:\d+$/, '') };
     const gone = new AbortController();
+    let span: Span | undefined;
     const refuse = (cause: unknown): void => {
       const { code, details, metadata } = this.#refuse(path.slice(1), cause);
+      endCallSpan(span, grpcStatus[code], isPgquorumError(cause) ? cause.code : undefined);
       call.sendStatus({ code, details, metadata });
     };
     return new ServerInterceptingCall(call, {
       start: (next) =>
         next({
           onReceiveMetadata: (metadata, proceed) => {
-            this.#admit(path.slice(1), metadata, { source, gone: gone.signal, refuse }).then(
+            span = beginCallSpan(path.slice(1), metadata);
+            const arrival = { source, gone: gone.signal, refuse, span };
+            inSpan(span, () => this.#admit(path.slice(1), metadata, arrival)).then(
               () => proceed(metadata),
               refuse,
             );
@@ -89,7 +110,7 @@ export class Admission {
     });
   };
 
-  async #admit(path: string, metadata: Metadata, { source, gone, refuse }: Arrival): Promise<void> {
+  async #admit(path: string, metadata: Metadata, { source, gone, refuse, span }: Arrival): Promise<void> {
     const { guard, limits, audit } = this.#access;
     const [authorization] = metadata.get('authorization');
     const [apiKey] = metadata.get('x-api-key');
@@ -113,12 +134,19 @@ export class Admission {
       () => refuse(new PgquorumError('timeout', `no message arrived within ${messageWithinMs} ms`)),
       messageWithinMs,
     );
-    this.#waiting.set(metadata, { identity, slot, source, timer });
+    this.#waiting.set(metadata, { identity, slot, source, timer, span });
     const onGone = (): void => {
-      if (this.#waiting.has(metadata)) this.take(metadata).slot.leave();
+      if (!this.#waiting.has(metadata)) return;
+      this.take(metadata).slot.leave();
+      endCallSpan(span, 'CANCELLED');
     };
     gone.addEventListener('abort', onGone, { once: true });
     if (gone.aborted) onGone();
+  }
+
+  /** The span of a call whose handler has not called `take` yet. */
+  spanOf(metadata: Metadata): Span | undefined {
+    return this.#waiting.get(metadata)?.span;
   }
 
   /**

@@ -14,6 +14,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { ValueBudget, valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
+import type { Span } from '#core/platform/observability/tracing.ts';
 import { monotonicMs, randomId, timeoutSignal, machineClockMs } from '#core/platform/runtime.ts';
 import { deadlineIn, within } from '#core/postgres/deadline.ts';
 import type { Access } from '../access/access.ts';
@@ -21,7 +22,7 @@ import { isOver, whileKnown, type Identity } from '../access/identity.ts';
 import { toPgquorumError } from '../http/problem.ts';
 import type { GatewayMetrics } from '../metrics.ts';
 import type { Caller } from '../serving/caller.ts';
-import { callEnded, type Admission, type Admitted } from './admission.ts';
+import { callEnded, endCallSpan, type Admission, type Admitted } from './admission.ts';
 import { parseJsonFields } from './decoding.ts';
 import { requestTypeAt } from './message-types.ts';
 import { RequestStream, type RequestCall } from './request-stream.ts';
@@ -60,6 +61,7 @@ const calls = new WeakMap<object, RpcCall>();
 export class RpcCall {
   readonly operation: Operation;
   readonly metadata: Metadata;
+  readonly span: Span | undefined;
   /** The messages after the first one, if the client sends a stream of requests. Otherwise null. */
   readonly others: RequestStream | null;
   /** The request message. If the client sends a stream of requests, this is the first message of the stream. */
@@ -78,6 +80,8 @@ export class RpcCall {
   private constructor(path: string, call: OpenCall, parts: CallParts) {
     this.operation = operationOfMethod(path)!;
     this.metadata = call.metadata;
+    this.span = parts.admission.spanOf(call.metadata);
+    this.span?.note({ 'pgquorum.request_id': this.#requestId });
     this.others = 'request' in call ? null : new RequestStream(call as RequestCall);
     this.request = 'request' in call ? call.request : {};
     this.#path = path;
@@ -89,8 +93,10 @@ export class RpcCall {
   }
 
   /** `path` is `<full service name>/<method>`. */
-  static begin(path: string, call: OpenCall, parts: CallParts): void {
-    calls.set(call, new RpcCall(path, call, parts));
+  static begin(path: string, call: OpenCall, parts: CallParts): RpcCall {
+    const begun = new RpcCall(path, call, parts);
+    calls.set(call, begun);
+    return begun;
   }
 
   /**
@@ -190,9 +196,11 @@ export class RpcCall {
   #end(code: string, outcome: string): void {
     const { metrics } = this.#parts;
     metrics.observeCall({ method: this.#path, code }, (monotonicMs() - this.#startedAt) / 1000);
-    if (this.#admitted === undefined) return;
-    this.#admitted.slot.leave();
-    this.audit(outcome);
+    if (this.#admitted !== undefined) {
+      this.#admitted.slot.leave();
+      this.audit(outcome);
+    }
+    endCallSpan(this.span, code, code === 'OK' ? undefined : outcome);
   }
 
   audit(outcome: string): void {

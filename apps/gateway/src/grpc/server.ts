@@ -12,6 +12,7 @@ import { HealthImplementation } from 'grpc-health-check';
 import protobuf from 'protobufjs';
 import { protoFileOf, protoPackage, services } from '#api/catalog.ts';
 import { valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
+import { inSpan } from '#core/platform/observability/tracing.ts';
 import { clearTimer, setTimer } from '#core/platform/runtime.ts';
 import type { Access } from '../access/access.ts';
 import type { Certificates } from '../access/transport.ts';
@@ -84,8 +85,8 @@ export class GrpcServer extends ServerGrpc {
     const serve = super.createServiceMethod(handler, method, type);
     const path = method.path.slice(1);
     return (call: OpenCall, answer: unknown): unknown => {
-      RpcCall.begin(path, call, this.#parts);
-      return serve(call, answer);
+      const { span } = RpcCall.begin(path, call, this.#parts);
+      return inSpan(span, (): unknown => serve(call, answer));
     };
   }
 

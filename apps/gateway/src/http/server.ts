@@ -15,6 +15,7 @@ import type { Logger } from '#core/platform/observability/logger.ts';
 import { readJsonBytes, ValueBudget, valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
 import { jsonParts } from '#core/platform/requests/json-text.ts';
 import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
+import { isTracing } from '#core/platform/observability/tracing.ts';
 import { clearTimer, randomId, setRepeatingTimer } from '#core/platform/runtime.ts';
 import type { Access } from '../access/access.ts';
 import { tlsOptions } from '../access/transport.ts';
@@ -23,6 +24,7 @@ import type { RightsGuard } from '../serving/rights.guard.ts';
 import { installAccess } from './access-hooks.ts';
 import { installLineBodies } from './line-body.ts';
 import { sendProblem, toPgquorumError } from './problem.ts';
+import { installTracing } from './trace-hooks.ts';
 
 declare module 'fastify' {
   interface FastifyRequest {
@@ -122,6 +124,7 @@ export function createHttpAdapter(options: HttpServerOptions): {
   instance.setReplySerializer(serialize as (answer: unknown) => string);
   installParser(instance, valuesMaxOf(settings));
   installLineBodies(instance);
+  if (isTracing()) installTracing(instance);
   installHooks(instance, options);
   installClosing(instance);
   instance.setErrorHandler((error, request, reply) => sendError(error, request, reply));

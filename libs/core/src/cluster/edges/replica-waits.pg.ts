@@ -19,6 +19,7 @@ import {
 } from '../../changelog/index.pg.ts';
 import { writerLease } from '../../collections/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { activeSpan, type Span } from '../../platform/observability/tracing.ts';
 import { PendingWork } from '../../platform/pending-work.ts';
 import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
@@ -155,6 +156,7 @@ interface Waiter {
   /** The first round that may answer. */
   readonly ticket: number;
   readonly sinceMs: number;
+  readonly span: Span | undefined;
   readonly end: (error?: Error) => void;
 }
 
@@ -199,6 +201,7 @@ export class ReplicaWaits implements AsyncDisposable {
       const waiter: Waiter = {
         ticket: this.#lastRound.ticket + 1,
         sinceMs: monotonicMs(),
+        span: activeSpan(),
         end: (error) => {
           signal.removeEventListener('abort', onAbort);
           this.#waiters[level].delete(waiter);
@@ -396,6 +399,7 @@ export class ReplicaWaits implements AsyncDisposable {
         this.#near.noteAnswer(this.#tickets.peersWith(round), round.beganMs, monotonicMs());
       for (const waiter of this.#waiters[level]) {
         if (waiter.ticket > round.ticket) break;
+        waiter.span?.note({ 'pgquorum.nodes': this.#tickets.peersWith(round) });
         waiter.end();
       }
     }

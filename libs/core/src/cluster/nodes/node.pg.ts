@@ -18,6 +18,7 @@ import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { toCommonMoment } from '../../platform/common-moment.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { traced } from '../../platform/observability/tracing.ts';
 import { largeShare } from '../../platform/requests/shares.ts';
 import { AdmissionQueue, type Leave } from '../../platform/requests/admission-queue.ts';
 import {
@@ -375,7 +376,12 @@ export class Node implements RoutedNode, StatusSession {
    * Runs `work` on a connection to this node. After an error for which `isNodeFailure` is true, the caller should ask
    * another node.
    */
-  async run<T>(
+  run<T>(deadline: Deadline, work: (client: pg.PoolClient) => Promise<T>, options?: RunOptions): Promise<T> {
+    const about = () => ({ 'db.system.name': 'postgresql', 'pgquorum.node': this.name });
+    return traced('query', about, () => this.#run(deadline, work, options));
+  }
+
+  async #run<T>(
     deadline: Deadline,
     work: (client: pg.PoolClient) => Promise<T>,
     { bytesMax, onStart }: RunOptions = {},

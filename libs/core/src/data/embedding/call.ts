@@ -2,6 +2,7 @@
 import { z } from 'zod';
 import type { Embedder } from '../../collections/embedder.ts';
 import type { EmbedderEndpoint } from '../../platform/config/settings.ts';
+import { activeSpan } from '../../platform/observability/tracing.ts';
 import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
 
 /**
@@ -26,6 +27,18 @@ const answerSchema = z.object({
 
 /** Never rejects. No outcome contains the URL or the API key. */
 export async function callEndpoint(
+  endpoint: EmbedderEndpoint,
+  embedder: Pick<Embedder, 'model' | 'dimensions'>,
+  input: readonly string[],
+  signal: AbortSignal,
+): Promise<CallOutcome> {
+  const span = activeSpan()?.beginStep('embeddings', { 'gen_ai.request.model': embedder.model });
+  const outcome = await post(endpoint, embedder, input, signal);
+  span?.end(outcome.kind === 'ok' ? undefined : outcome.kind);
+  return outcome;
+}
+
+async function post(
   { url, key }: EmbedderEndpoint,
   { model, dimensions }: Pick<Embedder, 'model' | 'dimensions'>,
   input: readonly string[],

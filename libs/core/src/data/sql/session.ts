@@ -7,6 +7,7 @@
 import { setMaxListeners } from 'node:events';
 import type { Socket } from 'node:net';
 import type { Consistency } from '../../platform/config/choices.ts';
+import { beginRequest, endingSpan } from '../../platform/observability/tracing.ts';
 import { monotonicMs, setTimer } from '../../platform/runtime.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { Answers, tailBytesMax, type Hold } from './answers.ts';
@@ -123,7 +124,9 @@ export class Session {
     const beganMs = monotonicMs();
     this.#waits.set(hold, beganMs);
     try {
-      await this.route.waits.wait(hold.level, this.#over.signal);
+      const about = { 'pgquorum.origin': this.route.node.name, 'pgquorum.consistency': hold.level };
+      const span = beginRequest('SQL wait for replicas', about, {});
+      await endingSpan(span, () => this.route.waits.wait(hold.level, this.#over.signal));
     } catch (cause) {
       if (!this.#over.signal.aborted) this.route.fail(connectionProblem(cause));
       return;

@@ -21,6 +21,7 @@ import { generationOf, leaseOfShard } from '../../collections/writers.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
+import { traced } from '../../platform/observability/tracing.ts';
 import { isConnectionError, isStalePlan, lacksPreparedSlot } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
@@ -71,7 +72,10 @@ export async function commit(
 ): Promise<Committed> {
   const running = new Commit(parts, transaction, plan);
   try {
-    const committed = await transaction.until(plan.deadline, () => running.run());
+    const about = () => ({ 'pgquorum.nodes': writersOf(transaction, plan).map(({ node }) => node.name) });
+    const committed = await traced('commit', about, () =>
+      transaction.until(plan.deadline, () => running.run()),
+    );
     await transaction.end();
     return committed;
   } catch (cause) {

@@ -13,6 +13,12 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { readJsonBytes, ValueBudget } from '../../platform/event-loop/bounded-json.ts';
 import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { until } from '../../platform/loops.ts';
+import {
+  activeSpan,
+  beginRequest,
+  endingSpan,
+  type TraceHeaders,
+} from '../../platform/observability/tracing.ts';
 import { invalid, isObject } from '../../platform/requests/fields.ts';
 import { clearTimer, monotonicMs, randomId, setRepeatingTimer, type Timer } from '../../platform/runtime.ts';
 import { troubleError } from '../../postgres/request-error.ts';
@@ -46,6 +52,7 @@ interface Work {
   readonly transaction: string;
   readonly operation?: unknown;
   readonly call: CommitCall & ExecuteCall & RollbackCall;
+  readonly trace?: TraceHeaders | undefined;
 }
 
 type Answer =
@@ -203,7 +210,8 @@ export class Relay {
    */
   async #ask(work: Work, signal?: AbortSignal): Promise<Answer | null> {
     const id = randomId();
-    const body = await encodeRequest({ kind: 'request', id, from: this.#coordinator.owner, ...work });
+    const trace = activeSpan()?.headers();
+    const body = await encodeRequest({ kind: 'request', id, from: this.#coordinator.owner, ...work, trace });
     await this.#listen();
     const { problem } = this.#mailbox;
     if (problem !== null)
@@ -269,7 +277,8 @@ export class Relay {
       served.answer = await decode<Request>(body)
         .then((request) => {
           served.transaction = request.transaction;
-          return this.#work(request);
+          const span = beginRequest(`forwarded ${request.method}`, {}, request.trace ?? {});
+          return endingSpan(span, () => this.#work(request));
         })
         .then((value) => encode({ kind: 'answer', id, answer: { value } }))
         .catch((cause: unknown) => encode({ kind: 'answer', id, answer: this.#failure(cause) }));

@@ -7,6 +7,8 @@
  * with `table_busy`, and the router finds another node.
  */
 import { retry, type RetryPolicy } from '../../platform/loops.ts';
+import { inSpan, traced, type Span } from '../../platform/observability/tracing.ts';
+import { randomHex } from '../../platform/runtime.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { expectAll } from '../../replica/expected-topology.ts';
 import { classifyGroupFailure, GroupQueue, lastDeadline, type Grouped } from '../../replica/group-queue.ts';
@@ -29,7 +31,7 @@ export interface NodeWrite<T extends KeyItem, R> extends Pick<
   readonly answered?: Promise<void> | undefined;
 }
 
-type Queued = NodeWrite<KeyItem, unknown> & Grouped;
+type Queued = NodeWrite<KeyItem, unknown> & Grouped & { readonly span: Span | undefined };
 type Queue = GroupQueue<Queued, unknown>;
 
 /** Repeats a transaction after a deadlock with another writer. The failed try was rolled back. */
@@ -40,7 +42,21 @@ export class GroupCommit {
   readonly #delays = new Map<string, CommitDelay>();
 
   /** Resolves with the outcome of the whole transaction, which may have keys of other requests too. */
-  async commit<T extends KeyItem, R>(replica: Replica, write: NodeWrite<T, R>): Promise<R> {
+  commit<T extends KeyItem, R>(replica: Replica, write: NodeWrite<T, R>): Promise<R> {
+    const about = () => ({
+      'pgquorum.node': replica.node.name,
+      'pgquorum.collection': write.collection.name,
+      'pgquorum.keys': write.part.items.length,
+    });
+    // The queue runs the transactions of other requests too, so its work belongs to no single trace.
+    return traced('commit', about, (span) => inSpan(undefined, () => this.#enqueue(replica, write, span)));
+  }
+
+  async #enqueue<T extends KeyItem, R>(
+    replica: Replica,
+    write: NodeWrite<T, R>,
+    span: Span | undefined,
+  ): Promise<R> {
     const {
       collection: { name },
       part,
@@ -57,6 +73,7 @@ export class GroupCommit {
     try {
       return (await queue.run({
         ...write,
+        span,
         keys: part.items.map(({ id }) => id),
         bytes: part.items.reduce((sum, item) => sum + bytesOf(item), 0),
         inDoubt: () => {
@@ -89,6 +106,9 @@ async function commitTogether(
   limits: Pick<WriteGroup<KeyItem>, 'lockTimeoutMs' | 'isShort'>,
 ): Promise<unknown> {
   const first = group[0]!;
+  let id: string | undefined;
+  for (const { span } of group)
+    span?.note({ 'pgquorum.group.id': (id ??= randomHex(8)), 'pgquorum.group.requests': group.length });
   const progress = group.length === 1 ? first.progress : { ...first.progress, commitSent: false };
   try {
     return await first.write.commitOn(replica, {

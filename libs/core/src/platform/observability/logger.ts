@@ -6,6 +6,7 @@
 import { writeSync } from 'node:fs';
 import { pino, type Logger } from 'pino';
 import type { Settings } from '../config/settings.ts';
+import { activeSpan } from './tracing.ts';
 
 export type { Logger };
 
@@ -45,6 +46,7 @@ export function createLogger({ app, level, write }: LoggerOptions): Logger {
   const options = {
     level,
     base: { app, pid: process.pid },
+    mixin: () => ({ traceId: activeSpan()?.traceId }),
     serializers: { err: (error: unknown) => describeError(error) },
   };
   return pino(options, { write: write ?? writeToStdout });

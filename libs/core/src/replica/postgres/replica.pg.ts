@@ -12,6 +12,7 @@ import type { WriteChange, RequestRecord } from '../../model/changes/change.ts';
 import { dotText, type NodeNumber } from '../../model/clocks/dot.ts';
 import { dotOf } from '../../model/versioning/version-view.ts';
 import type { PgquorumError } from '../../platform/errors/error.ts';
+import { inSpan, traced } from '../../platform/observability/tracing.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
@@ -270,11 +271,23 @@ export class PostgresReplica implements Replica {
     deadline: Deadline,
     asked?: readonly AwaitedKey[],
   ): Promise<Arrived> {
-    return this.#states.send(this.node, collection, states, deadline, asked);
+    const about = () => ({ 'pgquorum.node': this.node.name, 'pgquorum.keys': states.length });
+    const send = () => this.#states.send(this.node, collection, states, deadline, asked);
+    return traced('send to replica', about, () => inSpan(undefined, send));
   }
 
   awaitWrites(source: Node, writes: AwaitedWrites, patient?: Patient): Promise<Arrived> {
-    return this.#states.arrived(this.node, source, writes, patient);
+    const about = () => ({
+      'pgquorum.node': this.node.name,
+      'pgquorum.origin': source.name,
+      'pgquorum.keys': writes.keys.length,
+    });
+    return traced('wait for replica', about, async (span) => {
+      // All requests that wait for this node share its queries.
+      const arrived = await inSpan(undefined, () => this.#states.arrived(this.node, source, writes, patient));
+      span?.note({ 'pgquorum.keys.arrived': arrived.size });
+      return arrived;
+    });
   }
 
   latencyFrom(source: Node): LogLatency {
