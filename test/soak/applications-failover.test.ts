@@ -5,7 +5,8 @@
  * A pause is the longest time between two acknowledgements, so it includes a login and a write. The limits are wall
  * times, which need an idle machine: `npm run soak:applications -- -t 'the port'`.
  */
-import { readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { loadSettings } from '#core/platform/config/settings.ts';
@@ -42,7 +43,8 @@ const faults: Record<string, (cluster: Cluster) => Promise<Heal | null> | Heal> 
   'loses its disk': async (cluster) => {
     const [server] = cluster.servers;
     await Promise.all([server!.kill9(), cluster.replicator.kill()]);
-    rmSync(server!.dataDir, { recursive: true });
+    // This process relays the links between the regions, so it must not block.
+    await rm(server!.dataDir, { recursive: true });
     cluster.places = [1, 2];
     return null;
   },
@@ -163,6 +165,9 @@ async function moveAndFail(
 
   const limitMs = loadSettings(cluster.env()).failureTimeoutMs + limitsMs.afterFailureTimeout;
   for (const [what, fault] of Object.entries(faults)) {
+    // This is the slowest case: the other nodes must elect a leader before the lease can end.
+    const to = cluster.nodes[0]!.name;
+    await eventually('the writer leads', () => cluster.client().cluster.transferLeader({ to }), longWait);
     const heal = await measure(what, limitMs, () => fault(cluster));
     if (heal === null) break;
     await heal();
