@@ -37,13 +37,18 @@ async function newServers() {
     create extension vector; set role app; create table items (id int primary key, embedding vector(3));`,
   );
   const urls = servers.map(({ port }) => `postgres://mover:own-secret@127.0.0.1:${port}/shop`);
+  const cwd = mkdtempSync(join(old.folder, 'init-'));
+  // Only a password file has the password for the last server.
+  writeFileSync(join(cwd, 'passwords'), `*:${servers[2]!.port}:*:mover:own-secret\n`);
+  const given = urls.with(2, urls[2]!.replace(':own-secret', ''));
   const env = {
+    PGPASSFILE: join(cwd, 'passwords'),
     PGQUORUM_PG_BIN: (await testInstallation(18)).folder,
     PGQUORUM_HTTP_PORT: '0',
     PGQUORUM_GRPC_PORT: '0',
   };
-  const place = { cwd: mkdtempSync(join(old.folder, 'init-')), env };
-  const args = ['init', ...urls.flatMap((url, at) => ['--node', `${'abc'[at]}=${url}`])];
+  const place = { cwd, env };
+  const args = ['init', ...given.flatMap((url, at) => ['--node', `${'abc'[at]}=${url}`])];
   const kept = stack.move();
   return { servers, urls, place, args, [Symbol.asyncDispose]: () => kept.disposeAsync() };
 }

@@ -12,8 +12,9 @@ import {
 import { preflightReport, type Finding, type PreflightNode } from '#core/membership/index.ts';
 import { hostsOf } from '#core/platform/config/node-url.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
+import { withPassword } from '#core/platform/config/url-password.ts';
 import { hasCode } from '#core/platform/errors/error.ts';
-import { loginOf } from '#core/postgres/connect.pg.ts';
+import { likelyPassword, loginOf } from '#core/postgres/connect.pg.ts';
 import { findProgram, findPrograms } from '#core/postgres/programs.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import type { Cli } from '../cli.ts';
@@ -140,7 +141,9 @@ async function check(
       (finding) => finding.node === node.name && !(isUnread && takesTables(finding)),
     );
     const lacksRole = role !== undefined && !(inspection.reached && (await servesApplication(node, role)));
-    const setup = setupOf(node, inspection, findings, lacksRole ? role : undefined);
+    // A new role gets the password of the login, which may come from a file.
+    const url = withPassword(node.url, (await likelyPassword(node)) ?? '');
+    const setup = setupOf({ ...node, url }, inspection, findings, lacksRole ? role : undefined);
     const shown = {
       ...report.nodes[at]!,
       isReady: !lacksRole && findings.every(({ severity }) => severity !== 'error'),

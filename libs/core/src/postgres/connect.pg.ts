@@ -28,7 +28,7 @@ import type { Querying } from './driver/statements.pg.ts';
 import { awaitAll } from './await-all.ts';
 import { groupStatements, inOneAnswer } from './driver/pipeline.pg.ts';
 import { SerialClient } from './driver/serial-client.pg.ts';
-import { PasswordTrial } from './passwords.ts';
+import { PasswordError, PasswordTrial } from './passwords.ts';
 import { sqlStateOf } from './sqlstate.ts';
 import { answerTimeoutMs, connectTimeoutMs, noteRoundTrip, type ConnectPatience } from './timeouts.ts';
 import { tlsFilesOf } from './tls.ts';
@@ -224,6 +224,17 @@ export function loginOf(server: Server): Login {
     logins.set(server, { role, database });
   }
   return logins.get(server)!;
+}
+
+/** The password that a login would send first. Undefined if there is none: the server may not ask for one. */
+export async function likelyPassword(server: Server): Promise<string | undefined> {
+  const trial = new PasswordTrial(server.url, () => loginOf(server));
+  try {
+    return await trial.passwordFor(primaryFirst(server.url)[0]!);
+  } catch (cause) {
+    if (cause instanceof PasswordError) return undefined;
+    throw cause;
+  }
 }
 
 /** The environment variables that make a libpq program connect as pgquorum does, and verify the server as strictly. */

@@ -8,10 +8,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { hasCode, PgquorumError } from '../platform/errors/error.ts';
-import { libpqVariables, loginOf, withConnection, type Server } from './connect.pg.ts';
-import { primaryFirst } from './dial.pg.ts';
+import { libpqVariables, likelyPassword, withConnection, type Server } from './connect.pg.ts';
 import { quoteTable, type TableName } from './identifier.ts';
-import { PasswordError, PasswordTrial } from './passwords.ts';
 import { systemAuthorities } from './tls.ts';
 
 export interface Program {
@@ -110,21 +108,11 @@ export async function runProgram(program: Program, options: ProgramOptions): Pro
   }
 }
 
-async function passwordVariable(server: Server): Promise<NodeJS.ProcessEnv> {
-  const trial = new PasswordTrial(server.url, () => loginOf(server));
-  try {
-    return { PGPASSWORD: await trial.passwordFor(primaryFirst(server.url)[0]!) };
-  } catch (cause) {
-    if (cause instanceof PasswordError) return {}; // the server may ask for none
-    throw cause;
-  }
-}
-
 async function runOnce({ file }: Program, { server, args, signal }: ProgramOptions): Promise<Buffer> {
   const env = {
     ...inherited(),
     ...libpqVariables(server),
-    ...(await passwordVariable(server)),
+    PGPASSWORD: await likelyPassword(server),
     PGAPPNAME: application,
     PGCONNECT_TIMEOUT: '30',
   };
