@@ -2,9 +2,11 @@
 import { hash } from 'node:crypto';
 import { readdirSync, renameSync } from 'node:fs';
 import { join } from 'node:path';
+import { generateIdentity, identityToRecipient } from 'age-encryption';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { listBackups, readManifest } from '#core/backup/format/backups.ts';
 import type { RestoreRequest } from '#core/backup/restore/restore-job.ts';
+import { findBase } from '#core/backup/take/increment.pg.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { BackupScheduleStatus } from '../../libs/client/index.ts';
@@ -15,6 +17,7 @@ import { checksOf } from '../schemas/table-checks.ts';
 import { largeText } from './archiving.ts';
 import { lines, restoreInto } from './restoring.ts';
 import { archiveEnv } from './scheduling.ts';
+import { Taking } from './taking.ts';
 import { temporaryFolder } from './target-contract.ts';
 
 const folder = temporaryFolder();
@@ -140,6 +143,26 @@ test('a verification covers the earlier dumps', async () => {
   const { id } = await readManifest(await from.target());
   const { restored } = await job(`/v1/backups/${id}/verify`, { restore: true });
   expect(restored).toMatchObject([{ name: 'docs' }, { name: 'notes', rows: 9 }, { name: 'more' }]);
+});
+
+test('a backup does not build on one that was encrypted for other keys', async () => {
+  const { id } = await readManifest(await from.target());
+  const backupRecipients = [await identityToRecipient(await generateIdentity())];
+  const withKey = await openTarget({ backupTarget: folder.path, backupRecipients });
+  const { signal } = new AbortController();
+  expect(await findBase(await from.target(), id, signal)).toMatchObject({ id });
+  expect(await findBase(withKey, id, signal)).toBeNull();
+});
+
+test('if nobody writes the archive of the base, the backup is a full one', async () => {
+  await using alone = await startCluster({ count: 1, collections: ['docs'], started: 'nodes' });
+  using taking = new Taking(alone, { baseWithinMs: 100 });
+  const base = await taking.backUp({ archive: true });
+  await alone.query(0, `insert into docs (id, embedding) values ('later', '[1,2,3]')`);
+  const next = await taking.manifestOf(
+    await taking.run(await taking.start({ archive: true, base: base.id })),
+  );
+  expect([next.earlier, next.collections[0]!.rows]).toEqual([undefined, 1]);
 });
 
 test('a lost file of an earlier archive stops a restore, fails a verification, and starts a full backup', async () => {

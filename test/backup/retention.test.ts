@@ -116,14 +116,15 @@ test('only expired backups of the own schedule are removed, each with its archiv
   expect(readdirSync(folder.path).sort()).toEqual([damaged, bad, good, ...others].sort());
 });
 
+const on = (...ids: string[]) => {
+  const at = daysAgo(9).toISOString();
+  const nodes = [{ name: 'n1', number: 1, position: '1', at, postgres: '18' }];
+  return { earlier: ids.map((id) => ({ id, startedAt: at, nodes })) };
+};
+
 test('a backup stays as long as an incremental one builds on it, and is removed after that one', async () => {
   using folder = temporaryFolder();
   const target = await openTarget({ backupTarget: folder.path });
-  const on = (...ids: string[]) => {
-    const at = daysAgo(9).toISOString();
-    const nodes = [{ name: 'n1', number: 1, position: '1', at, postgres: '18' }];
-    return { earlier: ids.map((id) => ({ id, startedAt: at, nodes })) };
-  };
   const full = await storeBackup(target, 4);
   const first = await storeBackup(target, 3, on(full));
   const second = await storeBackup(target, 2, on(full, first));
@@ -131,6 +132,18 @@ test('a backup stays as long as an incremental one builds on it, and is removed 
   await storeBackup(target, 1);
   expect(await retain(target, { count: 1 }, [first])).toEqual({ isComplete: false, removed: [second] });
   expect(await retain(target, { count: 1 })).toEqual({ isComplete: true, removed: [first, full] });
+});
+
+test('a folder that has lost its manifest stays while an incremental backup builds on it', async () => {
+  using folder = temporaryFolder();
+  const target = await openTarget({ backupTarget: folder.path });
+  const full = await storeBackup(target, 4);
+  const incremental = await storeBackup(target, 3, on(full));
+  const idleSince = daysAgo(-1);
+  await target.remove(manifestName(full));
+  expect(await removeLeftovers(target, { idleSince })).toEqual([]);
+  await target.remove(manifestName(incremental));
+  expect(await removeLeftovers(target, { idleSince })).toEqual([incremental, full]);
 });
 
 test('a backup stays while it is read or archived, and a hold that nobody renews runs out', async () => {

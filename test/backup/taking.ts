@@ -28,6 +28,7 @@ export const pgBin = (await testInstallation(18)).folder;
 export interface TakingOptions {
   readonly settings?: TargetSettings & { readonly pgBin?: string };
   readonly catchUpWithinMs?: number;
+  readonly baseWithinMs?: number;
 }
 
 const logger = createLogger({ app: 'test', level: 'silent' });

@@ -176,6 +176,8 @@ export const manifestSchema = z.object({
   collections: z.array(collectionSchema),
   /** Only in an incremental backup: the backups whose dumps or archives it needs, oldest first. */
   earlier: z.array(earlierSchema).min(1).optional(),
+  /** The public keys for which the files are encrypted. Missing if they are not encrypted. */
+  recipients: z.array(z.string()).optional(),
   /** Maps each alias to the name of a collection in `collections`. Missing if there are no aliases. */
   aliases: z.record(simpleName, simpleName).optional(),
   /**

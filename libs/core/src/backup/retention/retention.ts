@@ -83,7 +83,7 @@ export async function removeExpired(target: BackupTarget, options: RetentionOpti
   const ordered = [...expired.filter((id) => !isFull(id)).toReversed(), ...expired.filter(isFull)];
   let isComplete = true;
   for (const id of ordered) {
-    if (remaining.values().some(({ earlier }) => earlier?.some((backup) => backup.id === id))) continue;
+    if (isBuiltOn(id, [...remaining.values()])) continue;
     if (archiving.includes(id) || !(await removeUnlessHeld(target, id, signal))) {
       isComplete = false;
       continue;
@@ -93,6 +93,9 @@ export async function removeExpired(target: BackupTarget, options: RetentionOpti
   }
   return isComplete;
 }
+
+const isBuiltOn = (id: string, backups: readonly Manifest[]): boolean =>
+  backups.some(({ earlier }) => earlier?.some((backup) => backup.id === id));
 
 const fromMsOf = ({ nodes }: Manifest): number => Math.max(...nodes.map(({ at }) => Date.parse(at)));
 
@@ -136,6 +139,8 @@ export async function removeLeftovers(
     const isWhole = (await target.readWhole(manifestName(id), { signal })) !== null;
     await target.removeUnfinished(id, idleSince, { signal });
     if (isWhole || !(await isIdle(id))) continue;
+    // An incremental backup needs the files of its base, but not its manifest.
+    if (isBuiltOn(id, (await listBackups(target)).backups)) continue;
     await target.removeFolder(id, { signal });
     removed.push(id);
   }

@@ -36,7 +36,7 @@ import {
   warningsOf,
   type PlannedCollection,
 } from './dump.pg.ts';
-import { awaitBase, carryOver, findBase, inheritedBy } from './increment.pg.ts';
+import { awaitBase, BaseBehind, carryOver, findBase, inheritedBy } from './increment.pg.ts';
 import { openSnapshot, type NodeSnapshot } from './snapshot.pg.ts';
 import { exportAtOnce, findSplit, hasTransactions } from './transactions.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
@@ -51,6 +51,8 @@ export interface BackupNeeds {
   readonly logger: Logger;
   /** How long a backup waits for replication, and for a transaction in doubt, before it goes on with a warning. */
   readonly catchUpWithinMs?: number;
+  /** How long an incremental backup waits for the archive of its base, beyond the interval between two files. */
+  readonly baseWithinMs?: number;
 }
 
 interface Attempt extends BackupNeeds {
@@ -60,12 +62,11 @@ interface Attempt extends BackupNeeds {
   readonly target: BackupTarget;
   readonly id: string;
   readonly startedAt: Date;
+  readonly baseId: string | undefined;
 }
 
 const reportEveryMs = 250;
 const rollbackWithinMs = 10_000;
-/** How long an incremental backup waits for the archive of its base, beyond the interval between two files. */
-const baseWithinMs = 120_000;
 
 export const backupWork =
   (needs: BackupNeeds): JobWork<BackupJob> =>
@@ -92,18 +93,26 @@ export const backupWork =
       await removeLeftovers(target, { signal }).catch((err: unknown) =>
         needs.logger.warn({ err }, 'the remains of interrupted backups could not be removed'),
       );
-    const startedAt = new Date(wallClockMs());
-    const archived = job.arguments.archive === true ? await archivedBackups(place.nodes) : [];
-    const id = nextBackupId(startedAt, ending, [...folders, ...archived]);
-    try {
-      return resultOf(await takeBackup({ ...needs, ...place, job, target, id, startedAt }));
-    } catch (cause) {
-      const cleanup = { signal: signal.aborted ? timeoutSignal(rollbackWithinMs) : signal };
-      await removeBackup(target, id, cleanup).catch((err: unknown) =>
-        needs.logger.warn({ err, backup: id }, 'the files of a backup that has failed could not be removed'),
-      );
-      throw cause;
-    }
+    const take = async (baseId?: string): Promise<Manifest> => {
+      const startedAt = new Date(wallClockMs());
+      const archived = job.arguments.archive === true ? await archivedBackups(place.nodes) : [];
+      const id = nextBackupId(startedAt, ending, [...folders, ...archived]);
+      try {
+        return await takeBackup({ ...needs, ...place, job, target, id, startedAt, baseId });
+      } catch (cause) {
+        const cleanup = { signal: signal.aborted ? timeoutSignal(rollbackWithinMs) : signal };
+        await removeBackup(target, id, cleanup).catch((err: unknown) =>
+          needs.logger.warn(
+            { err, backup: id },
+            'the files of a backup that has failed could not be removed',
+          ),
+        );
+        if (!(cause instanceof BaseBehind)) throw cause;
+        needs.logger.warn({ reason: cause.message }, 'making a full backup instead of an incremental one');
+        return take();
+      }
+    };
+    return resultOf(await take(job.arguments.base));
   };
 
 /**
@@ -144,7 +153,7 @@ function aliasesIn(aliases: Topology['aliases'], dumped: Manifest['collections']
 }
 
 async function takeBackup(attempt: Attempt): Promise<Manifest> {
-  const { job, target, id, settings, catchUpWithinMs = 15_000 } = attempt;
+  const { job, target, id, baseId, settings, catchUpWithinMs = 15_000, baseWithinMs = 120_000 } = attempt;
   const { collections, scheduled = false } = job.arguments;
   const hasArchive = job.arguments.archive === true && collections === undefined;
   const failure = new AbortController();
@@ -153,8 +162,7 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
   held.adopt(await holdBackup(target, id, job.id, { signal }), (hold) => hold.release());
   try {
     const silentAfterMs = hasArchive ? settings.failureTimeoutMs : undefined;
-    const baseId = hasArchive ? job.arguments.base : undefined;
-    const base = baseId === undefined ? null : await findBase(target, baseId, signal);
+    const base = !hasArchive || baseId === undefined ? null : await findBase(target, baseId, signal);
     const preferred = base?.nodes.map(({ name }) => name);
     const choice = await chooseNodes({
       ...attempt,
@@ -198,6 +206,7 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
       nodes: snapshots.map(({ node }) => node),
       collections: all,
       earlier: inherited.earlier,
+      ...(target.recipients.length > 0 && { recipients: [...target.recipients] }),
       aliases: aliasesIn(aliases, all),
       splitTransactions: split,
       files: [...inherited.files, ...writer.files].toSorted((a, b) => (a.name < b.name ? -1 : 1)),
@@ -223,7 +232,14 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
 
 /** The snapshots stay open until `held` is disposed of. */
 async function openSnapshots(
-  { job, target, id, settings, logger, catchUpWithinMs: withinMs }: Required<Attempt>,
+  {
+    job,
+    target,
+    id,
+    settings,
+    logger,
+    catchUpWithinMs: withinMs,
+  }: Attempt & { readonly catchUpWithinMs: number },
   nodes: readonly JobNode[],
   { hasArchive, held, signal }: { hasArchive: boolean; held: AsyncDisposableStack; signal: AbortSignal },
 ): Promise<{ snapshots: NodeSnapshot[]; split: SplitTransaction[] }> {

@@ -46,10 +46,15 @@ export interface PlannedCollection {
   readonly rows: number;
 }
 
+const shardsSql = `array(select r.shard from pgquorum.shard_role r where r.collection = $1 and r.role = 'replica'
+  order by r.shard) as shards`;
+
+export const replicaShards = async ({ sessions }: NodeSnapshot, collection: string): Promise<number[]> =>
+  (await sessions[0].query<{ shards: number[] }>(`select ${shardsSql}`, [collection])).rows[0]!.shards;
+
 async function holdingOf(snapshot: NodeSnapshot, { name, table }: CollectionRow): Promise<Holding> {
   const { rows } = await snapshot.sessions[0].query<Omit<Holding, 'snapshot'>>(
-    `select array(select r.shard from pgquorum.shard_role r where r.collection = $1 and r.role = 'replica'
-        order by r.shard) as shards,
+    `select ${shardsSql},
       (select coalesce(jsonb_object_agg(s.shard, s.count), '{}')
        from (select v.shard, count(*) from ${versionTable(table)} v where not v.deleted group by v.shard) s)
         as "rowsByShard",

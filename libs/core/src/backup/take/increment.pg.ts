@@ -6,7 +6,7 @@
  * Invariant: the manifest is written only when the archives of the base have reached the new snapshots. Whatever is in
  * doubt is dumped again.
  */
-import { jobWaits, type JobNode } from '../../jobs/job.ts';
+import type { JobNode } from '../../jobs/job.ts';
 import { hasCode } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
@@ -17,12 +17,15 @@ import { collectionDrift, type Fingerprints } from '../archive/shape.pg.ts';
 import { findManifest, hasFiles } from '../format/backups.ts';
 import { filesOf, type BackupCollection, type BackupNode, type Manifest } from '../format/manifest.ts';
 import type { BackupTarget } from '../targets/target.ts';
-import { describeCollection, definitionsOf } from './dump.pg.ts';
+import { describeCollection, definitionsOf, replicaShards } from './dump.pg.ts';
 import type { NodeSnapshot } from './snapshot.pg.ts';
 
 const connection = { application: 'pgquorum backup', answerWithinMs: 30_000 };
 
-/** Returns the manifest of the base, or null if the target lacks anything that a restore of the base needs. */
+/**
+ * Returns the manifest of the base. Returns null if the target lacks anything that a restore of the base needs, or if
+ * the base was encrypted for other keys, which may be lost.
+ */
 export async function findBase(
   target: BackupTarget,
   id: string,
@@ -32,7 +35,8 @@ export async function findBase(
     if (hasCode(cause, 'backup_damaged')) return null;
     throw cause;
   });
-  if (manifest === null || !(await hasFiles(target, manifest, { signal }))) return null;
+  if (manifest === null || (manifest.recipients ?? []).join() !== target.recipients.join()) return null;
+  if (!(await hasFiles(target, manifest, { signal }))) return null;
   for (const { name } of manifest.nodes)
     for (const archive of earlierArchives({ target, manifest, signal }, name))
       if ((await gapBefore(archive, archive.until)) !== null) return null;
@@ -81,8 +85,12 @@ export async function carryOver({ id, base, nodes, snapshots }: Increment): Prom
       continue;
     const dumps = nodes.flatMap((node) => old.dumps.filter((dump) => dump.node === node.name));
     if (dumps.length < nodes.length) continue;
-    // A dump that is left out may be the only one that has a shard.
-    if (definition.replicationFactor !== undefined && dumps.length < old.dumps.length) continue;
+    if (definition.replicationFactor !== undefined) {
+      // The archives lack the writes to a shard that has moved to another node.
+      const now = await awaitAll(snapshots.map((snapshot) => replicaShards(snapshot, name)));
+      const isCovered = new Set(now.flat()).size === definition.shards;
+      if (!isCovered || dumps.some(({ shards }, at) => shards.join() !== now[at]!.join())) continue;
+    }
     // The fingerprints do not cover indexes, constraints, triggers and types.
     if (dumps.some((dump, at) => dump.definitions !== definitionsOf(snapshots[at]!, collection))) continue;
     const described = await describeCollection(snapshots[0]!, collection);
@@ -102,10 +110,10 @@ export function inheritedBy(
   return { earlier: chain.slice(first), files: filesOf(base, dumps) };
 }
 
-/**
- * Waits until the archives of the base have every commit before the new snapshots. If one of them ends or stalls, the
- * job begins again, and then dumps everything unless that archive runs again.
- */
+/** An archive of the base has ended or stalled before the new snapshot. A full backup does not need it. */
+export class BaseBehind extends Error {}
+
+/** Waits until the archives of the base have every commit before the new snapshots. Throws `BaseBehind`. */
 export async function awaitBase(
   { base, nodes, snapshots }: Increment,
   { target, withinMs, signal }: { target: BackupTarget; withinMs: number; signal: AbortSignal },
@@ -120,7 +128,7 @@ export async function awaitBase(
       return until(isOver, { everyMs: 200, withinMs, signal });
     });
     if ((await gapBefore(source, BigInt(position))) !== null)
-      throw jobWaits(`the archive of backup ${base.id} on node ${name} has not reached the new backup`);
+      throw new BaseBehind(`the archive of backup ${base.id} on node ${name} has not reached the new backup`);
   };
   await awaitAll(nodes.map(awaitNode));
 }

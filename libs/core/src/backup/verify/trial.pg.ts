@@ -63,6 +63,9 @@ export async function restoreOnTrial(
     const isWhole = names.length === maker.collections.length;
     results.push(await restoreAndCompare(maker, isWhole ? undefined : names, nodes, trial));
   }
+  // No dump has the rows to compare with, but this shows that the earlier archives fit their dumps.
+  if (manifest.collections.some(({ dumpedIn }) => dumpedIn !== undefined))
+    await restore({ backup: manifest.id, to: 'snapshot', dryRun: true }, { ...trial, nodes });
   return {
     restored: results.flatMap(({ collections }) => collections.map(({ name, rows }) => ({ name, rows }))),
     completedTransactions: results.flatMap(({ completedTransactions }) => completedTransactions),
