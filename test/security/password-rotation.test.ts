@@ -2,6 +2,8 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import type { Node } from '#core/cluster/nodes/index.pg.ts';
+import { Logins } from '#core/health/logins.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { passwordOf, withPassword } from '#core/platform/config/url-password.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
@@ -159,6 +161,17 @@ test('a process that cannot log in says so while its open connections work', asy
     provide(...known.map((passwords, place) => [...passwords, `unknown-${place}`]));
   });
   await until(200, '{"status":"ready"}', 200, expect.not.stringContaining('failedLogins'));
+});
+
+test('a failed trial login no longer counts when other work has logged in since', async () => {
+  const url = `${withFile(0)}&application_name=trial`;
+  const nodes = [{ name: 'n1', address: { url } }] as Node[];
+  const logins = new Logins(0);
+  provide(['wrong'], [current[1]!], [current[2]!]);
+  await eventually('the trial fails', async () => (await logins.failures(nodes)).has('n1'));
+  provide(...current.map((password) => [password]));
+  await logIn(url);
+  expect(await logins.failures(nodes)).toEqual(new Map());
 });
 
 test('pg_dump gets the password that the server accepts now', async () => {

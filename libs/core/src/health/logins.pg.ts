@@ -8,9 +8,9 @@ import type { Node } from '../cluster/nodes/index.pg.ts';
 import { monotonicMs, setTimer } from '../platform/runtime.ts';
 import { isDatabaseError, isLoginFailure } from '../postgres/classify.ts';
 import { connectionProblem, withConnection } from '../postgres/connect.pg.ts';
+import { lastLoginTo } from '../postgres/passwords.ts';
 import { certificatesOfConnection } from './certificates.pg.ts';
 import type { Certificate } from './problems/certificate-problems.ts';
-import { refusalAt } from '../postgres/passwords.ts';
 
 /** A failed login is tried again sooner, so that the process is ready soon after a repair. */
 const failedAgainMs = 1000;
@@ -21,7 +21,7 @@ const connection = { application: 'pgquorum health login', plain: true, patience
 interface Trial {
   /** Infinite while the login is being tried. */
   dueAtMs: number;
-  problem: string | null;
+  failure: { readonly problem: string; readonly atMs: number } | null;
   certificates?: readonly Certificate[];
 }
 
@@ -45,12 +45,18 @@ export class Logins {
     }
     return new Map(
       watched.flatMap((node) => {
-        // Other work may have met a refusal since the last trial.
-        const refusal = refusalAt(node.address.url);
-        const problem = refusal === undefined ? this.#trialOf(node).problem : connectionProblem(refusal);
+        const problem = this.#problemOf(node);
         return problem === null ? [] : [[node.name, problem] as const];
       }),
     );
+  }
+
+  /** Other work may have logged in, or have been refused, since the last trial. */
+  #problemOf(node: Node): string | null {
+    const { failure } = this.#trialOf(node);
+    const { atMs = -Infinity, refusal } = lastLoginTo(node.address.url) ?? {};
+    if (failure !== null && failure.atMs >= atMs) return failure.problem;
+    return refusal === undefined ? null : connectionProblem(refusal);
   }
 
   /** The certificates of the last login to each node. Before the first, those of an open connection. */
@@ -77,7 +83,7 @@ export class Logins {
 
   #trialOf(node: Node): Trial {
     if (!this.#trials.has(node))
-      this.#trials.set(node, { dueAtMs: this.#startedAtMs + this.#everyMs, problem: null });
+      this.#trials.set(node, { dueAtMs: this.#startedAtMs + this.#everyMs, failure: null });
     return this.#trials.get(node)!;
   }
 
@@ -88,12 +94,12 @@ export class Logins {
       trial.certificates = await withConnection({ url: node.address.url }, connection, (client) =>
         Promise.resolve(certificatesOfConnection(client, node.name)),
       );
-      trial.problem = null;
+      trial.failure = null;
     } catch (error) {
       // The probes report a node that is down, or has no connection left.
       const { cause = error } = error as Error;
-      if (isLoginFailure(cause)) trial.problem = connectionProblem(cause);
+      if (isLoginFailure(cause)) trial.failure = { problem: connectionProblem(cause), atMs: monotonicMs() };
     }
-    trial.dueAtMs = monotonicMs() + (trial.problem === null ? this.#everyMs : failedAgainMs);
+    trial.dueAtMs = monotonicMs() + (trial.failure === null ? this.#everyMs : failedAgainMs);
   }
 }

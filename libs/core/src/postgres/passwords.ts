@@ -11,6 +11,7 @@ import { parametersOf, type Host } from '../platform/config/node-url.ts';
 import { secretsOf } from '../platform/secrets/secrets.ts';
 import type { Settings } from '../platform/config/settings.ts';
 import { passwordOf, roleOf, withPassword } from '../platform/config/url-password.ts';
+import { monotonicMs } from '../platform/runtime.ts';
 import { PasswordCommand } from './password-command.ts';
 import { passwordsIn, type Login } from './password-file.ts';
 import { hasCondition, sqlState } from './sqlstate.ts';
@@ -117,10 +118,10 @@ export const hasKnownPassword = (url: string, nodes: readonly { readonly url: st
   );
 
 /** By URL. */
-const refusals = new Map<string, unknown>();
+const lastLogins = new Map<string, { readonly atMs: number; readonly refusal?: unknown }>();
 
-/** The error of the last login to this address, if no password was accepted. */
-export const refusalAt = (url: string): unknown => refusals.get(url);
+/** The last login to this address that has succeeded, or for which no password was accepted. */
+export const lastLoginTo = (url: string) => lastLogins.get(url);
 
 type Account = Pick<Login, 'role' | 'database'>;
 
@@ -149,7 +150,7 @@ export class PasswordTrial {
   }
 
   succeeded(): void {
-    refusals.delete(this.#url);
+    lastLogins.set(this.#url, { atMs: monotonicMs() });
     if (this.#sent !== null) accepted.set(this.#sent.key, this.#sent.password);
   }
 
@@ -161,7 +162,8 @@ export class PasswordTrial {
     const host = this.#hosts.get(sent.key)!;
     host.next = host.rest.next().then(({ value }) => value);
     if ((await host.next) !== undefined) return;
-    if (hasCondition(cause, 'invalid_password')) refusals.set(this.#url, cause);
+    if (hasCondition(cause, 'invalid_password'))
+      lastLogins.set(this.#url, { atMs: monotonicMs(), refusal: cause });
     throw cause;
   }
 }
