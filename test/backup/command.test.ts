@@ -56,7 +56,7 @@ test('a backup is made, listed, verified and restored on trial', async () => {
     expect(JSON.parse(readFileSync(join(target, id, 'manifest.json'), 'utf8'))).toMatchObject({
       isOfAll: false,
     });
-    expect((await backup('list')).stdout).toMatch(new RegExp(`^ID .*\\n${id} .* 1 +no +docs`));
+    expect((await backup('list')).stdout).toMatch(new RegExp(`^ID .*\\n${id} .* 1 +no +- +docs`));
     expect(await backup('verify', '--restore')).toMatchObject({
       code: 0,
       stdout: expect.stringContaining('docs: 1 rows were restored, and are equal'),

@@ -18,11 +18,12 @@ test('a log that nodes read too goes on without them, and has them again when a 
   cluster.edges.start(0, 1);
   await cluster.edges.caughtUp();
   await cluster.edges.stop();
-  const { rows } = await client.query<{ origin: number; counter: string }>(
-    'select origin, counter::text from pgquorum.version_docs',
+  const { rows } = await client.query<{ origin: number; counter: string; epoch: string }>(
+    'select origin, counter::text, epoch::text from pgquorum.version_docs',
   );
   const dot = { origin: rows[0]!.origin, counter: Number(rows[0]!.counter) };
-  const version = { dot, clock: { [dot.origin]: dot.counter } } as unknown as Version;
+  const epoch = BigInt(rows[0]!.epoch);
+  const version = { dot, epoch, clock: { [dot.origin]: dot.counter } } as unknown as Version;
   const wanted: Reread[] = [{ collection: 'docs', key: ['k'], version, seen: null }];
   const missed: string[] = [];
   const addresses = cluster.numbered.map(({ address }) => ({ ...address }));

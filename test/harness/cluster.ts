@@ -475,9 +475,11 @@ export class Cluster implements AsyncDisposable {
       nodes.map((_, at) => nodes[(shard + at) % nodes.length]!.name).slice(0, replicationFactor),
     );
     // Retry, because on a busy machine connecting to a node may exceed the time limit for creating a collection.
+    // The proposal of such an attempt may still take effect during the next one.
     const outcome = await eventually(`collection ${name} is created`, () =>
       createCollection({ nodes, name, definition, place: () => replicas }).catch((cause: Error) => {
         if (isPgquorumError(cause) && cause.code === 'replicas_unavailable') throw cause;
+        if (cause.message.includes('has just changed collection')) throw cause;
         return cause;
       }),
     );
