@@ -13,6 +13,7 @@ import { SignJWT } from 'jose';
 import { Reloaded } from '#core/platform/secrets/secrets.ts';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { eventually } from '#testing/wait.ts';
+import { runCli } from '../cli/run.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice, untilProblem } from '../health/health-fixture.ts';
 import type { Answer, TestGateway } from '../support/gateway-fixture.ts';
@@ -67,6 +68,8 @@ test('HTTP, gRPC and the SQL port take a new certificate and authority, but no b
     PGQUORUM_TLS_CLIENT_CA_FILE: join(files.path, 'ca'),
   });
   const { httpPort, grpcPort, sqlPort } = gateway.gateway;
+  const { stderr } = await runCli(['nodes', '--url', `https://127.0.0.1:${httpPort}`]);
+  expect(stderr).toContain('Set NODE_EXTRA_CA_CERTS');
   const as = (name: string) => ({
     host: '127.0.0.1',
     ca: pem('ca.crt'),

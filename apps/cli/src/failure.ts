@@ -74,7 +74,9 @@ export async function explained(cause: unknown, cli: Cli, words: readonly string
   const hasJob = cli.jobId !== undefined && failure.more?.['job'] === undefined;
   if (isUnanswered(cause)) {
     const detail = `no gateway answers at ${cli.url}${reasonOf(cause)}`;
-    const hint = 'Start a cluster with pgquorum up, or name a gateway with --url or PGQUORUM_URL.';
+    const hint = /UNABLE_TO_(VERIFY|GET_ISSUER)|SELF_SIGNED/.test(reasonOf(cause))
+      ? 'The certificate of the gateway is not trusted. Set NODE_EXTRA_CA_CERTS to the file of its authority.'
+      : 'Start a cluster with pgquorum up, or name a gateway with --url or PGQUORUM_URL.';
     return { ...failure, detail, hint: hasJob ? goesOn : hint };
   }
   if (hasJob && failure.exitCode === exitCodes.notInTime) return { ...failure, hint: goesOn };

@@ -74,7 +74,7 @@ export const keys = group('keys', 'List, create and revoke the API keys in pgquo
     use: 'create <name>',
     about: 'Create a key, and show it once',
     details:
-      'The settings store only its digest. Gateways read the keys when they start. With --tenant, the key is bound ' +
+      'The settings store only its digest. Gateways accept the key within seconds. With --tenant, the key is bound ' +
       'to that tenant.',
     options: {
       grant: repeated(
@@ -91,7 +91,7 @@ export const keys = group('keys', 'List, create and revoke the API keys in pgquo
   command({
     use: 'revoke <name>',
     about: 'Remove a key from the settings',
-    details: 'A gateway accepts the key until it is restarted.',
+    details: 'Gateways refuse the key within seconds.',
     destroys: true,
     examples: ['pgquorum keys revoke search'],
     run: async ({ name }, cli) => (await load()).revokeKey(name, cli),

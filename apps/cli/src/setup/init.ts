@@ -186,7 +186,7 @@ function lastWords(isReady: boolean, file: string | null, count: number): string
   if (file === null)
     return `\n${settingsFile} was not written. Correct the errors, and run this command again.`;
   return [
-    `\nThe databases are in ${file}, with their passwords: keep it out of version control.`,
+    `\nThe databases are in ${file}, with any passwords of their URLs: keep it out of version control.`,
     ...(count === 2 ? ['With two nodes, a write needs both, unless it asks for the consistency `one`.'] : []),
     isReady ? `Next: ${bold('pgquorum up')}` : `After these steps: ${bold('pgquorum doctor && pgquorum up')}`,
   ].join('\n');

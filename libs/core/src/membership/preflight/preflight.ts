@@ -124,7 +124,7 @@ function unreached(inspection: Extract<Inspection, { reached: false }>): Finding
       fix: byOwner(`grant connect on database ${quoteName(database)} to ${quoteName(role)}`),
     });
   const why = {
-    invalid_password: 'the password in the address is wrong, or there is no such role',
+    invalid_password: 'the password is wrong, or there is no such role',
     invalid_authorization_specification:
       'pg_hba.conf does not allow the role to connect from here, or there is no such role',
     invalid_catalog_name: 'there is no such database: pgquorum init shows how to create it',

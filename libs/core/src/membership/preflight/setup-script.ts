@@ -180,7 +180,7 @@ function forApplication(node: NodeAddress, role: string): Part {
   const create = block(`begin
   if ${lacksRole(role)} then
     create role ${quoteName(role)} login;
-    raise warning 'role % is new on this server: set its password', ${quoteText(role)};
+    raise warning 'role % is new here: give it the same password as on all nodes', ${quoteText(role)};
   end if;
 end`);
   const steps = [
