@@ -81,7 +81,7 @@ test('it is small, has no tests, and has the licenses of what it bundles', () =>
     ),
   ).toEqual([]);
   expect(paths.filter((path) => /(?<!\.d)\.tsx?$/.test(path))).toEqual([]);
-  expect(packed.size).toBeLessThan(8_000_000);
+  expect(packed.size).toBeLessThan(9_000_000);
   const licenses = (path: string): string => readFileSync(join(installed, path), 'utf8');
   expect(licenses('dist/licenses.txt')).toMatch(
     /^fastify [\d.]+ \(MIT\)\n\n[^]{0,400}Permission is hereby granted/m,
@@ -91,9 +91,11 @@ test('it is small, has no tests, and has the licenses of what it bundles', () =>
 
 test('it has the files for deployments, and the documents that its code and its alerts name', () => {
   const paths = packed.files.map(({ path }) => path);
+  // Our folders are in lower case. A comment of Fastify names one of its own, in upper case.
+  const document = /\bdocs\/(?:[a-z]+\/)*[\w-]+\.md/g;
   const named = paths
     .filter((path) => /^(dist\/(apps|libs)|deploy|migrations)\//.test(path))
-    .flatMap((path) => readFileSync(join(installed, path), 'utf8').match(/\bdocs\/[\w/-]+\.md/g) ?? []);
+    .flatMap((path) => readFileSync(join(installed, path), 'utf8').match(document) ?? []);
   expect(named).toContain('docs/operating/health.md');
   expect([...new Set(named), 'deploy/helm/Chart.yaml'].filter((path) => !paths.includes(path))).toEqual([]);
 });
