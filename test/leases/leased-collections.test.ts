@@ -253,7 +253,8 @@ test('operations on CRDT fields are writes too', async () => {
 test('a leased collection that is dropped and created again has new writers', async () => {
   for (const [id, replicationFactor] of [2, 2, undefined, undefined].entries()) {
     await create('again', { replicationFactor });
-    expect(await write('again', `k${id}`)).toMatchObject({ status: 200 });
+    // The rows are counted on any one replica, so all of them must have the write.
+    expect(await write('again', `k${id}`, {}, 'all')).toMatchObject({ status: 200 });
     expect((await cluster.gateway.send('GET', '/v1/collections/again')).body).toMatchObject({ rows: 1 });
     expect(await cluster.gateway.send('DELETE', '/v1/collections/again')).toMatchObject({ status: 204 });
   }
