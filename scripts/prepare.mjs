@@ -74,7 +74,8 @@ export async function installIfMissing() {
 
 async function npm(...args) {
   const npmScript = process.env.npm_execpath;
-  const viaNode = npmScript !== undefined && /npm-cli\.c?js$/.test(npmScript) && existsSync(npmScript);
+  // Under `npm run`, this process may be the Node of node_modules, which `npm ci` has just deleted.
+  const viaNode = /npm-cli\.c?js$/.test(npmScript ?? '') && [npmScript, process.execPath].every(existsSync);
   const stdio = ['ignore', args[0] === 'ci' ? 2 : 'ignore', 2];
   const code = viaNode
     ? await runHere(process.execPath, [npmScript, ...args], { stdio })
