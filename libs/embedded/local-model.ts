@@ -55,7 +55,7 @@ export async function prepareLocalModel(options: LocalModelOptions): Promise<Loc
   const cacheDir = join(machineCacheDir(), 'models');
   const server: ModelServerOptions = { port, runtime, model: localModelName, folder, hub, cacheDir };
   // Small batches keep a search from waiting long. Two concurrent calls keep the model busy between answers.
-  const limits = { batchSize: 16, concurrency: 2 };
+  const limits = { batchSize: 16, concurrency: 2, maxTokens: 512 };
   return {
     endpoint: { name: 'local', url: `http://127.0.0.1:${port}/v1`, model: localModelName, ...limits },
     entry: join(projectRoot, 'dist/libs/embedded/model-server.js'),

@@ -36,6 +36,12 @@ export class Embedders {
     return this.#settings.find(({ name }) => name === endpoint) ?? { batchSize: 1, concurrency: 1 };
   }
 
+  /** How many model tokens of a text the model reads. The settings know that only for an endpoint's own model. */
+  maxTokensOf({ endpoint, model }: Embedder): number | undefined {
+    const found = this.#settings.find(({ name }) => name === endpoint);
+    return (found?.model ?? model) === model ? found?.maxTokens : undefined;
+  }
+
   /** Returns each embedding in the binary format of the column, or why there is none. */
   async embed(column: EmbeddedColumn, texts: Texts): Promise<(Buffer | PgquorumError)[]> {
     const { embedder, dimension } = column;

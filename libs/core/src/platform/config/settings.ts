@@ -508,6 +508,7 @@ const embedderEndpoint = z.strictObject({
   model: text().optional(),
   batchSize: integer(1, 2048).default(32),
   concurrency: integer(1, 256).default(4),
+  maxTokens: integer(32, 1_000_000).optional(),
 });
 export type EmbedderEndpoint = z.infer<typeof embedderEndpoint>;
 
@@ -748,8 +749,8 @@ export const settingsTable = {
     'PGQUORUM_EMBEDDERS',
     embedderList,
     undefined,
-    'The endpoints that embed texts, as JSON: [{"name","url","key","model","batchSize","concurrency"}]. Gateways ' +
-      'and replicators need the same names (docs/guides/embedding.md).',
+    'The endpoints that embed texts, as JSON: [{"name","url","key","model","maxTokens","batchSize","concurrency"}]. ' +
+      'Gateways and replicators need the same names (docs/guides/embedding.md).',
     { secret: true },
   ),
   resolverTimeoutMs: setting(
