@@ -10,6 +10,7 @@ export const routes = {
   changeCollection: { method: 'PATCH', path: '/v1/collections/{name}', repeatable: false },
   reembedCollection: { method: 'POST', path: '/v1/collections/{name}/reembed', repeatable: false },
   listEmbedders: { method: 'GET', path: '/v1/embedders', repeatable: true },
+  listRerankers: { method: 'GET', path: '/v1/rerankers', repeatable: true },
   dropCollection: { method: 'DELETE', path: '/v1/collections/{name}', repeatable: false },
   attachTable: { method: 'POST', path: '/v1/collections/{name}/attach', repeatable: false },
   detachTable: { method: 'POST', path: '/v1/collections/{name}/detach', repeatable: false },
@@ -159,6 +160,12 @@ export class CollectionsCalls extends Calls {
   /** The endpoints that the embedder of a collection can name. */
   async embedders(options?: CallOptions): Promise<Api.EmbedderEndpointPage['items']> {
     return (await this.transport.json<Api.EmbedderEndpointPage>(requestTo(routes.listEmbedders), options))
+      .items;
+  }
+
+  /** The endpoints that a search can name as its reranker. */
+  async rerankers(options?: CallOptions): Promise<Api.EmbedderEndpointPage['items']> {
+    return (await this.transport.json<Api.EmbedderEndpointPage>(requestTo(routes.listRerankers), options))
       .items;
   }
 

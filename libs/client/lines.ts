@@ -90,11 +90,13 @@ export async function* importItems(
   let line = from;
   let written = 0;
   let failed = 0;
+  let truncated = 0;
   let token: string | null | undefined;
   const report = (done: boolean, errors: ImportReport['errors']): ImportReport => ({
     line,
     written,
     failed,
+    ...(truncated > 0 && { truncated }),
     rate: Math.round((written * 1000) / Math.max(1, performance.now() - startedAt)),
     done,
     ...(errors === undefined || errors.length === 0 ? {} : { errors }),
@@ -125,6 +127,7 @@ export async function* importItems(
     line += part.lines;
     written += last.written;
     failed += last.failed;
+    truncated += last.truncated ?? 0;
     token = last.token;
     yield report(
       false,

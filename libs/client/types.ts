@@ -52,7 +52,8 @@ export interface CollectionDefinition {
   readonly rangeFields?: readonly string[];
   readonly textSearch?:
     | { readonly field: string; readonly language: string }
-    | { readonly column: string; readonly language: string };
+    | { readonly column: string; readonly language: string }
+    | { readonly fields: readonly string[]; readonly language: string };
   readonly embedder?: Embedder;
   readonly nextEmbedder?: NextEmbedder;
   /** During a move to another model: the vector column that searches do not use. */
@@ -248,9 +249,16 @@ export interface IndexRequest {
   readonly efConstruction?: number;
 }
 
-/** The text that searches with `text` use: a field of the metadata, or a column. */
+/** The text that searches with `text` use: a field of the metadata, a column, or several. */
 export type TextSearchRequest = { readonly language?: string } & (
-  { readonly field: string; readonly column?: never } | { readonly field?: never; readonly column: string }
+  | { readonly field: string; readonly column?: never; readonly fields?: never }
+  | { readonly field?: never; readonly column: string; readonly fields?: never }
+  | {
+      readonly field?: never;
+      readonly column?: never;
+      /** Several fields of the metadata, such as a title and a body. `$columns.<name>` is a column. */
+      readonly fields: readonly string[];
+    }
 );
 
 /** Each row belongs to a tenant, which this field of its metadata names. It cannot be changed later. */
@@ -559,6 +567,8 @@ export interface WrittenItem {
   readonly acks: readonly string[];
   /** The consistency level that was reached in time. Only with `onTimeout=degrade`. */
   readonly reached?: Consistency;
+  /** The text is longer than the model reads, so its end is stored, but not part of the embedding. */
+  readonly truncated?: true;
 }
 
 export interface Version {
@@ -639,6 +649,8 @@ export interface WrittenVector {
   readonly acks: readonly string[];
   /** The consistency level that was reached in time. Only with `onTimeout=degrade`. */
   readonly reached?: Consistency;
+  /** The text is longer than the model reads, so its end is stored, but not part of the embedding. */
+  readonly truncated?: true;
   readonly consistency: Consistency;
   /** A read or search with this token sees the write. Null if a node does not report its position. */
   readonly token: string | null;
@@ -748,6 +760,8 @@ export type SearchRequest = {
   readonly textMatch?: 'any' | 'all';
   /** How much the text counts beside the vector. Default: 0.5. */
   readonly textWeight?: number;
+  /** Lets a model sort the best matches again, by how well their texts answer the question. */
+  readonly rerank?: Rerank;
   /** The answer then says how each node found its matches. */
   readonly explain?: boolean;
   /** With `all-shards`, the search fails if a shard is missing, even with `allowPartial`. */
@@ -775,6 +789,19 @@ export interface GroupBy {
   readonly field: string;
   /** The most matches of one group. Default: 1. */
   readonly size?: number;
+}
+
+export interface Rerank {
+  /** A name in PGQUORUM_RERANKERS. Default: the only one. */
+  readonly endpoint?: string;
+  /** Default: the model that the settings name for the endpoint. */
+  readonly model?: string;
+  /** How many of the best matches the reranker gets. Default: 30, or as many as the page needs. */
+  readonly candidates?: number;
+  /** The text of a row, named as in a filter. Default: that of the embedder, or of `textSearch`. */
+  readonly field?: string;
+  /** The question. Default: the `text` of the search. */
+  readonly text?: string;
 }
 
 export interface SearchAnswer {
@@ -805,7 +832,7 @@ export interface Match {
   readonly distance: number | null;
   /** The score of a better match is greater. With `text`, it only compares the matches of one search. */
   readonly score: number;
-  /** With `text`: the score that the vector alone would have. Use it for thresholds. */
+  /** With `text` or `rerank`: the score that the vector alone would have. Use it for thresholds. */
   readonly vectorScore?: number;
   /** The value of the field of `groupBy`. */
   readonly group?: unknown;
@@ -844,6 +871,8 @@ export interface ImportReport {
   readonly failed: number;
   /** The texts that were embedded, also for lines that are not finished. */
   readonly embedded?: number;
+  /** The written rows whose text is longer than the model reads. Absent while there is none. */
+  readonly truncated?: number;
   /** Rows per second. */
   readonly rate: number;
   /** Only in the last line, and only if the import has read the whole body. */

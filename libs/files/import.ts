@@ -15,6 +15,8 @@ export interface FailedRow {
 export interface FileProgress {
   readonly written: number;
   readonly failed: number;
+  /** The written rows whose text is longer than the model reads. */
+  readonly truncated: number;
   /** The first rows that failed. */
   readonly failures: readonly FailedRow[];
   /** The rows of the current file that are written or have failed. */
@@ -75,7 +77,7 @@ export interface SourceOptions extends Omit<ImportOptions, 'from' | 'onProgress'
   readonly onProgress?: (rows: Pick<FileProgress, 'done' | 'total'>) => void;
 }
 
-const none: FileProgress = { written: 0, failed: 0, failures: [], done: 0, total: 0 };
+const none: FileProgress = { written: 0, failed: 0, truncated: 0, failures: [], done: 0, total: 0 };
 
 /** Reports after every few thousand rows, and at the end. Rows that were written stay, also if this throws. */
 export async function* importSource(
@@ -126,6 +128,7 @@ export async function* importSource(
     const done = report.line + unreadable;
     const total = report.done ? done : source.estimate();
     onProgress?.({ done, total });
-    yield { written, failed, failures: [...failures], done, total, isNumbered };
+    const truncated = before.truncated + (report.truncated ?? 0);
+    yield { written, failed, truncated, failures: [...failures], done, total, isNumbered };
   }
 }

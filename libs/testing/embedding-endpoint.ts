@@ -1,6 +1,8 @@
 /**
  * A server that implements the embeddings API of OpenAI, and that a test can slow down or break. Its vectors have no
  * meaning, but a test can compute them. The name of a model ends with its dimension, as in `first-4`.
+ *
+ * It also implements the rerank API of Cohere. The longer a text is, the higher is its score.
  */
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
@@ -12,6 +14,12 @@ export interface EmbeddingCall {
   readonly model: string;
   readonly input: readonly string[];
   readonly dimensions?: number;
+}
+
+export interface RerankCall {
+  readonly model?: string;
+  readonly query: string;
+  readonly documents: readonly string[];
 }
 
 export interface Refusal {
@@ -33,6 +41,8 @@ export class EmbeddingEndpoint implements AsyncDisposable {
   readonly calls: EmbeddingCall[] = [];
   /** A hook that runs before each response. It may delay the response, or return a refusal to send instead. */
   before: (call: EmbeddingCall) => Promise<Refusal | void> | Refusal | void = () => undefined;
+  readonly rerankCalls: RerankCall[] = [];
+  beforeRerank: () => Promise<Refusal | void> | Refusal | void = () => undefined;
   mostAtOnce = 0;
   #atOnce = 0;
   readonly #server = createServer((request, response) => {
@@ -59,13 +69,30 @@ export class EmbeddingEndpoint implements AsyncDisposable {
     return { PGQUORUM_EMBEDDERS: JSON.stringify([endpoint]) };
   }
 
+  /** The settings for a reranker with the name `test`. */
+  rerankerEnv(): { PGQUORUM_RERANKERS: string } {
+    return {
+      PGQUORUM_RERANKERS: JSON.stringify([
+        { name: 'test', url: this.url, key: endpointKey, model: 'by-length' },
+      ]),
+    };
+  }
+
   async #answer(request: IncomingMessage, response: ServerResponse): Promise<void> {
-    const call = (await json(request)) as EmbeddingCall;
+    const call = (await json(request)) as EmbeddingCall & RerankCall;
     const refuse = ({ status, headers, body }: Refusal, message: string): void =>
       void response.writeHead(status, headers).end(JSON.stringify(body ?? { error: { message } }));
-    if (request.url !== '/v1/embeddings') return refuse({ status: 404 }, 'no such path');
+    if (!['/v1/embeddings', '/v1/rerank'].includes(request.url!))
+      return refuse({ status: 404 }, 'no such path');
     if (request.headers.authorization !== `Bearer ${endpointKey}`)
       return refuse({ status: 401 }, `wrong key: ${request.headers.authorization}`);
+    if (request.url === '/v1/rerank') {
+      this.rerankCalls.push(call);
+      const failure = await this.beforeRerank();
+      if (failure) return refuse(failure, 'not this time');
+      const results = call.documents.map(({ length }, index) => ({ index, relevance_score: length / 100 }));
+      return void response.end(JSON.stringify({ results: results.toReversed() }));
+    }
     if (!/-\d+$/.test(call.model)) return refuse({ status: 404 }, `no model ${call.model}`);
     this.calls.push(call);
     this.mostAtOnce = Math.max(this.mostAtOnce, ++this.#atOnce);

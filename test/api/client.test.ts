@@ -300,6 +300,7 @@ test('there is a method for every route', async () => {
     () => client.vectors.count('docs'),
     () => client.vectors.facets('docs', { fields: ['a'] }),
     () => client.collections.embedders(),
+    () => client.collections.rerankers(),
     () => client.collections.reembed('docs', { model: 'm' }),
     () => client.vectors.patchWhere('docs', { filter: { no: 1 }, metadata: {} }),
     () => client.vectors.import('docs', [{ id: 'a', embedding: [1, 2] }]).next(),

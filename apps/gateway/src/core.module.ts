@@ -29,13 +29,14 @@ import {
 import {
   Coordinator,
   Embedders,
+  Rerankers,
   Fencing,
   QuorumReplicator,
   Writer,
   type TransactionEnd,
 } from '#core/data/index.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { embeddersOf } from '#core/platform/secrets/secrets.ts';
+import { embeddersOf, rerankersOf } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares, transactionsAtOnce } from '#core/postgres/connection-shares.ts';
@@ -127,6 +128,11 @@ const shared = [
     Embedders,
     [SETTINGS, GatewayMetrics],
     (settings, { registry }) => new Embedders(embeddersOf(settings), registry),
+  ),
+  provide(
+    Rerankers,
+    [SETTINGS, GatewayMetrics],
+    (settings, { registry }) => new Rerankers(rerankersOf(settings), registry),
   ),
   provide(SearchMemory, [SETTINGS, LOGGER, GatewayMetrics], ({ searchMemoryBytesMax }, logger, metrics) => {
     const memory = new SearchMemory(searchMemoryBytesMax, logger);

@@ -82,6 +82,7 @@ export const definition = shows<CollectionDefinition>()(
         .union([
           z.object({ field: z.string(), language: z.string() }),
           z.object({ column: z.string(), language: z.string() }),
+          z.object({ fields: z.array(z.string()), language: z.string() }),
         ])
         .optional(),
       embedder: embedder.optional(),
@@ -250,6 +251,12 @@ for (const field of [
 ])
   wire(field, { read: unlessEmpty });
 
+const endpointPage = shortPage(
+  z
+    .object({ name: z.string(), model: z.string().optional().describe('Its default model.') })
+    .meta({ id: 'EmbedderEndpoint' }),
+).meta({ id: 'EmbedderEndpointPage' });
+
 export const collectionOperations = operations('collections', {
   listCollections: {
     summary: 'All collections.',
@@ -351,14 +358,17 @@ export const collectionOperations = operations('collections', {
     client: { itemsOf: 'collections.embedders' },
     needs: 'any key',
     query: shortPageQuery,
-    answers: answer(
-      'By name.',
-      shortPage(
-        z
-          .object({ name: z.string(), model: z.string().optional().describe('Its default model.') })
-          .meta({ id: 'EmbedderEndpoint' }),
-      ).meta({ id: 'EmbedderEndpointPage' }),
-    ),
+    answers: answer('By name.', endpointPage),
+  },
+  listRerankers: {
+    summary: 'The endpoints that a search can name as its reranker.',
+    guide: 'guides/search.md#reranking',
+    http: 'GET /v1/rerankers',
+    rpc: 'Collections/ListRerankers',
+    client: { itemsOf: 'collections.rerankers' },
+    needs: 'any key',
+    query: shortPageQuery,
+    answers: answer('By name.', endpointPage),
   },
   dropCollection: {
     summary: 'Drops a collection with its rows.',

@@ -19,6 +19,10 @@ export const importReport = z
       .int()
       .optional()
       .describe('The texts that were embedded, also for lines that are not finished.'),
+    truncated: z
+      .int()
+      .optional()
+      .describe('The written rows whose text is longer than the model reads. Absent while there is none.'),
     rate: z.number().describe('Rows per second.'),
     done: z.boolean().describe('Only in the last line, and only if the import has read the whole body.'),
     errors: z

@@ -8,6 +8,7 @@ import {
   keyBytesMax,
   kMax,
   recallMin,
+  rerankedMax,
   searchesMax,
   type ItemResult,
   type Match,
@@ -102,6 +103,12 @@ const writtenFields = {
   coordinator: z.string(),
   acks: z.array(z.string()),
   reached,
+  truncated: z
+    .literal(true)
+    .optional()
+    .describe(
+      'The text is longer than the model reads, so its end is stored, but not part of the embedding.',
+    ),
 };
 /** Fields that every answer to a write has, beside its results. */
 const writtenWith = {
@@ -167,7 +174,9 @@ const match = shows<Match>()(
       vectorScore: z
         .number()
         .optional()
-        .describe('With `text`: the score that the vector alone would have. Use it for thresholds.'),
+        .describe(
+          'With `text` or `rerank`: the score that the vector alone would have. Use it for thresholds.',
+        ),
       group: z.unknown().optional().describe('The value of the field of `groupBy`.'),
       embedding: embedding.optional(),
       metadata: z.unknown().optional(),
@@ -322,6 +331,26 @@ export const searchRequest = z
       .max(1)
       .optional()
       .describe('How much the text counts beside the vector. Default: 0.5.'),
+    rerank: z
+      .strictObject({
+        endpoint: z.string().optional().describe('A name in PGQUORUM_RERANKERS. Default: the only one.'),
+        model: z.string().optional().describe('Default: the model that the settings name for the endpoint.'),
+        candidates: integer(1, rerankedMax)
+          .optional()
+          .describe(
+            'How many of the best matches the reranker gets. Default: 30, or as many as the page needs.',
+          ),
+        field: z
+          .string()
+          .optional()
+          .describe(
+            'The text of a row, named as in a filter. Default: that of the embedder, or of `textSearch`.',
+          ),
+        text: z.string().optional().describe('The question. Default: the `text` of the search.'),
+      })
+      .meta({ id: 'Rerank' })
+      .optional()
+      .describe('Lets a model sort the best matches again, by how well their texts answer the question.'),
     explain: z.boolean().optional().describe('The answer then says how each node found its matches.'),
     consistency: z
       .enum(['one', 'all-shards'])

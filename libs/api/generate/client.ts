@@ -36,7 +36,7 @@ const ownTypes: Readonly<Record<string, string>> = {
  */
 const alternatives: Readonly<Record<string, Alternatives>> = {
   SearchRequest: { fields: ['embedding', 'id'], orOnly: 'text' },
-  TextSearchRequest: { fields: ['field', 'column'] },
+  TextSearchRequest: { fields: ['field', 'column', 'fields'] },
 };
 
 interface Alternatives {

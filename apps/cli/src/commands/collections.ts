@@ -27,7 +27,7 @@ import {
   type Given,
 } from '../options.ts';
 import { bytesText, counted, countText, fieldsText } from '../text.ts';
-import { embed, embedders, embeddingStatesText, endpoint, reembed } from './embedders.ts';
+import { embed, embedders, embeddingStatesText, endpoint, reembed, rerankers } from './embedders.ts';
 
 const metric = choice('The distance (default: cosine)', [
   'cosine',
@@ -58,7 +58,7 @@ const changeable = {
     'none',
   ]),
   quantization: choice('Makes the vector index smaller. halfvec needs hnsw', ['none', 'halfvec', 'binary']),
-  textSearch: text('field', 'The field of the metadata that search --text uses'),
+  textSearch: names('The fields of the metadata that search --text uses'),
   metadataIndex: flag('Index the metadata, for filters (default with async and hnsw)'),
   noMetadataIndex: flag('Do not index the metadata'),
   rangeFields: names('The fields of the metadata that get an index for ranges'),
@@ -69,6 +69,9 @@ const changeable = {
   definition: json<Partial<CollectionRequest>>('Any other fields of the definition, or @file'),
 };
 
+const textFieldsOf = (fields: readonly string[]) =>
+  fields.length === 1 ? { field: fields[0]! } : { fields };
+
 /** Merges options such as `--index` into the JSON of `--definition`. If both set a value, the option wins. */
 function changeOf(args: Given<typeof changeable>): Partial<CollectionRequest> {
   const { definition, index, textSearch, metadataIndex, rangeFields, conflicts, writes, coordinator } = args;
@@ -77,7 +80,9 @@ function changeOf(args: Given<typeof changeable>): Partial<CollectionRequest> {
     ...(index && { index: { ...definition?.index, type: index } }),
     ...(args.quantization && { quantization: args.quantization }),
     ...(conflicts && { conflicts: { ...definition?.conflicts, strategy: conflicts } }),
-    ...(textSearch && { textSearch: { language: definition?.textSearch?.language, field: textSearch } }),
+    ...(textSearch && {
+      textSearch: { language: definition?.textSearch?.language, ...textFieldsOf(textSearch) },
+    }),
     ...(metadataIndex && { metadataIndex }),
     ...(args.noMetadataIndex && { metadataIndex: false }),
     ...(rangeFields && { rangeFields }),
@@ -275,6 +280,7 @@ export const collections = group('collections', 'List, create, change and drop c
   embed,
   reembed,
   embedders,
+  rerankers,
   drop,
 ]);
 

@@ -43,6 +43,18 @@ export const embedders = command({
     ),
 });
 
+export const rerankers = command({
+  use: 'rerankers',
+  about: 'List the endpoints that can rerank the matches of a search',
+  examples: ['pgquorum collections rerankers'],
+  run: async (_, cli) =>
+    cli.list(
+      { items: await cli.client.collections.rerankers() },
+      { NAME: (reranker) => reranker.name, MODEL: (reranker) => reranker.model },
+      'There is none. Set PGQUORUM_RERANKERS, or start pgquorum with --local-model.',
+    ),
+});
+
 export const embed = command({
   use: 'embed <collection>',
   about: 'Let a model make the embeddings of a collection from a text of each row',

@@ -198,10 +198,15 @@ async function write(args: ImportOptions, files: readonly DataFile[], cli: Cli):
       await source.close();
     }
   }
-  const { written, failed, failures } = last!;
+  const { written, failed, truncated, failures } = last!;
+  if (truncated > 0)
+    cli.warn(
+      `the model has read only the beginning of ${counted(truncated, 'text')}; import long texts as documents, ` +
+        'which are split into passages',
+    );
   const summary = `imported ${counted(written, 'row')} into ${args.collection}`;
   cli.print(
-    { written, failed, failures },
+    { written, failed, ...(truncated > 0 && { truncated }), failures },
     failed === 0 ? summary : `${summary}; ${countText(failed)} failed`,
   );
   return failed === 0 ? exitCodes.done : exitCodes.failed;

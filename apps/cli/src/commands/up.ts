@@ -13,8 +13,8 @@ export const up = command({
     'these databases instead.',
   options: {
     nodes: integer('How many embedded nodes (default: 3, or as many as the data folder has)', 3, 12),
-    localModel: flag('Also serve a small model that embeds texts, for a trial'),
-    modelFolder: text('folder', 'Read that model from this folder, and not from the model hub'),
+    localModel: flag('Also serve small models that embed texts and rerank matches, for a trial'),
+    modelFolder: text('folder', 'Read these models from this folder, and not from the model hub'),
   },
   serves: true,
   examples: [

@@ -35,9 +35,10 @@ function embeddingText(vector: Embedding | null): string {
 /** Describes a written row. `acks` is missing if the API key lacks topology:read, which hides the names of nodes. */
 const writtenText = (
   verb: string,
-  { id, version, acks }: Pick<WrittenItem, 'id' | 'version'> & Partial<WrittenItem>,
+  { id, version, acks, truncated }: Pick<WrittenItem, 'id' | 'version'> & Partial<WrittenItem>,
 ): string =>
-  `${oneLine(id)} is ${verb}: version ${version.text}${acks === undefined ? '' : `, on ${acks.join(', ')}`}`;
+  `${oneLine(id)} is ${verb}: version ${version.text}${acks === undefined ? '' : `, on ${acks.join(', ')}`}` +
+  (truncated ? '\nThe text is longer than the model reads. Its end is stored, but not embedded.' : '');
 
 /** Prints a warning for each failed item. Returns the successful items and the exit code. */
 function sorted<Item extends object>(items: readonly (Item | FailedItem)[], cli: Cli): [Item[], number] {
@@ -149,6 +150,9 @@ export const search = command({
     text: text('words', 'By meaning with an embedder, by words with a text search, or by both'),
     allWords: flag('Rows need all words of --text, which may then have quotes, "or" and "-"'),
     textWeight: decimal('How much the text counts beside the vector, from 0 to 1'),
+    rerank: flag('Let a model sort the best rows again, by how well they answer --text'),
+    reranker: text('name', 'The same, with this name in PGQUORUM_RERANKERS'),
+    rerankCandidates: integer('How many rows the reranker gets. Default: 30', 1),
     limit: { ...withDefault(integer('How many rows, or groups', 1), '10'), short: 'k' },
     offset: integer('Leave out this many of the best', 0),
     groupBy: text('field', 'Show the best rows of the best groups by this field'),
@@ -175,11 +179,14 @@ export const search = command({
       throw usageError('give --embedding, --like or --text');
     if (args.groupSize !== undefined && args.groupBy === undefined)
       throw usageError('--group-size needs --group-by');
+    const rerank = { endpoint: args.reranker, candidates: args.rerankCandidates };
+    const isReranked = args.rerank || (rerank.endpoint ?? rerank.candidates) !== undefined;
     const near = { embedding: args.embedding, id, text: args.text };
     const request = {
       ...near,
       textMatch: args.allWords ? 'all' : undefined,
       textWeight: args.textWeight,
+      rerank: isReranked ? rerank : undefined,
       k,
       offset: args.offset,
       groupBy: args.groupBy === undefined ? undefined : { field: args.groupBy, size: args.groupSize },

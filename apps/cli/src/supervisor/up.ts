@@ -49,8 +49,13 @@ export async function up(options: UpOptions): Promise<number> {
   const settings = readSettings();
   if (options.nodes !== undefined && namesNodes(settings))
     throw usageError('--nodes is for embedded nodes, but the settings name your own databases');
-  if (options.model !== undefined && settings.embedders?.some(({ name }) => name === 'local'))
-    throw usageError('the local model has the name local, and so has an endpoint in PGQUORUM_EMBEDDERS');
+  if (
+    options.model !== undefined &&
+    [...(settings.embedders ?? []), ...(settings.rerankers ?? [])].some(({ name }) => name === 'local')
+  )
+    throw usageError(
+      'the local model has the name local, and so has an endpoint in PGQUORUM_EMBEDDERS or PGQUORUM_RERANKERS',
+    );
   const folder = openDataFolder(settings.dataDir, serverAccount(), print);
   const lock = tryLock(folder.lockFile);
   if (!isHeld(lock)) {
@@ -98,6 +103,7 @@ const completed = (
   ...(servers &&
     settings.host === settingsTable.host.fallback && { sqlRoles: settings.sqlRoles ?? [runtimeRole] }),
   ...(model && { embedders: [...(settings.embedders ?? []), model.endpoint] }),
+  ...(model?.reranker && { rerankers: [...(settings.rerankers ?? []), model.reranker] }),
 });
 
 async function openRegions(

@@ -15,6 +15,7 @@ import type { CollectionDefinition } from '#core/collections/definition.ts';
 import {
   defaultTimeoutMs,
   Embedders,
+  Rerankers,
   indexesToBuild,
   parseChange,
   parseDefinition,
@@ -74,6 +75,7 @@ export class CollectionsController {
     @Inject(RenewedLeases) private readonly leases: RenewedLeases,
     @Inject(ReplicaRouter) private readonly router: ReplicaRouter,
     @Inject(Embedders) private readonly embedders: Embedders,
+    @Inject(Rerankers) private readonly rerankers: Rerankers,
   ) {}
 
   @Serves(api.putCollection)
@@ -228,6 +230,11 @@ export class CollectionsController {
     const dimension = await this.embedders.dimensionOf(embedder, deadlineIn(probeWithinMs));
     const planned = planReembed(collection, { embedder, dimension, into });
     return { job: await this.jobs.start(reembedJob.request({ ...planned, allowMissing, by })) };
+  }
+
+  @Serves(api.listRerankers)
+  listRerankers(query: Input<'listRerankers'>): Promise<Result<'listRerankers'>> {
+    return Promise.resolve(pageOf(this.rerankers.known, query, ({ name }) => name));
   }
 
   @Serves(api.listEmbedders)

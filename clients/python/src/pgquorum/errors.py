@@ -285,6 +285,23 @@ class EmbedderUnavailable(PgquorumError):
     code = "embedder_unavailable"
 
 
+class RerankerMisfit(PgquorumError):
+    """The reranker does not fit the settings or its endpoint. Choose an endpoint that pgquorum collections
+    rerankers lists. If it is listed, check the name of the model, and the address and the key in
+    PGQUORUM_RERANKERS. An endpoint may also refuse too many candidates.
+    """
+
+    code = "reranker_misfit"
+
+
+class RerankerUnavailable(PgquorumError):
+    """The endpoint that reranks matches does not answer in time. Check the endpoint, and try again. Until it is
+    back, search without `rerank`. If it is only slow, raise `timeoutMs`, or lower `rerank.candidates`.
+    """
+
+    code = "reranker_unavailable"
+
+
 class TextRefused(PgquorumError):
     """The endpoint refuses to embed this text. If the text is too long for the model, divide it into several rows.
     Otherwise read the log of the endpoint.

@@ -79,6 +79,12 @@ class CollectionDefinitionTextSearch2(TypedDict):
 
 
 @final
+class CollectionDefinitionTextSearch3(TypedDict):
+    fields: Sequence[str]
+    language: str
+
+
+@final
 class Embedder(TypedDict):
     endpoint: str
     model: str
@@ -151,7 +157,10 @@ class CollectionDefinition(TypedDict):
     quantization: NotRequired[Literal["halfvec", "binary"]]
     metadataIndex: NotRequired[Literal[True]]
     rangeFields: NotRequired[Sequence[str]]
-    textSearch: NotRequired[CollectionDefinitionTextSearch | CollectionDefinitionTextSearch2]
+    textSearch: (
+        NotRequired[CollectionDefinitionTextSearch | CollectionDefinitionTextSearch2 |
+        CollectionDefinitionTextSearch3]
+    )
     embedder: NotRequired[Embedder]
     nextEmbedder: NotRequired[NextEmbedder]
     spareColumn: NotRequired[CollectionDefinitionSpareColumn]
@@ -306,10 +315,12 @@ class IndexRequest(TypedDict):
 
 @final
 class TextSearchRequest(TypedDict):
-    """The text that searches with `text` use: a field of the metadata, or a column."""
+    """The text that searches with `text` use: a field of the metadata, a column, or several."""
 
     field: NotRequired[str]
     column: NotRequired[str]
+    fields: NotRequired[Sequence[str]]
+    """Several fields of the metadata, such as a title and a body. `$columns.<name>` is a column."""
     language: NotRequired[str]
 
 
@@ -708,6 +719,8 @@ class WrittenItem(TypedDict):
     acks: Sequence[str]
     reached: NotRequired[Consistency]
     """The consistency level that was reached in time. Only with `onTimeout=degrade`."""
+    truncated: NotRequired[Literal[True]]
+    """The text is longer than the model reads, so its end is stored, but not part of the embedding."""
 
 
 @final
@@ -722,25 +735,26 @@ class ItemProblem(TypedDict):
         "name_taken", "alias_mismatch", "collection_has_alias", "restore_incomplete", "restore_refused",
         "collection_attached", "not_attached", "table_changed", "rows_differ", "conflicts_open", "attach_refused",
         "attach_incomplete", "detach_refused", "schema_change_refused", "pg_upgrade_refused", "uninstall_refused",
-        "uninstalled", "table_busy", "resolver_missing", "embedder_misfit", "embedder_unavailable", "text_refused",
-        "change_refused", "not_supported", "node_not_found", "node_exists", "node_reachable", "node_answers",
-        "node_removed", "discovery_failed", "last_node", "rebalance_running", "membership_busy", "too_few_slots",
-        "vector_not_found", "invalid_vector", "dimension_mismatch", "invalid_key", "invalid_metadata",
-        "consistency_not_met", "invalid_token", "not_yet_visible", "constraint_violated", "version_mismatch",
-        "idempotency_key_reused", "crdt_unknown_field", "crdt_wrong_operation", "crdt_bad_value", "crdt_overflow",
-        "shard_elsewhere", "version_missing", "dead_letter_not_found", "replay_failed", "clash_not_found",
-        "conflict_not_found", "position_expired", "not_resolvable", "ddl_failed", "job_not_found",
-        "backup_not_found", "pg_dump_missing", "pg_dump_failed", "job_not_cancellable", "job_cancelled",
-        "job_abandoned", "lease_held", "lease_lost", "fenced", "lease_holder_unknown", "lease_ttl_too_short",
-        "lease_unsupported", "writer_elsewhere", "replicas_unavailable", "stale_shard_map", "timeout",
-        "transaction_aborted", "transaction_not_found", "transaction_committed", "patch_contested",
-        "transaction_too_large", "too_many_transactions", "condition_failed", "write_not_repeatable",
-        "write_outcome_unknown", "overloaded", "not_ready", "shutting_down", "settings_invalid", "program_too_old",
-        "upgrade_unfinished", "migration_changed", "migration_failed", "node_cannot_serve", "node_unreachable",
-        "node_misfit", "preflight_failed", "position_lost", "slot_in_use", "lock_lost", "schema_drift",
-        "backup_target_not_allowed", "backup_target_refused", "backup_target_unreachable", "backup_target_full",
-        "backup_file_missing", "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed",
-        "not_embedded", "majority_needed", "already_running", "invariant_broken", "internal"]
+        "uninstalled", "table_busy", "resolver_missing", "embedder_misfit", "embedder_unavailable",
+        "reranker_misfit", "reranker_unavailable", "text_refused", "change_refused", "not_supported",
+        "node_not_found", "node_exists", "node_reachable", "node_answers", "node_removed", "discovery_failed",
+        "last_node", "rebalance_running", "membership_busy", "too_few_slots", "vector_not_found", "invalid_vector",
+        "dimension_mismatch", "invalid_key", "invalid_metadata", "consistency_not_met", "invalid_token",
+        "not_yet_visible", "constraint_violated", "version_mismatch", "idempotency_key_reused",
+        "crdt_unknown_field", "crdt_wrong_operation", "crdt_bad_value", "crdt_overflow", "shard_elsewhere",
+        "version_missing", "dead_letter_not_found", "replay_failed", "clash_not_found", "conflict_not_found",
+        "position_expired", "not_resolvable", "ddl_failed", "job_not_found", "backup_not_found", "pg_dump_missing",
+        "pg_dump_failed", "job_not_cancellable", "job_cancelled", "job_abandoned", "lease_held", "lease_lost",
+        "fenced", "lease_holder_unknown", "lease_ttl_too_short", "lease_unsupported", "writer_elsewhere",
+        "replicas_unavailable", "stale_shard_map", "timeout", "transaction_aborted", "transaction_not_found",
+        "transaction_committed", "patch_contested", "transaction_too_large", "too_many_transactions",
+        "condition_failed", "write_not_repeatable", "write_outcome_unknown", "overloaded", "not_ready",
+        "shutting_down", "settings_invalid", "program_too_old", "upgrade_unfinished", "migration_changed",
+        "migration_failed", "node_cannot_serve", "node_unreachable", "node_misfit", "preflight_failed",
+        "position_lost", "slot_in_use", "lock_lost", "schema_drift", "backup_target_not_allowed",
+        "backup_target_refused", "backup_target_unreachable", "backup_target_full", "backup_file_missing",
+        "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed", "not_embedded",
+        "majority_needed", "already_running", "invariant_broken", "internal"]
     )
     detail: str
     hint: str
@@ -852,6 +866,8 @@ class WrittenVector(TypedDict):
     acks: Sequence[str]
     reached: NotRequired[Consistency]
     """The consistency level that was reached in time. Only with `onTimeout=degrade`."""
+    truncated: NotRequired[Literal[True]]
+    """The text is longer than the model reads, so its end is stored, but not part of the embedding."""
     consistency: Consistency
     token: str | None
     """A read or search with this token sees the write. Null if a node does not report its position."""
@@ -951,6 +967,20 @@ class GroupBy(TypedDict):
 
 
 @final
+class Rerank(TypedDict):
+    endpoint: NotRequired[str]
+    """A name in PGQUORUM_RERANKERS. Default: the only one."""
+    model: NotRequired[str]
+    """Default: the model that the settings name for the endpoint."""
+    candidates: NotRequired[int]
+    """How many of the best matches the reranker gets. Default: 30, or as many as the page needs."""
+    field: NotRequired[str]
+    """The text of a row, named as in a filter. Default: that of the embedder, or of `textSearch`."""
+    text: NotRequired[str]
+    """The question. Default: the `text` of the search."""
+
+
+@final
 class SearchRequest(TypedDict):
     """Searches near an embedding, or near the vector with this id. Send one of them, or only a text."""
 
@@ -982,6 +1012,8 @@ class SearchRequest(TypedDict):
     """Default: a row needs any word of the text. With `all`, the text may also have quotes, `or` and `-`."""
     textWeight: NotRequired[float]
     """How much the text counts beside the vector. Default: 0.5."""
+    rerank: NotRequired[Rerank]
+    """Lets a model sort the best matches again, by how well their texts answer the question."""
     explain: NotRequired[bool]
     """The answer then says how each node found its matches."""
     consistency: NotRequired[Literal["one", "all-shards"]]
@@ -1000,7 +1032,7 @@ class Match(TypedDict):
     score: float
     """The score of a better match is greater. With `text`, it only compares the matches of one search."""
     vectorScore: NotRequired[float]
-    """With `text`: the score that the vector alone would have. Use it for thresholds."""
+    """With `text` or `rerank`: the score that the vector alone would have. Use it for thresholds."""
     group: NotRequired[Any]
     """The value of the field of `groupBy`."""
     embedding: NotRequired[Embedding]
@@ -1076,6 +1108,8 @@ class ImportReport(TypedDict):
     failed: int
     embedded: NotRequired[int]
     """The texts that were embedded, also for lines that are not finished."""
+    truncated: NotRequired[int]
+    """The written rows whose text is longer than the model reads. Absent while there is none."""
     rate: float
     """Rows per second."""
     done: bool

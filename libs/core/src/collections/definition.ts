@@ -37,8 +37,9 @@ export interface AttachedColumns {
   readonly withSchema?: true | undefined;
 }
 
-/** The text that full-text search uses: a field of the metadata, or a column. */
+/** The text that full-text search uses: a field of the metadata, a column, or several, named as in a filter. */
 export type TextSearch =
+  | { readonly fields: readonly string[]; readonly language: string }
   | { readonly field: string; readonly language: string }
   | { readonly column: string; readonly language: string };
 

@@ -10,6 +10,7 @@ import {
   type Quantization,
   type TextSearch,
 } from './definition.ts';
+import type { TextSource } from './embedder.ts';
 import { isRangeIndexName } from './range-index.ts';
 
 /** The most lists that an IVFFlat index can have. */
@@ -83,7 +84,7 @@ export const languageSql = ({ language }: TextSearch): string =>
  */
 export function wordsOfTable(table: CollectionTable, search: TextSearch, alias: string): string {
   const metadata = metadataColumn(table);
-  if (metadata === null && 'field' in search)
+  if (metadata === null && fieldsOfSearch(search).some((field) => !field.startsWith(columnPrefix)))
     throw notSupported('textSearch.field', 'the table has no column for metadata');
   return wordsSql(search, { metadata: quoteName(metadata ?? ''), alias });
 }
@@ -95,9 +96,23 @@ export function wordsSql(
   search: TextSearch,
   { metadata, alias = '' }: { readonly metadata: string; readonly alias?: string },
 ): string {
-  const text =
-    'field' in search
-      ? `${alias}${metadata} #>> array[${search.field.split('.').map(quoteText).join(', ')}]::text[]`
-      : `${alias}${quoteName(search.column)}`;
-  return `to_tsvector(${languageSql(search)}, ${text})`;
+  const parts = ('fields' in search ? search.fields.map(sourceOfField) : [search]).map((source) => {
+    const text =
+      'field' in source
+        ? `${alias}${metadata} #>> array[${source.field.split('.').map(quoteText).join(', ')}]::text[]`
+        : `${alias}${quoteName(source.column)}`;
+    return `to_tsvector(${languageSql(search)}, ${text})`;
+  });
+  return parts.length === 1 ? parts[0]! : `(${parts.map((part) => `coalesce(${part}, '')`).join(' || ')})`;
 }
+
+export const columnPrefix = '$columns.';
+
+/** The name of a field or a column, as in a filter. */
+export const fieldOfText = ({ field, column }: TextSource): string => field ?? columnPrefix + column!;
+
+export const fieldsOfSearch = (search: TextSearch): readonly string[] =>
+  'fields' in search ? search.fields : [fieldOfText(search)];
+
+const sourceOfField = (field: string): { field: string } | { column: string } =>
+  field.startsWith(columnPrefix) ? { column: field.slice(columnPrefix.length) } : { field };

@@ -24,6 +24,9 @@ export type { ConflictView } from './conflicts/view.ts';
 
 export { Embedders } from './embedding/embedders.ts';
 export { planReembed, reembedJob, type ReembedJob } from './embedding/reembed.ts';
+export { Rerankers } from './embedding/rerankers.ts';
+export { rerankedMax } from './search/request.ts';
+export { searchAndRerank } from './search/reranking.ts';
 export { embedItems, embedSearches } from './embedding/requests.ts';
 
 export { exportLine, floatBytes, lastLine, parseExportOptions, type ExportOptions } from './exports/line.ts';

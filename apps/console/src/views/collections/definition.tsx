@@ -18,7 +18,7 @@ import { navigate } from '../../state/route.ts';
 import { client } from '../../state/session.ts';
 import { follow } from './activity.tsx';
 import { useForm, type Form } from './form.ts';
-import { readObject } from './values.ts';
+import { readObject, textNamesOf } from './values.ts';
 import { blankEmbedder, EmbedderFields, embedderOf } from './embedder.tsx';
 
 /** The form values for the settings that can be changed later. An empty value means the gateway's default. */
@@ -31,8 +31,8 @@ function settingsOf(definition?: CollectionDefinition) {
     quantization: (definition === undefined ? '' : (definition.quantization ?? 'none')) as Quantization | '',
     metadataIndex: definition === undefined || definition.metadataIndex === true,
     rangeFields: definition?.rangeFields?.join(', ') ?? '',
-    textIn: text === undefined ? '' : 'field' in text ? 'field' : 'column',
-    text: text === undefined ? '' : 'field' in text ? text.field : text.column,
+    textIn: text === undefined ? '' : 'column' in text ? 'column' : 'field',
+    text: text === undefined ? '' : textNamesOf(text).join(', '),
     language: text?.language ?? 'english',
     consistency: (definition?.consistency ?? '') as Consistency | '',
     writes: definition?.writes ?? 'any',
@@ -71,6 +71,8 @@ const quantizationOf = ({ index, quantization }: Settings): Settings['quantizati
 
 function requestOf(settings: Settings): Omit<CollectionChange, 'embedder'> {
   const { index: type, textIn, text, language, strategy } = settings;
+  const fields = namesIn(text);
+  const source = textIn === 'column' ? { column: text } : fields.length > 1 ? { fields } : { field: text };
   const hnsw = { m: numberIn(settings.m), efConstruction: numberIn(settings.efConstruction) };
   const crdt =
     strategy === 'crdt' ? (readObject('CRDT fields', settings.crdt) as ConflictRules['crdt']) : undefined;
@@ -79,8 +81,7 @@ function requestOf(settings: Settings): Omit<CollectionChange, 'embedder'> {
     quantization: (type !== 'none' && quantizationOf(settings)) || undefined,
     metadataIndex: settings.metadataIndex,
     rangeFields: namesIn(settings.rangeFields),
-    textSearch:
-      textIn === '' ? null : textIn === 'field' ? { field: text, language } : { column: text, language },
+    textSearch: textIn === '' ? null : { ...source, language },
     consistency: settings.consistency || undefined,
     writes: settings.writes,
     coordinator: settings.coordinator,

@@ -18,6 +18,9 @@ export const typeText = ({ vectorType, dimension, attached }: CollectionDefiniti
 
 export const hasMetadata = ({ attached }: CollectionDefinition): boolean => attached?.metadata !== null;
 
+export const textNamesOf = (text: NonNullable<CollectionDefinition['textSearch']>): readonly string[] =>
+  'fields' in text ? text.fields : ['field' in text ? text.field : text.column];
+
 export function indexesOf({
   index,
   quantization,
@@ -35,8 +38,8 @@ export function indexesOf({
   if (metadataIndex) indexes.push({ name: 'Metadata', about: 'GIN, for filters' });
   if (rangeFields) indexes.push({ name: 'Ranges', about: rangeFields.join(', ') });
   if (text) {
-    const place = 'field' in text ? `the field ${text.field}` : `the column ${text.column}`;
-    indexes.push({ name: 'Text', about: `${place}, ${text.language}` });
+    const kind = 'fields' in text ? 'fields' : 'field' in text ? 'field' : 'column';
+    indexes.push({ name: 'Text', about: `the ${kind} ${textNamesOf(text).join(', ')}, ${text.language}` });
   }
   return indexes;
 }
@@ -70,7 +73,9 @@ export const captionOf = (metadata: unknown): string => {
 export const textSourceOf = ({
   embedder,
   textSearch,
-}: CollectionDefinition): { field?: string; column?: string } => embedder ?? textSearch ?? {};
+}: CollectionDefinition): { field?: string; column?: string } =>
+  embedder ??
+  (textSearch && 'fields' in textSearch ? { field: textSearch.fields.at(-1) } : (textSearch ?? {}));
 
 /** The text of a match. Empty if the collection or the row has none. */
 export function passageOf(definition: CollectionDefinition, { metadata, columns }: Match): string {

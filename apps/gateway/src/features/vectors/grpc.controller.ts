@@ -236,6 +236,7 @@ interface SearchMessage {
   readonly textWeight?: number;
   readonly offset?: number;
   readonly groupBy?: { readonly field?: string; readonly size?: number };
+  readonly rerank?: object;
   readonly explain?: boolean;
 }
 

@@ -10,7 +10,7 @@ import {
   Searcher,
   SearchMemory,
 } from '#core/data/index.pg.ts';
-import { Embedders, LevelReader, QuorumReplicator, Reader, Writer } from '#core/data/index.ts';
+import { Embedders, LevelReader, QuorumReplicator, Reader, Rerankers, Writer } from '#core/data/index.ts';
 import { provide, SETTINGS } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { VectorsGrpcController } from './grpc.controller.ts';
@@ -56,8 +56,9 @@ import { VectorOperations } from './vectors.ts';
         GatewayMetrics,
         ReadRates,
         Embedders,
+        Rerankers,
       ],
-      (settings, directory, writer, changes, reader, searcher, metrics, reads, embedders) =>
+      (settings, directory, writer, changes, reader, searcher, metrics, reads, embedders, rerankers) =>
         new VectorOperations({
           settings,
           directory,
@@ -68,6 +69,7 @@ import { VectorOperations } from './vectors.ts';
           metrics,
           reads,
           embedders,
+          rerankers,
         }),
     ),
   ],

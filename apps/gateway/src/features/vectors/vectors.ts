@@ -25,6 +25,7 @@ import {
   plainOutcome,
   plainResults,
   plainRow,
+  searchAndRerank,
   shapeOf,
   storedIds,
   tenantFilter,
@@ -35,6 +36,7 @@ import {
   type ParsedItem,
   type ReadResult,
   type Reader,
+  type Rerankers,
   type SearchOutcome,
   type SearchRequest,
   type SearchResult,
@@ -86,6 +88,7 @@ export class VectorOperations {
   readonly #metrics: GatewayMetrics;
   readonly #reads: ReadRates;
   readonly #embedders: Embedders;
+  readonly #rerankers: Rerankers;
 
   constructor(parts: {
     settings: Settings;
@@ -97,6 +100,7 @@ export class VectorOperations {
     metrics: GatewayMetrics;
     reads: ReadRates;
     embedders: Embedders;
+    rerankers: Rerankers;
   }) {
     this.#settings = parts.settings;
     this.#directory = parts.directory;
@@ -108,6 +112,7 @@ export class VectorOperations {
     this.#metrics = parts.metrics;
     this.#reads = parts.reads;
     this.#embedders = parts.embedders;
+    this.#rerankers = parts.rerankers;
   }
 
   async upsert(
@@ -120,7 +125,11 @@ export class VectorOperations {
     const shape = { ...shapeOf(context.collection, call.caller.tenant), embedsNull: call.embedsNull };
     const parsed = await parseItems(vectors, shape);
     const written = await this.#writer.upsert(context, await embedItems(this.#embedding(context), parsed));
-    return this.#answer(context, plainWrite(call, parsed, written));
+    const results = written.results.map((result, at) => {
+      const sent = parsed[at]!;
+      return sent.ok && !('error' in result) ? this.#noteTruncated(context, sent.item, result) : result;
+    });
+    return this.#answer(context, plainWrite(call, parsed, { ...written, results }));
   }
 
   async patch(name: string, id: string, body: unknown, call: PatchCall): Promise<Written> {
@@ -145,11 +154,17 @@ export class VectorOperations {
         await this.#writer.patch(context, embedded.item).catch(throwPlain(tenant)),
       );
       this.#metrics.countWrite(name, 'ok');
-      return { ...result, consistency: result.reached ?? context.level };
+      return { ...this.#noteTruncated(context, item, result), consistency: result.reached ?? context.level };
     } catch (cause) {
       this.#metrics.countWrite(name, isPgquorumError(cause) ? cause.code : 'internal');
       throw cause;
     }
+  }
+
+  #noteTruncated<T>({ collection }: WriteContext, { text }: { readonly text?: string }, result: T): T {
+    return this.#embedders.truncates(collection.definition.embedder, text)
+      ? { ...result, truncated: true }
+      : result;
   }
 
   /** Deletes or patches the rows that pass a filter. */
@@ -232,11 +247,9 @@ export class VectorOperations {
     const { collection, deadline } = await this.#searchContext(name, call);
     const { tenant } = call.caller;
     const parsed = storedSearch(collection, parseSearch(body, collection.definition), tenant);
-    const request = (await embedSearches(this.#embedding({ collection, deadline }), [parsed]))[0]!;
-    if (isPgquorumError(request)) throw request;
-    this.#reads.note(name, null, monotonicMs());
-    const found = await this.#searcher.search(collection, request, deadline).catch(throwPlain(tenant));
-    return plainOutcome(tenant, found) as SearchResult;
+    const [found] = await this.#search({ collection, deadline }, [parsed], tenant);
+    if (isPgquorumError(found)) throw found;
+    return found!;
   }
 
   /** Returns an outcome for each search, in the same order. */
@@ -246,10 +259,25 @@ export class VectorOperations {
     const parsed = (await parseSearches(body, collection.definition)).map((request) =>
       isPgquorumError(request) ? request : attempt(() => storedSearch(collection, request, tenant)),
     );
-    const requests = await embedSearches(this.#embedding({ collection, deadline }), parsed);
-    const nowMs = monotonicMs();
-    for (const request of requests) if (!isPgquorumError(request)) this.#reads.note(name, null, nowMs);
-    const outcomes = await this.#searcher.searchAll(collection, requests, deadline);
+    return this.#search({ collection, deadline }, parsed, tenant);
+  }
+
+  async #search(
+    { collection, deadline }: Pick<WriteContext, 'collection' | 'deadline'>,
+    parsed: readonly (SearchRequest | PgquorumError)[],
+    tenant: string | null,
+  ): Promise<SearchOutcome[]> {
+    const outcomes = await searchAndRerank(
+      parsed,
+      { rerankers: this.#rerankers, deadline },
+      async (plain) => {
+        const requests = await embedSearches(this.#embedding({ collection, deadline }), plain);
+        const nowMs = monotonicMs();
+        for (const request of requests)
+          if (!isPgquorumError(request)) this.#reads.note(collection.name, null, nowMs);
+        return this.#searcher.searchAll(collection, requests, deadline).catch(throwPlain(tenant));
+      },
+    );
     return outcomes.map((outcome) => plainOutcome(tenant, outcome));
   }
 

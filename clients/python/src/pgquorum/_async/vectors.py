@@ -112,6 +112,8 @@ class AsyncVectors(AsyncVectorsCalls):
                 total["line"] += len(lines)
                 total["written"] += last["written"]
                 total["failed"] += last["failed"]
+                if "truncated" in last:
+                    total["truncated"] = total.get("truncated", 0) + last["truncated"]
                 total["rate"] = round(total["written"] / (monotonic() - began))
                 reporter.report(total.copy(), total["line"])
         # The token of a part only covers that part. An empty part gets one for everything that was written before it.

@@ -214,6 +214,15 @@ class CollectionsCalls(Calls):
         )
         return cast(Sequence[api.EmbedderEndpoint], (self._transport.json(request))["items"])
 
+    def rerankers(self) -> Sequence[api.EmbedderEndpoint]:
+        """The endpoints that a search can name as its reranker."""
+        request = Request(
+            "GET",
+            "/v1/rerankers",
+            repeat="always",
+        )
+        return cast(Sequence[api.EmbedderEndpoint], (self._transport.json(request))["items"])
+
     def drop(self, name: str) -> None:
         """Drops a collection with its rows."""
         request = Request(
@@ -826,6 +835,7 @@ class VectorsCalls(Calls):
         text: str | None = None,
         text_match: Literal["any", "all"] | None = None,
         text_weight: float | None = None,
+        rerank: api.Rerank | None = None,
         explain: bool | None = None,
         consistency: Literal["one", "all-shards"] | None = None,
         allow_partial: bool | None = None,
@@ -849,6 +859,7 @@ class VectorsCalls(Calls):
             text_match: Default: a row needs any word of the text. With `all`, the text may also have quotes,
                 `or` and `-`.
             text_weight: How much the text counts beside the vector. Default: 0.5.
+            rerank: Lets a model sort the best matches again, by how well their texts answer the question.
             explain: The answer then says how each node found its matches.
             consistency: With `all-shards`, the search fails if a shard is missing, even with `allowPartial`.
             allow_partial: Searches only the shards with an available replica, instead of failing.
@@ -877,6 +888,7 @@ class VectorsCalls(Calls):
                 "text": text,
                 "textMatch": text_match,
                 "textWeight": text_weight,
+                "rerank": rerank,
                 "explain": explain,
                 "consistency": consistency,
                 "allowPartial": allow_partial,

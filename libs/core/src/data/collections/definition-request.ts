@@ -70,6 +70,20 @@ const textSearchRequest = z
       .max(200)
       .optional(),
     column: z.string().min(1).max(63).optional(),
+    fields: z
+      .array(
+        z
+          .string()
+          .regex(
+            /^(\$columns\.[^\0]{1,63}|[^.$\0][^.\0]*(\.[^.\0]+)*)$/,
+            'must be a field of the metadata, or $columns.<name>',
+          )
+          .max(200),
+      )
+      .min(1)
+      .max(16)
+      .optional()
+      .describe('Several fields of the metadata, such as a title and a body. `$columns.<name>` is a column.'),
     language: z
       .string()
       .regex(/^[a-z]{1,32}$/, 'must be a language that Postgres knows, such as english')
@@ -77,7 +91,7 @@ const textSearchRequest = z
   })
   .meta({
     id: 'TextSearchRequest',
-    description: 'The text that searches with `text` use: a field of the metadata, or a column.',
+    description: 'The text that searches with `text` use: a field of the metadata, a column, or several.',
   });
 
 const tenantRequest = z
@@ -181,7 +195,10 @@ export function parseDefinition(
     ...(value.tenant === undefined ? {} : { tenant: value.tenant }),
     ...(value.embedder && { embedder: value.embedder }),
   };
-  if (value.textSearch?.column !== undefined)
+  if (
+    value.textSearch?.column !== undefined ||
+    value.textSearch?.fields?.some((name) => name.startsWith('$'))
+  )
     throw invalid(
       'textSearch.column: a new table does not have this column yet; add the column, then change the collection',
     );
@@ -406,10 +423,11 @@ export const indexesToBuild = (
   ...(textSearch === undefined || attached !== undefined ? [] : (['text'] as const)),
 ];
 
-function parseTextSearch({ field, column, language }: z.infer<typeof textSearchRequest>): TextSearch {
-  if (field !== undefined && column === undefined) return { field, language };
-  if (column !== undefined && field === undefined) return { column, language };
-  throw invalid('textSearch: must have either field or column');
+function parseTextSearch({ field, column, fields, language }: z.infer<typeof textSearchRequest>): TextSearch {
+  if ([field, column, fields].filter((source) => source !== undefined).length !== 1)
+    throw invalid('textSearch: must have either field or column, or fields');
+  if (fields !== undefined) return { fields, language };
+  return field === undefined ? { column: column!, language } : { field, language };
 }
 
 function parseIndex(index: z.infer<typeof indexRequest>): IndexDefinition {

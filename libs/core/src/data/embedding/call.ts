@@ -1,7 +1,7 @@
-/** One call of an endpoint that speaks the embeddings API of OpenAI. */
+/** One call of a model's endpoint, and the embeddings API of OpenAI. */
 import { z } from 'zod';
 import type { Embedder } from '../../collections/embedder.ts';
-import type { EmbedderEndpoint } from '../../platform/config/settings.ts';
+import type { EmbedderEndpoint, ModelEndpoint } from '../../platform/config/settings.ts';
 import { activeSpan } from '../../platform/observability/tracing.ts';
 import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
 
@@ -13,9 +13,15 @@ import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
  */
 export type Failure = 'busy' | 'down' | 'refused' | 'broken' | 'misfit';
 
+export interface FailedCall {
+  readonly kind: Failure;
+  readonly why: string;
+  readonly retryAfterMs?: number;
+}
+
 export type CallOutcome =
   | { readonly kind: 'ok'; readonly vectors: readonly Float32Array[]; readonly modelTokens: number }
-  | { readonly kind: Failure; readonly why: string; readonly retryAfterMs?: number };
+  | FailedCall;
 
 const callWithinMs = 120_000;
 const messageLengthMax = 1000;
@@ -28,24 +34,31 @@ const answerSchema = z.object({
 /** Never rejects. No outcome contains the URL or the API key. */
 export async function callEndpoint(
   endpoint: EmbedderEndpoint,
-  embedder: Pick<Embedder, 'model' | 'dimensions'>,
-  input: readonly string[],
-  signal: AbortSignal,
-): Promise<CallOutcome> {
-  const span = activeSpan()?.beginStep('embeddings', { 'gen_ai.request.model': embedder.model });
-  const outcome = await post(endpoint, embedder, input, signal);
-  span?.end(outcome.kind === 'ok' ? undefined : outcome.kind);
-  return outcome;
-}
-
-async function post(
-  { url, key }: EmbedderEndpoint,
   { model, dimensions }: Pick<Embedder, 'model' | 'dimensions'>,
   input: readonly string[],
   signal: AbortSignal,
 ): Promise<CallOutcome> {
+  const span = activeSpan()?.beginStep('embeddings', { 'gen_ai.request.model': model });
+  const answer = await post(
+    endpoint,
+    'embeddings',
+    { model, input, dimensions, encoding_format: 'base64' },
+    signal,
+  );
+  const outcome = answer.kind === 'ok' ? vectorsOf(answer.body, input.length) : answer;
+  span?.end(outcome.kind === 'ok' ? undefined : outcome.kind);
+  return outcome;
+}
+
+/** Never rejects. The URL of the endpoint may end with `path` already. An answer that is not JSON has the body null. */
+export async function post(
+  { url, key }: ModelEndpoint,
+  path: 'embeddings' | 'rerank',
+  body: object,
+  signal: AbortSignal,
+): Promise<FailedCall | { readonly kind: 'ok'; readonly body: unknown }> {
   const address = new URL(url);
-  address.pathname = address.pathname.replace(/(\/embeddings)?\/?$/, '/embeddings');
+  address.pathname = address.pathname.replace(new RegExp(`(/${path})?/?$`), `/${path}`);
   try {
     const response = await fetch(address, {
       method: 'POST',
@@ -53,12 +66,12 @@ async function post(
         'content-type': 'application/json',
         ...(key !== undefined && { authorization: `Bearer ${key}` }),
       },
-      body: JSON.stringify({ model, input, dimensions, encoding_format: 'base64' }),
+      body: JSON.stringify(body),
       redirect: 'manual',
       signal: AbortSignal.any([signal, timeoutSignal(callWithinMs)]),
     });
     const text = await response.text();
-    return response.ok ? vectorsOf(text, input.length) : failureOf(response, text);
+    return response.ok ? { kind: 'ok', body: parsed(text) } : failureOf(response, text);
   } catch (error) {
     const { name, cause } = error as Error;
     return {
@@ -76,8 +89,8 @@ function parsed(text: string): unknown {
   }
 }
 
-function vectorsOf(text: string, count: number): CallOutcome {
-  const answer = answerSchema.safeParse(parsed(text)).data;
+function vectorsOf(body: unknown, count: number): CallOutcome {
+  const answer = answerSchema.safeParse(body).data;
   const vectors = (answer?.data ?? [])
     .toSorted((a, b) => (a.index ?? 0) - (b.index ?? 0))
     .map(({ embedding }) => floatsOf(embedding));
@@ -114,7 +127,7 @@ const usualCauses = {
   'it does not have this model': /(no|only|unknown|invalid) model|model.{0,200}not.(found|exist)/i,
 };
 
-function failureOf({ status, headers }: Response, text: string): CallOutcome {
+function failureOf({ status, headers }: Response, text: string): FailedCall {
   if (status === 401 || status === 403) return { kind: 'misfit', why: `refuses the key (${status})` };
   const message = text.slice(0, messageLengthMax);
   const cause = Object.entries(usualCauses).find(([, pattern]) => pattern.test(message));

@@ -10,6 +10,7 @@ import { Counter, Histogram, type Registry } from '../../platform/observability/
 import type { Deadline } from '../../postgres/deadline.ts';
 import { embeddingBytes } from '../writes/embedding.ts';
 import { Endpoint, type Embedding, type OnCall, type CallOptions } from './endpoint.ts';
+import { estimateTokens } from './tokens.ts';
 
 export interface Texts extends Omit<CallOptions, 'embedder'> {
   readonly kind: 'passage' | 'query';
@@ -40,6 +41,13 @@ export class Embedders {
   maxTokensOf({ endpoint, model }: Embedder): number | undefined {
     const found = this.#settings.find(({ name }) => name === endpoint);
     return (found?.model ?? model) === model ? found?.maxTokens : undefined;
+  }
+
+  /** Whether the model reads only the beginning of the text of a row. False if its limit is not known. */
+  truncates(embedder: Embedder | undefined, text: string | undefined): boolean {
+    if (embedder === undefined || text === undefined) return false;
+    const most = this.maxTokensOf(embedder);
+    return most !== undefined && estimateTokens((embedder.passagePrefix ?? '') + text, most) > most;
   }
 
   /** Returns each embedding in the binary format of the column, or why there is none. */

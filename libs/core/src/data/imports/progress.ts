@@ -17,6 +17,8 @@ export interface ImportProgress {
   readonly line: number;
   readonly written: number;
   readonly failed: number;
+  /** The written rows whose text is longer than the model reads. Absent while it is 0. */
+  readonly truncated?: number;
   /** Rows per second since the import began. */
   readonly rate: number;
   /** The body has ended, and all of its lines are finished. */
@@ -38,6 +40,7 @@ export interface BlockOutcome {
   readonly before: number;
   readonly lines: number;
   readonly written: number;
+  readonly truncated?: number;
   readonly failures: readonly FailedLine[];
   /** The token for the writes of the block. Null if no token could cover all of these writes. */
   readonly names: Token | null;
@@ -52,6 +55,7 @@ const short = (names: Token | null): Token | null =>
 export class ImportTally {
   #line = 0;
   #written = 0;
+  #truncated = 0;
   #failed = 0;
   #reported = 0;
   #errors: FailedLine[] = [];
@@ -70,6 +74,7 @@ export class ImportTally {
       this.#early.delete(this.#line);
       this.#line += next.lines;
       this.#written += next.written;
+      this.#truncated += next.truncated ?? 0;
       this.#names = short(this.#names === undefined ? next.names : joinTokens(this.#names, next.names));
       this.#failed += next.failures.length;
       const reported = next.failures.slice(0, errorsMax - this.#reported);
@@ -86,6 +91,7 @@ export class ImportTally {
       line: this.#line,
       written: this.#written,
       failed: this.#failed,
+      ...(this.#truncated > 0 && { truncated: this.#truncated }),
       rate: Math.round((this.#written * 1000) / Math.max(1, elapsedMs)),
       ...end,
       ...(end.done ? { names: this.#names ?? null } : {}),

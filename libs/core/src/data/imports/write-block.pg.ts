@@ -82,9 +82,10 @@ async function writeRounds(
   rounds: readonly (readonly Numbered[] | undefined)[],
   wrong: readonly FailedLine[],
 ): Promise<BlockOutcome> {
-  const { writer, collection, tenant, block, contextOf } = options;
+  const { writer, collection, tenant, block, contextOf, embedders } = options;
   const refused: FailedLine[] = [];
   let written = 0;
+  let truncated = 0;
   let names: Token | null = { collection: collection.name, writes: [], positions: [] };
   const onNamed = (token: Token | null): void => void (names = joinTokens(names, token));
   for (const [round, lines] of rounds.entries()) {
@@ -103,9 +104,12 @@ async function writeRounds(
     refused.push(...unembedded);
     refused.push(...failures);
     written += items.length - failures.length;
+    truncated += items
+      .filter(({ item }) => embedders.truncates(collection.definition.embedder, item.item.text))
+      .filter(({ line }) => !failures.some((failure) => failure.line === line)).length;
   }
   const failures = [...wrong, ...refused].toSorted((a, b) => a.line - b.line);
-  return { before: block.before, lines: block.lines.length, written, failures, names };
+  return { before: block.before, lines: block.lines.length, written, truncated, failures, names };
 }
 
 /** `column` is the column of the model that has embedded the lines. Null if the lines have no texts. */

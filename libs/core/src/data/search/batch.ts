@@ -6,7 +6,14 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
 import { checkEmbeddingFields } from '../writes/item.ts';
-import { kMax, parseSearch, rowsOf, searchFields, type SearchRequest } from './request.ts';
+import {
+  candidatesOfRerank,
+  kMax,
+  parseSearch,
+  rowsOf,
+  searchFields,
+  type SearchRequest,
+} from './request.ts';
 
 export const searchesMax = 100;
 /**
@@ -42,7 +49,7 @@ export async function parseSearches(
   const parsed = await mapInSlices(searches, (search) => attempt(() => parseSearch(search, definition)));
   // All searches together may return only as many matches as a single search.
   const wanted = parsed.reduce(
-    (sum, search) => sum + (search instanceof PgquorumError ? 0 : rowsOf(search)),
+    (sum, search) => sum + (search instanceof PgquorumError ? 0 : rowsOf(candidatesOfRerank(search))),
     0,
   );
   if (wanted > kMax)

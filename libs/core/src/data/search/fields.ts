@@ -1,5 +1,7 @@
 /** The fields that a search or a list returns of each row. They are named as in a filter. Pure. */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { metadataColumn } from '../../collections/definition.ts';
+import { columnPrefix, fieldOfText, fieldsOfSearch } from '../../collections/indexes.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid, notSupported } from '../../platform/requests/fields.ts';
 import { quoteName } from '../../postgres/identifier.ts';
@@ -11,14 +13,21 @@ import type { Bind } from './filter.ts';
  */
 export const fieldsMax = 50;
 const fieldForm = /^(\$columns\.[^\0]+|[^.$\0][^.\0]*(\.[^.\0]+){0,7})$/;
-const columnPrefix = '$columns.';
+/** A reranker reads at most a few thousand tokens of a text. */
+const passageLengthMax = 16_000;
+
+const isField = (field: unknown): field is string =>
+  typeof field === 'string' && field.length <= 200 && field.isWellFormed() && fieldForm.test(field);
+
+export function parseField(path: string, value: unknown): string {
+  if (isField(value)) return value;
+  throw invalid(`${path}: must be a field of the metadata, such as author.name, or $columns.<name>`);
+}
 
 export function parseFields(value: unknown): readonly string[] | null {
   if (value === undefined) return null;
   if (!Array.isArray(value) || value.length > fieldsMax)
     throw invalid(`fields: must be an array of at most ${fieldsMax} names`);
-  const isField = (field: unknown): field is string =>
-    typeof field === 'string' && field.length <= 200 && field.isWellFormed() && fieldForm.test(field);
   if (!value.every(isField))
     throw invalid('fields: each must be a field of the metadata, such as author.name, or $columns.<name>');
   return value;
@@ -71,4 +80,35 @@ export function passageColumnOf({
   return name !== undefined && columns !== undefined && Object.hasOwn(columns, name)
     ? [columnPrefix + name]
     : [];
+}
+
+/** SQL: the text of the row `t` that a reranker reads. */
+export function passageSql(
+  {
+    table,
+    columns,
+    definition: { embedder, textSearch },
+  }: Pick<CollectionRow, 'table' | 'columns' | 'definition'>,
+  fields: readonly string[],
+  bind: Bind,
+): string {
+  const own = [
+    ...(embedder ? [fieldOfText(embedder)] : []),
+    ...(textSearch ? fieldsOfSearch(textSearch) : []),
+  ];
+  const metadata = metadataColumn(table);
+  const texts = fields.map((field) => {
+    if (!field.startsWith(columnPrefix)) {
+      if (metadata === null) throw notSupported('rerank.field', 'the table has no column for metadata');
+      return `t.${quoteName(metadata)} #>> ${bind(field.split('.'))}::text[]`;
+    }
+    const name = field.slice(columnPrefix.length);
+    if (!own.includes(field) && !Object.hasOwn(columns ?? {}, name))
+      throw new PgquorumError(
+        'unknown_field',
+        `rerank.field: no attached column is named ${quoteName(name)}`,
+      );
+    return `t.${quoteName(name)}`;
+  });
+  return `left(concat_ws(chr(10), ${texts.join(', ')}), ${passageLengthMax})`;
 }

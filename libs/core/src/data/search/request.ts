@@ -1,6 +1,6 @@
 /** Parses and checks a search. Pure. */
 import type { CollectionDefinition, Metric } from '../../collections/definition.ts';
-import { listsMax } from '../../collections/indexes.ts';
+import { fieldOfText, fieldsOfSearch, listsMax } from '../../collections/indexes.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import {
   checkFields,
@@ -21,7 +21,7 @@ import {
 import { parseToken } from '../writes/options.ts';
 import { checkKey } from '../writes/item.ts';
 import type { Token } from '../../replica/token.ts';
-import { parseFields } from './fields.ts';
+import { parseField, parseFields } from './fields.ts';
 
 export const kMax = 10_000;
 export const recallMin = 0.5;
@@ -30,6 +30,10 @@ export const candidatesMax = 100_000;
 /** pgvector's own limit for hnsw.ef_search. */
 export const efSearchMax = 1000;
 
+/** The most rows of one call that Cohere recommends. */
+export const rerankedMax = 1000;
+const rerankedDefault = 30;
+
 export type Include = 'embedding' | 'metadata' | 'version' | 'crdt';
 
 export interface GroupBy {
@@ -37,6 +41,17 @@ export interface GroupBy {
   readonly field: string;
   /** The most rows of one group. */
   readonly size: number;
+}
+
+export interface Rerank {
+  readonly endpoint: string | undefined;
+  readonly model: string | undefined;
+  /** The question that the reranker gets. */
+  readonly text: string;
+  /** The fields that make up the text of a row, named as in a filter. */
+  readonly fields: readonly string[];
+  /** How many of the best rows are reranked, unless the page needs more. */
+  readonly candidates: number;
 }
 
 export interface SearchRequest {
@@ -76,6 +91,8 @@ export interface SearchRequest {
   readonly textWeight: number;
   /** The sort key of the rows: the distance, the relevance of the text, or the ranks of both. */
   readonly by: 'distance' | 'text' | 'both';
+  /** reranking.ts turns such a request into a search for the candidates. */
+  readonly rerank: Rerank | null;
   /** Include in the answer how the rows were found. */
   readonly explain: boolean;
   /** If some shards cannot be searched, return the rows of the others instead of an error. */
@@ -102,6 +119,7 @@ export const searchFields = [
   'text',
   'textMatch',
   'textWeight',
+  'rerank',
   'explain',
   'consistency',
   'allowPartial',
@@ -122,9 +140,10 @@ export function parseSearch(body: unknown, definition: CollectionDefinition): Se
     throw invalid('maxDistance: must be a finite number');
   const near = parseNear(body, definition);
   const recall = parseRecall(body['recall']);
+  const page = parsePage(body);
   return {
     near,
-    ...parsePage(body),
+    ...page,
     filter: body['filter'] ?? null,
     exact: exact === true || recall === 1,
     recall,
@@ -139,6 +158,7 @@ export function parseSearch(body: unknown, definition: CollectionDefinition): Se
     fields: parseFields(body['fields']),
     maxDistance: maxDistance ?? null,
     ...parseWords(body, definition, near),
+    rerank: body['rerank'] === undefined ? null : parseRerank(body, definition, page),
     explain: explain ?? false,
     allowPartial: allowPartial === true && consistency !== 'all-shards',
     token: parseToken(body['token']),
@@ -146,12 +166,43 @@ export function parseSearch(body: unknown, definition: CollectionDefinition): Se
 }
 
 type Body = Readonly<Record<string, unknown>>;
+type Page = Pick<SearchRequest, 'k' | 'offset' | 'groupBy'>;
 
 /** The most rows that a search ranks for its answer, including those before its offset. */
-export const rowsOf = ({ k, offset, groupBy }: Pick<SearchRequest, 'k' | 'offset' | 'groupBy'>): number =>
-  (offset + k) * (groupBy?.size ?? 1);
+export const rowsOf = ({ k, offset, groupBy }: Page): number => (offset + k) * (groupBy?.size ?? 1);
 
-function parsePage(body: Body): Pick<SearchRequest, 'k' | 'offset' | 'groupBy'> {
+/** The page with the rows that the reranker gets. Without a reranker, the page ends where that of the request does. */
+export function candidatesOfRerank({ k, offset, groupBy, rerank }: SearchRequest): Page {
+  const groups = Math.floor((rerank?.candidates ?? 0) / (groupBy?.size ?? 1));
+  return { k: Math.max(offset + k, groups), offset: 0, groupBy };
+}
+
+function parseRerank(body: Body, { embedder, textSearch }: CollectionDefinition, page: Page): Rerank {
+  const { rerank } = body;
+  if (!isObject(rerank) || isRawNumber(rerank))
+    throw invalid('rerank: must be an object, such as {} or {"endpoint": "cohere"}');
+  checkFields(rerank, 'rerank', ['endpoint', 'model', 'candidates', 'field', 'text']);
+  const { candidates = rerankedDefault, field } = rerank;
+  const text = parseText(rerank['text'], 'rerank.text') ?? parseText(body['text']);
+  if (text === null) throw invalid('rerank: needs the question, as text or as rerank.text');
+  const ofCollection = embedder ? [fieldOfText(embedder)] : textSearch && fieldsOfSearch(textSearch);
+  const fields = field === undefined ? ofCollection : [parseField('rerank.field', field)];
+  if (fields === undefined)
+    throw invalid(
+      'rerank.field: must name the text of the rows, because the collection has no embedder or textSearch',
+    );
+  if (rowsOf(page) > rerankedMax)
+    throw invalid(`rerank: takes at most ${rerankedMax} rows; lower k or offset`);
+  return {
+    endpoint: parseText(rerank['endpoint'], 'rerank.endpoint', 63) ?? undefined,
+    model: parseText(rerank['model'], 'rerank.model', 200) ?? undefined,
+    text,
+    fields,
+    candidates: integerIn('rerank.candidates', candidates, { min: 1, max: rerankedMax }),
+  };
+}
+
+function parsePage(body: Body): Page {
   const page = {
     k: body['k'] === undefined ? 10 : integerIn('k', body['k'], { min: 1, max: kMax }),
     offset: body['offset'] === undefined ? 0 : integerIn('offset', body['offset'], { min: 0, max: kMax - 1 }),
@@ -206,13 +257,11 @@ function parseWords(
   return { text, meaning, textMatch: oneOf('textMatch', textMatch, ['any', 'all']), textWeight, by };
 }
 
-const textLengthMax = 10_000;
-
-function parseText(value: unknown): string | null {
+function parseText(value: unknown, path = 'text', lengthMax = 10_000): string | null {
   if (value === undefined) return null;
-  if (typeof value !== 'string' || value.trim() === '' || value.length > textLengthMax)
-    throw invalid(`text: must be a string of at most ${textLengthMax} characters, and not empty`);
-  if (value.includes('\0')) throw invalid('text: contains a character that Postgres cannot store');
+  if (typeof value !== 'string' || value.trim() === '' || value.length > lengthMax)
+    throw invalid(`${path}: must be a string of at most ${lengthMax} characters, and not empty`);
+  if (value.includes('\0')) throw invalid(`${path}: contains a character that Postgres cannot store`);
   return value;
 }
 

@@ -13,6 +13,7 @@ export interface Row extends Partial<VersionColumns> {
   readonly group?: string | null;
   /** How well the row matches the text. Only in a search by text. */
   readonly relevance?: number;
+  readonly passage?: string | null;
   readonly embedding?: string;
   readonly columns?: string | null;
   readonly metadata?: string | null;
@@ -25,7 +26,7 @@ export interface Match {
   readonly distance: number | null;
   readonly score: number;
   /**
-   * The score computed from `distance` alone. Set in a search by both text and vector, where `score` comes from ranks.
+   * The score computed from `distance` alone. Set if `score` comes from ranks or from a reranker.
    */
   readonly vectorScore?: number;
   /**
@@ -39,6 +40,11 @@ export interface Match {
   readonly columns?: JsonText;
   readonly crdt?: unknown;
   readonly version?: VersionView | null;
+}
+
+/** A match of a search with a reranker, before reranking.ts has removed its text. */
+export interface Candidate extends Match {
+  readonly passage?: string;
 }
 
 export interface SearchResult {

@@ -25,10 +25,10 @@ import { checkDirection, scoreOf, type SearchRequest } from './request.ts';
 import { groupsSql } from './filter-sql.ts';
 import { fuse, sidesOf } from './fusion.ts';
 import { pageOf } from './page.ts';
-import { byDistance, type Match, type Row, type SearchOutcome, type SearchResult } from './result.ts';
+import { byDistance, type Candidate, type Row, type SearchOutcome, type SearchResult } from './result.ts';
 import { ShardSearcher, type SearchedShards } from './shard-searcher.pg.ts';
 import { checkFilter, type Search } from './statement.ts';
-import { chosenColumnsSql } from './fields.ts';
+import { chosenColumnsSql, passageSql } from './fields.ts';
 
 export class Searcher {
   readonly #nodes: Nodes;
@@ -44,13 +44,6 @@ export class Searcher {
     this.#nodes = options.router.nodes;
     this.#reader = options.reader;
     this.#shardSearcher = new ShardSearcher(options.router, options.memory, options.onSecondRead);
-  }
-
-  async search(collection: CollectionRow, request: SearchRequest, deadline: Deadline): Promise<SearchResult> {
-    const [found] = await this.searchAll(collection, [request], deadline);
-    if (found === undefined) throw new PgquorumError('internal', 'a search gave no result');
-    if (isPgquorumError(found)) throw found;
-    return found;
   }
 
   /**
@@ -199,15 +192,16 @@ export class Searcher {
     });
   }
 
-  #match(collection: CollectionRow, { request }: Search, row: Row): Match {
+  #match(collection: CollectionRow, { request }: Search, row: Row): Candidate {
     const { hlc, origin, counter, clock } = row;
     const vectorScore = row.distance === null ? null : scoreOf(collection.definition.metric, row.distance);
     return {
       id: row.id,
       distance: row.distance,
       score: request.by === 'text' ? row.relevance! : vectorScore!,
-      ...(request.text === null || vectorScore === null ? {} : { vectorScore }),
+      ...((request.text ?? request.rerank) === null || vectorScore === null ? {} : { vectorScore }),
       ...(row.group == null ? {} : { group: new JsonText(row.group) }),
+      ...(row.passage == null ? {} : { passage: row.passage }),
       ...(row.embedding == null ? {} : { embedding: jsonOfEmbedding(row.embedding) }),
       ...(row.metadata === undefined
         ? {}
@@ -227,6 +221,7 @@ function checkRequest(collection: CollectionRow, request: SearchRequest): void {
   if (request.filter !== null) checkFilter(collection, request);
   if (request.groupBy !== null) groupsSql(collection, request.groupBy.field, () => '$1');
   chosenColumnsSql(collection, request.fields, () => '$1');
+  if (request.rerank !== null) passageSql(collection, request.rerank.fields, () => '$1');
 }
 
 /** The token that the read of a search's stored vector must wait for, as JSON. 'null' for other searches. */

@@ -32,7 +32,7 @@ import {
 import { isRow, rankedSql } from './words.ts';
 import { splitTenant } from './tenant-filter.ts';
 import { smallTenantSettings, smallTenantSql, tenantIndexSql } from './tenant-sql.ts';
-import { chosenColumnsSql, chosenMetadataSql, passageColumnOf } from './fields.ts';
+import { chosenColumnsSql, chosenMetadataSql, passageColumnOf, passageSql } from './fields.ts';
 
 /**
  * The least `hnsw.ef_search` that is used by default. pgvector's default of 40 misses one in ten of the nearest rows in
@@ -374,7 +374,7 @@ function distancesSql(
 /** The columns of the answer. `n` is the alias of the nearest rows, `v` that of their versions. */
 function shownColumns(
   collection: Collection,
-  { include, groupBy, fields }: SearchRequest,
+  { include, groupBy, fields, rerank }: SearchRequest,
   { way, bind }: { readonly way: Pick<SearchPlan, 'kind'>; readonly bind: Bind },
 ): string[] {
   const { table, definition } = collection;
@@ -384,6 +384,9 @@ function shownColumns(
   if (groupBy !== null)
     columns.push(`(select (${groupsSql(collection, groupBy.field, bind)})::text from ${tableSql(table)} t
       where ${isRow(table, 'n')}) as "group"`);
+  if (rerank !== null)
+    columns.push(`(select ${passageSql(collection, rerank.fields, bind)} from ${tableSql(table)} t
+      where ${isRow(table, 'n')}) as passage`);
   if (way.kind === 'text') columns.push('n.relevance');
   if (include.includes('embedding')) columns.push('n.embedding::text as embedding');
   if (include.includes('metadata')) {

@@ -41,6 +41,8 @@ export type ItemResult =
       readonly acks: readonly string[];
       /** The level that was reached, if it is lower than the requested one. */
       readonly reached?: Consistency;
+      /** The text is longer than the model of the embedder reads. */
+      readonly truncated?: true;
     }
   | { readonly id: string | null; readonly error: PgquorumError };
 

@@ -68,6 +68,7 @@ const usual = entries(
   'replicationFactor',
   'backupTarget',
   'embedders',
+  'rerankers',
 );
 
 /** Timeouts and limits that tests shorten. Their defaults fit nearly every cluster. */

@@ -493,7 +493,7 @@ const nodeList = z
     }
   });
 
-const embedderEndpoint = z.strictObject({
+const modelEndpoint = z.strictObject({
   name: text(/^[a-z][a-z0-9_-]{0,62}$/),
   url: z
     .string()
@@ -506,15 +506,20 @@ const embedderEndpoint = z.strictObject({
     .regex(/^[!-~]+$/, 'must have only visible ASCII characters')
     .optional(),
   model: text().optional(),
+});
+export type ModelEndpoint = z.infer<typeof modelEndpoint>;
+
+const embedderEndpoint = modelEndpoint.extend({
   batchSize: integer(1, 2048).default(32),
   concurrency: integer(1, 256).default(4),
   maxTokens: integer(32, 1_000_000).optional(),
 });
 export type EmbedderEndpoint = z.infer<typeof embedderEndpoint>;
 
-const embedderList = z
-  .array(embedderEndpoint)
-  .refine((all) => new Set(all.map(({ name }) => name)).size === all.length, 'a name is listed twice');
+const endpointList = <T extends ModelEndpoint>(endpoint: z.ZodType<T>) =>
+  z
+    .array(endpoint)
+    .refine((all) => new Set(all.map(({ name }) => name)).size === all.length, 'a name is listed twice');
 
 const isDiscoveryUrl = (url: string): boolean =>
   /^postgres\+(srv|dns):\/\//.test(url) && URL.canParse(url) && new URL(url).hostname !== '';
@@ -747,10 +752,18 @@ export const settingsTable = {
   ),
   embedders: setting(
     'PGQUORUM_EMBEDDERS',
-    embedderList,
+    endpointList(embedderEndpoint),
     undefined,
     'The endpoints that embed texts, as JSON: [{"name","url","key","model","maxTokens","batchSize","concurrency"}]. ' +
       'Gateways and replicators need the same names (docs/guides/embedding.md).',
+    { secret: true },
+  ),
+  rerankers: setting(
+    'PGQUORUM_RERANKERS',
+    endpointList(modelEndpoint),
+    undefined,
+    'The endpoints that rerank the matches of a search, as JSON: [{"name","url","key","model"}]. Only gateways need ' +
+      'them (docs/guides/search.md).',
     { secret: true },
   ),
   resolverTimeoutMs: setting(
@@ -839,7 +852,8 @@ type UnsetKey =
   | Exclude<keyof typeof backupSettings, 'backupS3Addressing'>
   | 'rateLimitPerS'
   | 'replicatorNodes'
-  | 'embedders';
+  | 'embedders'
+  | 'rerankers';
 
 /** Environment variables with this prefix belong to the tests, so they are not reported as unknown settings. */
 const foreignPrefix = 'PGQUORUM_TEST_';
@@ -887,7 +901,7 @@ export function secretsDirOf(env: Environment, yamlText: string | undefined): st
 
 function readValue(key: string, entry: Setting<z.ZodType>, raw: unknown, mistakes: string[]): unknown {
   let value = raw;
-  if ((key === 'nodes' || key === 'embedders') && typeof raw === 'string') {
+  if (['nodes', 'embedders', 'rerankers'].includes(key) && typeof raw === 'string') {
     try {
       value = JSON.parse(raw);
     } catch {

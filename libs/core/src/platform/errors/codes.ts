@@ -296,6 +296,22 @@ export const errorCodes = {
     'Check the endpoint, and try again. A write need not wait for it: a row with `"embedding": null` gets its ' +
       'embedding later.',
   ),
+  reranker_misfit: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The reranker does not fit the settings or its endpoint',
+    'Choose an endpoint that pgquorum collections rerankers lists. If it is listed, check the name of the model, and ' +
+      'the address and the key in PGQUORUM_RERANKERS. An endpoint may also refuse too many candidates.',
+  ),
+  reranker_unavailable: entry(
+    503,
+    'UNAVAILABLE',
+    true,
+    'The endpoint that reranks matches does not answer in time',
+    'Check the endpoint, and try again. Until it is back, search without `rerank`. If it is only slow, raise ' +
+      '`timeoutMs`, or lower `rerank.candidates`.',
+  ),
   text_refused: entry(
     400,
     'INVALID_ARGUMENT',

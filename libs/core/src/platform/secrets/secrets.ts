@@ -25,6 +25,7 @@ import {
   secretsDirOf,
   settingsTable,
   type EmbedderEndpoint,
+  type ModelEndpoint,
   type Settings,
 } from '../config/settings.ts';
 import type { Tuning } from '../config/tuning.ts';
@@ -181,14 +182,22 @@ export function secretsOf(settings: Settings): Secrets {
 }
 
 /** The endpoints of the settings, each with its current key. A key that is meant for another URL is not taken. */
-export const embeddersOf = (settings: Settings): EmbedderEndpoint[] =>
-  (settings.embedders ?? []).map((first) => ({
+const endpointsOf = <T extends ModelEndpoint>(
+  settings: Settings,
+  listOf: (of: Settings) => readonly T[] | undefined,
+): T[] =>
+  (listOf(settings) ?? []).map((first) => ({
     ...first,
     get key() {
-      const { embedders } = secretsOf(settings).settings.current;
-      return (embedders?.find(({ name, url }) => name === first.name && url === first.url) ?? first).key;
+      const current = listOf(secretsOf(settings).settings.current);
+      return (current?.find(({ name, url }) => name === first.name && url === first.url) ?? first).key;
     },
   }));
+
+export const embeddersOf = (settings: Settings): EmbedderEndpoint[] =>
+  endpointsOf(settings, (of) => of.embedders);
+export const rerankersOf = (settings: Settings): ModelEndpoint[] =>
+  endpointsOf(settings, (of) => of.rerankers);
 
 interface ReadOptions {
   readonly tuning?: Partial<Tuning>;

@@ -450,8 +450,8 @@ async function checkTextSearch(
 
 /** For a column of the wrong type, Postgres names the type but not the column. */
 const reasonOf = (cause: unknown, textSearch: TextSearch): string =>
-  hasCondition(cause, 'undefined_function') && 'column' in textSearch
-    ? `the column "${textSearch.column}" is not a text column`
+  hasCondition(cause, 'undefined_function') && !('field' in textSearch)
+    ? `${'column' in textSearch ? `the column "${textSearch.column}"` : 'one of the columns'} is not a text column`
     : (cause as Error).message;
 
 /**
