@@ -61,6 +61,7 @@ const loadedLater = [
   { name: '@aws-sdk/client-s3', file: 's3-client.mjs', mainFields: ['module', 'main'] },
   { name: 'age-encryption', file: 'age-encryption.mjs' },
   { name: '@modelcontextprotocol/server', file: 'mcp-server.mjs' },
+  { name: 'markdown-it', file: 'markdown-it.mjs', exported: '{ default }' },
   { name: '@opentelemetry/sdk-node', file: 'otel-sdk.mjs' },
 ];
 
@@ -81,10 +82,10 @@ const require = __createRequire(import.meta.url);`,
 };
 
 await Promise.all(
-  loadedLater.map(({ name, file, mainFields }) =>
+  loadedLater.map(({ name, file, mainFields, exported = '*' }) =>
     build({
       ...common,
-      stdin: { contents: `export * from '${name}';`, resolveDir: root },
+      stdin: { contents: `export ${exported} from '${name}';`, resolveDir: root },
       outfile: join(root, 'dist', file),
       // These bundles contain only third-party code. Removing their comments makes our npm package smaller.
       minifyWhitespace: true,

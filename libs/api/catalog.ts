@@ -9,6 +9,7 @@ import { conflictOperations } from './features/conflicts.ts';
 import { consoleOperations } from './features/console.ts';
 import { controlOperations } from './features/control.ts';
 import { deadLetterOperations } from './features/dead-letters.ts';
+import { documentOperations } from './features/documents.ts';
 import { embeddedOperations } from './features/embedded.ts';
 import { inDoubtOperations } from './features/in-doubt.ts';
 import { jobOperations } from './features/jobs.ts';
@@ -33,6 +34,7 @@ export const api = {
   ...aliasOperations,
   ...vectorOperations,
   ...rowOperations,
+  ...documentOperations,
   ...searchOperations,
   ...lineOperations,
   ...transactionOperations,

@@ -30,6 +30,9 @@ export const routes = {
   countVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/count', repeatable: true },
   countFacets: { method: 'POST', path: '/v1/collections/{collection}/vectors/facets', repeatable: true },
   patchVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/patch', repeatable: false },
+  putDocument: { method: 'PUT', path: '/v1/collections/{collection}/documents', repeatable: true },
+  listDocuments: { method: 'GET', path: '/v1/collections/{collection}/documents', repeatable: true },
+  deleteDocument: { method: 'DELETE', path: '/v1/collections/{collection}/documents', repeatable: true },
   search: { method: 'POST', path: '/v1/collections/{collection}/search', repeatable: true },
   searchBatch: { method: 'POST', path: '/v1/collections/{collection}/search/batch', repeatable: true },
   importVectors: { method: 'POST', path: '/v1/collections/{collection}/import', repeatable: false },
@@ -211,6 +214,13 @@ export class AliasesCalls extends Calls {
   /** Creates, points and removes several aliases in one decision: all or none. */
   change(body: Api.AliasChanges, options?: CallOptions): Promise<Api.ChangedAliases> {
     return this.transport.json(requestTo(routes.changeAliases, {}, { body }), options);
+  }
+}
+
+export class DocumentsCalls extends Calls {
+  /** The documents of a collection, with the numbers of their passages. */
+  list(collection: string, query: Api.DocumentQuery = {}, options?: CallOptions): Promise<Api.DocumentPage> {
+    return this.transport.json(requestTo(routes.listDocuments, { collection }, { query }), options);
   }
 }
 
@@ -557,6 +567,7 @@ export class AccessCalls extends Calls {
 export class Groups {
   readonly collections: CollectionsCalls;
   readonly aliases: AliasesCalls;
+  readonly documents: DocumentsCalls;
   readonly transactions: TransactionsCalls;
   readonly conflicts: ConflictsCalls;
   readonly clashes: ClashesCalls;
@@ -572,6 +583,7 @@ export class Groups {
   constructor(transport: Transport) {
     this.collections = new CollectionsCalls(transport);
     this.aliases = new AliasesCalls(transport);
+    this.documents = new DocumentsCalls(transport);
     this.transactions = new TransactionsCalls(transport);
     this.conflicts = new ConflictsCalls(transport);
     this.clashes = new ClashesCalls(transport);

@@ -1,5 +1,6 @@
 /** The client for a gateway. It has a method for each route, grouped like the routes. */
 import { Groups, routes } from './calls.ts';
+import { Documents } from './documents.ts';
 import { localError, PgquorumError } from './error.ts';
 import { Leases } from './leases.ts';
 import { Cluster, Conflicts, DeadLetters, Jobs, Replication } from './admin.ts';
@@ -57,6 +58,7 @@ const partChanges = 1000;
 export class PgquorumClient extends Groups {
   override readonly collections: Collections;
   readonly vectors: Vectors;
+  override readonly documents: Documents;
   override readonly transactions: Transactions;
   override readonly conflicts: Conflicts;
   override readonly deadLetters: DeadLetters;
@@ -72,6 +74,7 @@ export class PgquorumClient extends Groups {
     this.#transport = transport;
     this.collections = new Collections(transport);
     this.vectors = new Vectors(transport, options.float32 === true);
+    this.documents = new Documents(transport);
     this.transactions = new Transactions(transport, options.float32 === true);
     this.conflicts = new Conflicts(transport);
     this.deadLetters = new DeadLetters(transport);

@@ -11,6 +11,7 @@ export {
   type ClusterEvent,
   type Readiness,
 } from './client.ts';
+export type { DocumentOptions } from './documents.ts';
 export type { Embedding, EmbeddingInput, SparseEmbedding } from './embedding.ts';
 export { PgquorumError, type LocalCode, type Problem } from './error.ts';
 export type { AcquireOptions, Held, Lease, Lost, NotGranted, Released } from './leases.ts';

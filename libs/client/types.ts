@@ -731,6 +731,59 @@ export interface PatchWhereRequest {
   readonly metadata: Metadata;
 }
 
+export interface DocumentRequest {
+  /** The name of the document, such as its path or its URL. */
+  readonly source: string;
+  /** A text without words removes the passages. */
+  readonly text: string;
+  /** Default: `markdown`. In `text`, a form feed begins a new page. */
+  readonly format?: 'markdown' | 'text';
+  /** Default: from the front matter, or the main heading. */
+  readonly title?: string;
+  /** Each passage gets these fields. */
+  readonly metadata?: Metadata;
+  /** The most model tokens of a passage, if the model reads them. Default: 256. */
+  readonly passageTokens?: number;
+}
+
+export interface WrittenDocument {
+  readonly source: string;
+  /** The number of passages that the text has. */
+  readonly passages: number;
+  /** The passages that were new, or had another place or other metadata. */
+  readonly written: number;
+  /** Those of them that the model had to embed. */
+  readonly embedded: number;
+  readonly removed: number;
+  /** False if the time did not suffice. The same request then continues. The clients send it. */
+  readonly done: boolean;
+  readonly consistency: Consistency;
+  /** A read or search with this token sees the write. Null if a node does not report its position. */
+  readonly token: string | null;
+}
+
+export interface DocumentQuery {
+  /** Only sources that begin with this text. */
+  readonly prefix?: string;
+  readonly limit?: number;
+  /** The `nextCursor` of the previous page. */
+  readonly cursor?: string;
+  /** The token from the answer to a write. The answer then includes that write. */
+  readonly token?: string;
+  /** How long the gateway tries before it fails with timeout. */
+  readonly timeoutMs?: number;
+}
+
+export interface DocumentPage {
+  readonly items: readonly ListedDocument[];
+  readonly nextCursor?: string;
+}
+
+export interface ListedDocument {
+  readonly source: string;
+  readonly passages: number;
+}
+
 /** Searches near an embedding, or near the vector with this id. Send one of them, or only a text. */
 export type SearchRequest = {
   readonly k?: number;

@@ -141,6 +141,9 @@ describe.each([
     expect(await row()).toMatchObject({ items: [{ id, metadata: { a: 1, b: 2 } }] });
     await call('delete_row', { collection, id });
     expect(await row()).toMatchObject({ items: [{ error: { code: 'vector_not_found' } }] });
+    const document = { collection, source: 'a.md', text: '# A\n\nWords.' };
+    expect(await call('put_document', document)).toMatchObject({ written: 1, done: true });
+    expect(await call('put_document', { ...document, text: '' })).toMatchObject({ removed: 1 });
   });
 
   test('a tenant finds only its own rows, in every round of a search for groups', async () => {

@@ -5,9 +5,11 @@
 import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
+import { setTimeout as delay } from 'node:timers/promises';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run } from '#embedded/process.ts';
+import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 import { print } from '../documents/examples.ts';
 import {
@@ -31,6 +33,7 @@ describeWithPython('the Python package', () => {
   let folder: string;
   let cluster: ReadmeCluster;
   let second: TestGateway;
+  let endpoint: EmbeddingEndpoint;
 
   /**
    * Runs Python and returns its output. With `isBare`, only the wheel and its dependencies are installed. Otherwise the
@@ -52,8 +55,14 @@ describeWithPython('the Python package', () => {
 
   beforeAll(async () => {
     folder = mkdtempSync(join(tmpdir(), 'pgquorum-python-'));
+    endpoint = await EmbeddingEndpoint.start();
+    // test_documents.py needs a model that takes a third of its timeout.
+    endpoint.before = ({ input }) => (input.some((text) => text.endsWith('Slow.')) ? delay(5000) : undefined);
     // Leases need three nodes. At `all`, a test can read its writes on any of them.
-    cluster = await readmeCluster({ count: 3, env: { PGQUORUM_CONSISTENCY_LEVEL: 'all' } });
+    cluster = await readmeCluster({
+      count: 3,
+      env: { PGQUORUM_CONSISTENCY_LEVEL: 'all', ...endpoint.env() },
+    });
     second = await cluster.addGateway();
     const { version } = JSON.parse(readFileSync(join(projectRoot, 'package.json'), 'utf8')) as {
       version: string;
@@ -74,6 +83,7 @@ describeWithPython('the Python package', () => {
   });
   afterAll(async () => {
     await cluster?.[Symbol.asyncDispose]();
+    await endpoint?.[Symbol.asyncDispose]();
     rmSync(folder, { recursive: true, force: true });
   });
 

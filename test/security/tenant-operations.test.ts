@@ -279,6 +279,7 @@ describe('the catalog', () => {
   /** Operations that are not in `steps`. The tests below cover them, and test/api/mcp.test.ts covers the last two. */
   const further = `listCollections listCollectionSizes beginTransaction commitTransaction rollbackTransaction
     listConflicts countConflicts restoreConflicts resolveConflicts getConflict restoreConflict resolveConflict
+    putDocument listDocuments deleteDocument
     streamChanges getJob getDocument callMcp listenToMcp`.split(/\s+/);
   const nowhere = '00000000-0000-4000-8000-000000000000';
 
@@ -333,6 +334,30 @@ test('a tenant sees only collections with tenants, without their sizes and split
   expect(await acme.collections.get('docs')).toMatchObject({ rows: 0, bytes: 0 });
   expect((await clientOf('reader').collections.list()).map(({ name }) => name)).toEqual(['docs']);
   expect(await codeOf(clientOf('reader').vectors.upsert('docs', [row('a', 1)]))).toBe('permission_denied');
+});
+
+test('two tenants have their own documents of one source, and only a tenant has documents', async () => {
+  const source = 'acm/a.md';
+  await acm.documents.put('docs', { source, text: '# a\n\nsecret\n\n# b\n\nsecret' });
+  await acm.documents.put('docs', { source: 'theirs', text: 'secret' });
+  expect(await acme.documents.put('docs', { source, text: 'mine' })).toMatchObject({
+    written: 1,
+    removed: 0,
+  });
+  await acme.documents.put('docs', { source: 'b', text: 'mine' });
+  expect(await allOf(acme.documents.all('docs', { limit: 1 }))).toEqual([
+    { source, passages: 1 },
+    { source: 'b', passages: 1 },
+  ]);
+  expect(await codeOf(root.documents.put('docs', { source, text: '' }))).toBe('invalid_request');
+  expect(await codeOf(acme.documents.list('alone'))).toBe('permission_denied');
+  expect(await codeOf(acme.documents.list('papers'))).toBe('not_supported');
+  expect(await codeOf(clientOf('reader').documents.delete('docs', { source }))).toBe('permission_denied');
+  const removed = [];
+  for (const { documents } of [acme, acm])
+    for (const name of [source, 'theirs', 'b'])
+      removed.push((await documents.delete('docs', { source: name })).removed);
+  expect(removed).toEqual([1, 0, 1, 2, 1, 0]);
 });
 
 test('a caller acts as the tenant of its key or JWT, and no header changes that', async () => {

@@ -111,7 +111,7 @@ const writtenFields = {
     ),
 };
 /** Fields that every answer to a write has, beside its results. */
-const writtenWith = {
+export const writtenWith = {
   consistency: consistencySchema,
   token: z
     .string()

@@ -5,6 +5,7 @@
 import type { z } from 'zod';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import { allOperations } from '../catalog.ts';
+import { documentTimeoutMs } from '../features/documents.ts';
 import type { Operation } from '../operation.ts';
 import { waitMs } from '../schemas.ts';
 import type { Schema } from './client.ts';
@@ -28,10 +29,12 @@ const specials: Readonly<Record<string, Special>> = {
   countFacets: { returns: 'facets' },
   countVectors: { returns: 'count' },
   deleteVectors: { isPrivate: true },
+  deleteDocument: { waitsMs: documentTimeoutMs },
   detachTable: { waitsMs: 90_000 },
   getVectors: { returns: 'items' },
   listDecisions: { returns: 'items' },
   putCollection: { positional: 'dimension' },
+  putDocument: { isPrivate: true, waitsMs: documentTimeoutMs },
   runTransaction: { isPrivate: true },
   search: { positional: 'embedding' },
   searchBatch: { returns: 'results' },

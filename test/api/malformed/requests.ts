@@ -23,6 +23,7 @@ const bodies: Readonly<Record<string, object>> = {
   upsertVectors: { vectors: [item, { ...item, id: 'b', embedding: { base64: 'AACAPwAAAEAAAEBA' } }] },
   deleteVectors: { ids: ['a', 'b'] },
   getVectors: { ids: ['a', 'b'] },
+  putDocument: { source: 'a', text: '# a\n\nb', format: 'markdown', title: 'a', metadata: { a: 1 } },
   patchVector: { metadata: { a: null }, embedding: [1, 2, 3] },
   search: {
     embedding: [1, 2, 3],

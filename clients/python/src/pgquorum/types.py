@@ -959,6 +959,64 @@ class PatchWhereRequest(TypedDict):
 
 
 @final
+class DocumentRequest(TypedDict):
+    source: str
+    """The name of the document, such as its path or its URL."""
+    text: str
+    """A text without words removes the passages."""
+    format: NotRequired[Literal["markdown", "text"]]
+    """Default: `markdown`. In `text`, a form feed begins a new page."""
+    title: NotRequired[str]
+    """Default: from the front matter, or the main heading."""
+    metadata: NotRequired[Metadata]
+    """Each passage gets these fields."""
+    passageTokens: NotRequired[int]
+    """The most model tokens of a passage, if the model reads them. Default: 256."""
+
+
+@final
+class WrittenDocument(TypedDict):
+    source: str
+    passages: int
+    """The number of passages that the text has."""
+    written: int
+    """The passages that were new, or had another place or other metadata."""
+    embedded: int
+    """Those of them that the model had to embed."""
+    removed: int
+    done: bool
+    """False if the time did not suffice. The same request then continues. The clients send it."""
+    consistency: Consistency
+    token: str | None
+    """A read or search with this token sees the write. Null if a node does not report its position."""
+
+
+@final
+class DocumentQuery(TypedDict):
+    prefix: NotRequired[str]
+    """Only sources that begin with this text."""
+    limit: NotRequired[int]
+    cursor: NotRequired[str]
+    """The `nextCursor` of the previous page."""
+    token: NotRequired[str]
+    """The token from the answer to a write. The answer then includes that write."""
+    timeoutMs: NotRequired[int]
+    """How long the gateway tries before it fails with timeout."""
+
+
+@final
+class ListedDocument(TypedDict):
+    source: str
+    passages: int
+
+
+@final
+class DocumentPage(TypedDict):
+    items: Sequence[ListedDocument]
+    nextCursor: NotRequired[str]
+
+
+@final
 class GroupBy(TypedDict):
     field: str
     """Named as in a filter."""

@@ -23,6 +23,8 @@ export {
 } from './dead-letters/dead-letter-store.pg.ts';
 export { DeadLetterReplay, type ReplayResult } from './dead-letters/replay.pg.ts';
 
+export { Documents, type ListedDocument, type WrittenDocument } from './documents/documents.pg.ts';
+
 export { runEmbedder } from './embedding/loop.pg.ts';
 export { reembedWork } from './embedding/reembed.pg.ts';
 

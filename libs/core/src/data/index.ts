@@ -22,6 +22,9 @@ export {
 export type { Sibling } from './conflicts/siblings.ts';
 export type { ConflictView } from './conflicts/view.ts';
 
+export { sourceBytesMax } from './documents/passage-id.ts';
+export { passageTokensDefault, passageTokensMin } from './documents/split.ts';
+
 export { Embedders } from './embedding/embedders.ts';
 export { planReembed, reembedJob, type ReembedJob } from './embedding/reembed.ts';
 export { Rerankers } from './embedding/rerankers.ts';

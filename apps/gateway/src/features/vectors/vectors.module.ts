@@ -3,6 +3,7 @@ import { ReadRates } from '#core/shards/index.ts';
 import {
   ChangeCalls,
   CollectionDirectory,
+  Documents,
   JobBoard,
   ReplicaRouter,
   RowChanger,
@@ -13,12 +14,13 @@ import {
 import { Embedders, LevelReader, QuorumReplicator, Reader, Rerankers, Writer } from '#core/data/index.ts';
 import { provide, SETTINGS } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
+import { DocumentsController } from './documents.ts';
 import { VectorsGrpcController } from './grpc.controller.ts';
 import { VectorsHttpController } from './http.controller.ts';
 import { RowsController } from './rows.ts';
 import { VectorOperations } from './vectors.ts';
 @Module({
-  controllers: [VectorsHttpController, VectorsGrpcController, RowsController],
+  controllers: [VectorsHttpController, VectorsGrpcController, RowsController, DocumentsController],
   providers: [
     provide(
       LevelReader,
@@ -37,6 +39,12 @@ import { VectorOperations } from './vectors.ts';
       [ReplicaRouter, QuorumReplicator, JobBoard, RowScanner, Writer, LevelReader],
       (router, replicator, jobs, scanner, writer, levels) =>
         new ChangeCalls({ router, replicator, jobs, changer: new RowChanger({ scanner, writer, levels }) }),
+    ),
+    provide(
+      Documents,
+      [ReplicaRouter, QuorumReplicator, RowScanner, Reader, Writer, Embedders],
+      (router, replicator, scanner, reader, writer, embedders) =>
+        new Documents({ router, replicator, scanner, reader, writer, embedders }),
     ),
     provide(
       Searcher,

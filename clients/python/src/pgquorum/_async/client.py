@@ -19,6 +19,7 @@ from .._runtime import async_sleep
 from .._settings import Gateways, Settings, pause_seconds
 from ..errors import ConnectionFailed, DeadlineExceeded, JobCancelled, NotReady, PgquorumError
 from .calls import AsyncGroups, AsyncJobsCalls
+from .documents import AsyncDocuments
 from .leases import AsyncLeases
 from .transactions import RETRY_FOR_MS, AsyncTransaction, AsyncTransactions, run_function
 from .transport import AsyncTransport
@@ -79,6 +80,7 @@ class AsyncClient(AsyncGroups):
     """
 
     vectors: AsyncVectors
+    documents: AsyncDocuments
     transactions: AsyncTransactions
     leases: AsyncLeases
     jobs: AsyncJobs
@@ -101,6 +103,7 @@ class AsyncClient(AsyncGroups):
         super().__init__(transport)
         self._transport = transport
         self.vectors = AsyncVectors(transport)
+        self.documents = AsyncDocuments(transport)
         self.transactions = AsyncTransactions(transport)
         self.leases = AsyncLeases(transport)
         self.jobs = AsyncJobs(transport)

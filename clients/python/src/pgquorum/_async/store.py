@@ -30,13 +30,17 @@ class AsyncStore:
         self._state = state
 
     async def add(
-        self, ids: Sequence[str], embeddings: Sequence[Sequence[float]], metadata: Sequence[Mapping[str, Any]]
+        self, ids: Sequence[str], embeddings: Sequence[Sequence[float]] | None, metadata: Sequence[Mapping[str, Any]]
     ) -> None:
+        """Without `embeddings`, the collection embeds the texts."""
         state = self._state
+        vectors: Sequence[Mapping[str, Any]] = [{}] * len(ids)
+        if embeddings is not None:
+            vectors = [{"embedding": np.asarray(embedding, np.float32)} for embedding in embeddings]
         # If an id comes twice, the last one wins.
         items: dict[str, Any] = {
-            id: {"id": id, "embedding": np.asarray(embedding, np.float32), "metadata": fields}
-            for id, embedding, fields in zip(ids, embeddings, metadata, strict=True)
+            id: {"id": id, **vector, "metadata": fields}
+            for id, vector, fields in zip(ids, vectors, metadata, strict=True)
         }
         if not items:
             return
@@ -45,17 +49,25 @@ class AsyncStore:
         except CollectionNotFound:
             if state.definition is None:
                 raise
+            dimension = None if embeddings is None else len(embeddings[0])
             with suppress(CollectionExists):
-                definition = {"dimension": len(embeddings[0]), **state.definition}
+                definition: dict[str, Any] = {"dimension": dimension, **state.definition}
                 await self._client.collections.put(state.collection, **definition)
             await self._write(list(items.values()))
 
     async def _write(self, items: Sequence[Any]) -> None:
         vectors, state = self._client.vectors, self._state
-        if len(items) <= BATCH:
+        # An import has more time than an upsert, which a slow model needs.
+        if len(items) <= BATCH and "embedding" in items[0]:
             state.token = (await vectors.upsert(state.collection, items, consistency=state.consistency))["token"]
         else:
             state.token = (await vectors.import_(state.collection, items, consistency=state.consistency)).get("token")
+
+    async def definition(self) -> api.CollectionDefinition | None:
+        """None if the collection does not exist yet."""
+        with suppress(*self._missing):
+            return (await self._client.collections.get(self._state.collection))["definition"]
+        return None
 
     async def delete(self, ids: Sequence[str]) -> None:
         vectors, state = self._client.vectors, self._state

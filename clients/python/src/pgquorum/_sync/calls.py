@@ -926,6 +926,148 @@ class VectorsCalls(Calls):
         return cast(Sequence[api.SearchAnswer | api.FailedSearch], (self._transport.json(request))["results"])
 
 
+class DocumentsCalls(Calls):
+    def _put(
+        self,
+        collection: str,
+        source: str,
+        text: str,
+        *,
+        consistency: api.Consistency | None = None,
+        timeout_ms: int | None = None,
+        on_timeout: Literal["fail", "degrade"] | None = None,
+        coordinator: Literal["primary", "nearest"] | None = None,
+        format: Literal["markdown", "text"] | None = None,
+        title: str | None = None,
+        metadata: api.Metadata | None = None,
+        passage_tokens: int | None = None,
+        lease: Fence | None = None,
+    ) -> api.WrittenDocument:
+        """Splits a text into passages, which replace those of its source. Embeds only what has changed.
+
+        Args:
+            timeout_ms: How long the gateway tries before it fails with timeout.
+            source: The name of the document, such as its path or its URL.
+            text: A text without words removes the passages.
+            format: Default: `markdown`. In `text`, a form feed begins a new page.
+            title: Default: from the front matter, or the main heading.
+            metadata: Each passage gets these fields.
+            passage_tokens: The most model tokens of a passage, if the model reads them. Default: 256.
+            lease: The write fails with `fenced` unless this lease is still held.
+        """
+        request = Request(
+            "PUT",
+            "/v1/collections/{collection}/documents",
+            params={"collection": collection},
+            query={
+                "consistency": consistency,
+                "timeoutMs": timeout_ms,
+                "onTimeout": on_timeout,
+                "coordinator": coordinator,
+            },
+            headers={"Lease": lease},
+            body={
+                "source": source,
+                "text": text,
+                "format": format,
+                "title": title,
+                "metadata": metadata,
+                "passageTokens": passage_tokens,
+            },
+            repeat="always",
+            waits_ms=60000,
+        )
+        return cast(api.WrittenDocument, self._transport.json(request))
+
+    def list(
+        self,
+        collection: str,
+        *,
+        prefix: str | None = None,
+        limit: int | None = None,
+        cursor: str | None = None,
+        token: str | None = None,
+        timeout_ms: int | None = None,
+    ) -> api.DocumentPage:
+        """The documents of a collection, with the numbers of their passages.
+
+        Args:
+            prefix: Only sources that begin with this text.
+            cursor: The `nextCursor` of the previous page.
+            token: The token from the answer to a write. The answer then includes that write.
+            timeout_ms: How long the gateway tries before it fails with timeout.
+        """
+        request = Request(
+            "GET",
+            "/v1/collections/{collection}/documents",
+            params={"collection": collection},
+            query={"prefix": prefix, "limit": limit, "cursor": cursor, "token": token, "timeoutMs": timeout_ms},
+            repeat="always",
+        )
+        return cast(api.DocumentPage, self._transport.json(request))
+
+    def all(
+        self,
+        collection: str,
+        *,
+        prefix: str | None = None,
+        limit: int | None = None,
+        token: str | None = None,
+        timeout_ms: int | None = None,
+    ) -> Iterator[api.ListedDocument]:
+        """The items of all pages of `list`. `limit` is the size of a page."""
+        cursor: str | None = None
+        while True:
+            page = self.list(
+                collection=collection,
+                prefix=prefix,
+                limit=limit,
+                cursor=cursor,
+                token=token,
+                timeout_ms=timeout_ms,
+            )
+            for item in page["items"]:
+                yield item
+            cursor = page.get("nextCursor")
+            if cursor is None:
+                return
+
+    def delete(
+        self,
+        collection: str,
+        source: str,
+        *,
+        consistency: api.Consistency | None = None,
+        timeout_ms: int | None = None,
+        on_timeout: Literal["fail", "degrade"] | None = None,
+        coordinator: Literal["primary", "nearest"] | None = None,
+        lease: Fence | None = None,
+    ) -> api.WrittenDocument:
+        """Removes the passages of a document, if there are any.
+
+        Args:
+            source: The name of the document, such as its path or its URL.
+            timeout_ms: How long the gateway tries before it fails with timeout.
+            lease: The write fails with `fenced` unless this lease is still held.
+        """
+        request = Request(
+            "DELETE",
+            "/v1/collections/{collection}/documents",
+            params={"collection": collection},
+            query={
+                "source": source,
+                "consistency": consistency,
+                "timeoutMs": timeout_ms,
+                "onTimeout": on_timeout,
+                "coordinator": coordinator,
+            },
+            headers={"Lease": lease},
+            repeat="always",
+            waits_ms=60000,
+        )
+        return cast(api.WrittenDocument, self._transport.json(request))
+
+
 class TransactionsCalls(Calls):
     def begin(
         self,
@@ -2423,6 +2565,7 @@ class Groups:
         self.collections = CollectionsCalls(transport)
         self.aliases = AliasesCalls(transport)
         self.vectors = VectorsCalls(transport)
+        self.documents = DocumentsCalls(transport)
         self.transactions = TransactionsCalls(transport)
         self.conflicts = ConflictsCalls(transport)
         self.clashes = ClashesCalls(transport)

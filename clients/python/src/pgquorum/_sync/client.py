@@ -19,6 +19,7 @@ from .._runtime import sleep
 from .._settings import Gateways, Settings, pause_seconds
 from ..errors import ConnectionFailed, DeadlineExceeded, JobCancelled, NotReady, PgquorumError
 from .calls import Groups, JobsCalls
+from .documents import Documents
 from .leases import Leases
 from .transactions import RETRY_FOR_MS, Transaction, Transactions, run_function
 from .transport import Transport
@@ -79,6 +80,7 @@ class Client(Groups):
     """
 
     vectors: Vectors
+    documents: Documents
     transactions: Transactions
     leases: Leases
     jobs: Jobs
@@ -101,6 +103,7 @@ class Client(Groups):
         super().__init__(transport)
         self._transport = transport
         self.vectors = Vectors(transport)
+        self.documents = Documents(transport)
         self.transactions = Transactions(transport)
         self.leases = Leases(transport)
         self.jobs = Jobs(transport)
