@@ -33,7 +33,8 @@ export class Documents extends DocumentsCalls {
       if (sum.written > 2 * sum.passages)
         throw localError('deadline_exceeded', `another writer keeps changing the passages of ${body.source}`);
       const next = await this.#write(request, options);
-      const [written, embedded] = [sum.written + next.written, sum.embedded + next.embedded];
+      const written = sum.written + next.written;
+      const embedded = sum.embedded + next.embedded;
       const consistency = next.consistency === sum.consistency ? sum.consistency : weaker(sum, next);
       // A token covers the writes of only one request.
       sum = { ...next, written, embedded, consistency, token: null };

@@ -211,8 +211,8 @@ test('a request for notifications ends, so that it does not keep its slot', asyn
 
 test('the guide lists the tools, and their schemas need no references', () => {
   const guide = readFileSync(join(projectRoot, 'docs/guides/agents.md'), 'utf8');
-  const listed = [...guide.matchAll(/^\| `(\w+)` +\| `(\w+)` +\| `(\w+)`/gm)].map((row) =>
-    row.slice(1).join(' '),
+  const listed = [...guide.matchAll(/^- `(read|write)`.*(\n .*)*/gm)].flatMap(([item, mode]) =>
+    [...item.matchAll(/`(\w+)` \(`(\w+)`\)/g)].map(([, name, id]) => `${name} ${id} ${mode}`),
   );
   const tools = makeTools();
   expect(listed.toSorted()).toEqual(

@@ -121,6 +121,8 @@ test('a list has each source once, in pages', async () => {
   }));
   for (const { source, passages } of items) await put(source, sections(...numbered(passages)));
   await put('lists', sections('a'));
+  const between = (await rowsOf('list/b/c')).map(({ id }) => ({ id: `${id}-note`, embedding: null }));
+  await client.vectors.upsert('docs', between, all);
   const query = { prefix: 'list/', limit: 1 };
   expect((await client.documents.list('docs', query)).items).toHaveLength(1);
   const listed = await allOf(client.documents.all('docs', query));

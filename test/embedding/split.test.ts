@@ -5,7 +5,7 @@ import { splitText, type SplitOptions } from '#core/data/documents/split.ts';
 import { estimateTokens } from '#core/data/embedding/tokens.ts';
 
 const split = (text: string, options: Partial<SplitOptions> = {}) =>
-  splitText(text, { format: 'markdown', tokensMax: 256, pause: async () => undefined, ...options });
+  splitText(text, { format: 'markdown', tokensMax: 256, yieldTime: async () => undefined, ...options });
 const textsOf = async (text: string, options?: Partial<SplitOptions>): Promise<string[]> =>
   (await split(text, options)).passages.map((passage) => passage.text);
 const times = (count: number, make: (n: number) => string): string[] =>
@@ -133,10 +133,10 @@ test('one more paragraph changes few passages, even if all paragraphs have the s
 });
 
 test.each(['[', '<!--', '*a ', '[a](', '- a\n'])('a text of many %j lets other work run', async (unit) => {
-  let pauses = 0;
-  await split(unit.repeat(64_000 / unit.length), { pause: async () => void (pauses += 1) });
+  let yields = 0;
+  await split(unit.repeat(64_000 / unit.length), { yieldTime: async () => void (yields += 1) });
   // Each of the four windows is normalized, parsed for blocks, and parsed for links.
-  expect(pauses).toBeGreaterThanOrEqual(unit === '<!--' ? 8 : 12);
+  expect(yields).toBeGreaterThanOrEqual(unit === '<!--' ? 8 : 12);
 });
 
 test('a text of too many passages is refused', async () => {

@@ -1,7 +1,7 @@
 /**
  * Reads a text as a sequence of blocks: headings, paragraphs and code, as plain text without markup. Pure.
  *
- * No step works on more than a window of the text, and `pause` is called between the steps. So even a text that is
+ * No step works on more than a window of the text, and `yieldTime` is called between the steps. So even a text that is
  * made to slow down a parser holds the event loop only briefly.
  */
 import type { Token } from 'markdown-it';
@@ -13,7 +13,7 @@ const windowLength = 16 * 1024;
 const blocksMax = 100_000;
 
 /** Lets other work run. Throws if the result is no longer wanted. */
-export type Pause = () => Promise<void>;
+export type YieldTime = () => Promise<void>;
 
 export interface Block {
   /** `lines`: code or a table, in which the ends of lines mean more than the ends of sentences. */
@@ -45,10 +45,10 @@ export function lineEndsIn(text: string): number {
 export const storable = (text: string): string => text.replaceAll('\0', '').toWellFormed();
 
 /** Makes the text storable, and gives it one kind of line end. */
-async function normalized(text: string, pause: Pause): Promise<string> {
+async function normalized(text: string, yieldTime: YieldTime): Promise<string> {
   let result = '';
   for (let at = text.startsWith('\uFEFF') ? 1 : 0; at < text.length;) {
-    await pause();
+    await yieldTime();
     const window = windowAt(text, at);
     result += storable(window).replaceAll(/\r\n?/g, '\n');
     at += window.length;
@@ -72,14 +72,14 @@ function add(blocks: Block[], block: Block): void {
 }
 
 /** An empty line ends a paragraph, and a form feed ends a page. */
-export async function blocksOfText(sent: string, pause: Pause): Promise<Blocks> {
-  const text = await normalized(sent, pause);
+export async function blocksOfText(sent: string, yieldTime: YieldTime): Promise<Blocks> {
+  const text = await normalized(sent, yieldTime);
   const hasPages = text.includes('\f');
   const blocks: Block[] = [];
   let line = 1;
   let page = 1;
   for (let at = 0; at < text.length;) {
-    await pause();
+    await yieldTime();
     const window = windowAt(text, at);
     for (const part of window.split(/(\f|\n(?:[ \t]*\n)+)/)) {
       if (part === '\f') page += 1;
@@ -94,14 +94,14 @@ export async function blocksOfText(sent: string, pause: Pause): Promise<Blocks> 
 /** A block whose text still has the markup within its lines. */
 type MarkedUp = Block & { readonly marker?: string; readonly isCode?: true };
 
-export async function blocksOfMarkdown(sent: string, pause: Pause): Promise<Blocks> {
+export async function blocksOfMarkdown(sent: string, yieldTime: YieldTime): Promise<Blocks> {
   const { default: MarkdownIt } = await import('markdown-it');
   // Tables are read as paragraphs. The parser would fill in missing cells, of which a short text can have millions.
   const parser = new MarkdownIt({ html: true }).disable('table');
   // The targets of links are left out anyway. A target that the parser refuses would stay in the text.
   parser.validateLink = () => true;
   parser.normalizeLink = (target) => target;
-  const whole = await normalized(sent, pause);
+  const whole = await normalized(sent, yieldTime);
   const { length, title } = frontMatterOf(whole);
   // An embedded image may be longer than a window.
   const text = whole.slice(length).replaceAll(/(data:[\w/+.-]{1,100};base64,)[\w+/=]+/g, '$1');
@@ -112,7 +112,7 @@ export async function blocksOfMarkdown(sent: string, pause: Pause): Promise<Bloc
   let line = 1 + lineEndsIn(whole.slice(0, length));
   let openFence = '';
   for (let at = 0; at < text.length;) {
-    await pause();
+    await yieldTime();
     const window = windowAt(text, at);
     const parsed = openFence + window.replaceAll('\f', ' ');
     const tokens: Token[] = [];
@@ -131,7 +131,7 @@ export async function blocksOfMarkdown(sent: string, pause: Pause): Promise<Bloc
 
   const blocks: Block[] = [];
   for (const { marker = '', isCode, ...block } of found) {
-    await pause();
+    await yieldTime();
     const tokens: Token[] = [];
     if (!isCode) parser.inline.parse(block.text, parser, definitions, tokens);
     const plain = isCode ? block.text : plainText(tokens);
@@ -169,7 +169,8 @@ function* blocksOfTokens(tokens: readonly Token[], firstLine: number): Generator
   for (const [at, { type, content, map }] of tokens.entries()) {
     if (map === null) continue;
     const line = firstLine + map[0];
-    const [outer, opening] = [tokens[at - 2], tokens[at - 1]];
+    const opening = tokens[at - 1];
+    const outer = tokens[at - 2];
     if (type === 'fence' || type === 'code_block')
       yield { kind: 'lines', text: content, line: type === 'fence' ? line + 1 : line, isCode: true };
     else if (type === 'html_block' && !/^\s*<(script|style)\b/i.test(content))
@@ -200,9 +201,14 @@ const compactTable = (table: string): string =>
     .join('\n');
 
 /** Other words in angle brackets are kept, because they are mostly placeholders or types, as in `List<String>`. */
-const elementsWithinWords = /^<\/?(a|abbr|b|code|em|i|kbd|mark|s|small|span|strong|sub|sup|tt|u)[\s/>]/i;
+const elementsWithinWords = tagOf('a abbr b code em i kbd mark s small span strong sub sup tt u');
 const elementsBetweenWords =
-  /^<(!|\/?(blockquote|br|center|d[dlt]|details|div|figure|h[1-6r]|iframe|img|li|[ou]l|p|picture|pre|source|summary|table|tbody|t[dhr]|thead|video)[\s/>])/i;
+  tagOf(`blockquote br center dd details div dl dt figure h[1-6] hr iframe img li ol p
+  picture pre source summary table tbody td th thead tr ul video`);
+
+function tagOf(names: string): RegExp {
+  return new RegExp(`^</?(${names.replaceAll(/\s+/g, '|')})[\\s/>]`, 'i');
+}
 
 function plainText(tokens: readonly Token[]): string {
   return tokens
@@ -211,7 +217,8 @@ function plainText(tokens: readonly Token[]): string {
       if (type === 'image') return plainText(children ?? []);
       if (type !== 'html_inline') return content;
       if (elementsWithinWords.test(content)) return '';
-      return elementsBetweenWords.test(content) ? '\n'.repeat(lineEndsIn(content)) || ' ' : content;
+      const isLeftOut = content.startsWith('<!') || elementsBetweenWords.test(content);
+      return isLeftOut ? '\n'.repeat(lineEndsIn(content)) || ' ' : content;
     })
     .join('');
 }

@@ -3,7 +3,7 @@
  *
  * Nothing is stored about a document but its passages, and a put trusts nothing but the rows that it reads at its
  * consistency level. So a put repairs whatever earlier puts have left, whether they failed half way or ran at the same
- * time. Passages that are gone are removed last, so that a search never finds neither the old nor the new ones.
+ * time. Passages that are gone are removed last, so that searches find the document all the time.
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -127,7 +127,7 @@ export class Documents {
     return this.#reconcile(context, source, []);
   }
 
-  /** The cursor is the last source of the page. A page may be short if the time runs out. */
+  /** The cursor is the last id that a page has read. A page may be short if the time runs out. */
   async list(request: DocumentListRequest): Promise<{ items: ListedDocument[]; nextCursor?: string }> {
     checkCollection(request);
     const { deadline, limit, prefix, cursor } = request;
@@ -141,7 +141,9 @@ export class Documents {
       const open = items.at(-1);
       if (source === open?.source) open.passages += 1;
       else {
-        if (last !== after && (items.length === limit || remainingMs(deadline) < deadline.timeoutMs / 2))
+        const isFull = items.length >= limit || remainingMs(deadline) < deadline.timeoutMs / 2;
+        // Another row may stand between the passages of a source.
+        if (isFull && last !== after && !(open && id.startsWith(idPrefixOf(open.source))))
           return { items, nextCursor: cursorOf(last!) };
         if (source?.startsWith(prefix)) items.push({ source, passages: 1 });
       }
@@ -159,7 +161,7 @@ export class Documents {
         `metadata: is larger than ${sharedBytesMax} bytes, and each passage would have a copy`,
       );
     const tokensMax = Math.min(request.passageTokens ?? passageTokensDefault, this.#roomInModel(collection));
-    const split = await splitText(text, { format, tokensMax, pause: pauseWithin(deadline) });
+    const split = await splitText(text, { format, tokensMax, yieldTime: yieldingWithin(deadline) });
     const title = request.title === undefined ? split.title : storable(request.title);
     const idOf = passageIds(source);
     return mapInSlices(split.passages, ({ text: passage, ...place }, position) => ({
@@ -206,12 +208,11 @@ export class Documents {
     let size = batches.first;
     while (waiting.length > 0) {
       if (progress.written > 0 && remainingMs(deadline) < (2 / 3) * deadline.timeoutMs) return answer(false);
-      const [beganMs, { embedded }] = [monotonicMs(), progress];
+      const beganMs = monotonicMs();
       const batch = waiting.splice(0, size);
       await this.#write(context, await this.#changed(context, batch, stored), progress);
-      if (monotonicMs() - beganMs > batches.quickMs) size = Math.max(batches.first, size / 2);
-      else if (progress.embedded > embedded || stored.has(batch[0]!.id))
-        size = Math.min(batches.max, 2 * size);
+      const isQuick = monotonicMs() - beganMs < batches.quickMs;
+      size = isQuick ? Math.min(batches.max, 2 * size) : Math.max(batches.first, size / 2);
     }
 
     const { writer, reader } = this.#parts;
@@ -225,22 +226,23 @@ export class Documents {
     return answer(true);
   }
 
-  /** The ids that begin with a prefix, in order, and without the tenant. */
+  /** The ids after `from` that begin with a prefix, in order, and without the tenant. */
   async *#ids(
     scan: Omit<Scan, 'filter'> & Pick<Context, 'tenant'>,
     prefix: string,
-    from?: string,
+    from = prefix,
   ): AsyncGenerator<string> {
     const { collection, tenant } = scan;
     const range = { $gte: prefix, $lt: `${prefix}\u{10FFFF}` };
     const filter = parseRowFilter(collection, prefix === '' ? null : { $id: range }, tenant);
     const columns = { embedding: null, metadata: false, crdt: false };
-    let after = from === undefined ? null : storedIds(collection, tenant)(from);
+    let after = from === '' ? null : storedIds(collection, tenant)(from);
     do {
       const page = await this.#parts.scanner.page({ ...scan, filter, columns, after, limit: idsPerPage });
       for (const { id } of page.rows) yield plainId(tenant, id);
       after = page.next;
-    } while (after !== null);
+      // A scan without the index would go on to the end of the table.
+    } while (after !== null && plainId(tenant, after).startsWith(prefix));
   }
 
   /** The items for those of the rows that are not stored as they should be. Unchanged texts keep their embeddings. */
@@ -364,7 +366,7 @@ function record(progress: Progress, { results, token }: WriteResults): number {
   return count;
 }
 
-function pauseWithin(deadline: Deadline): () => Promise<void> {
+function yieldingWithin(deadline: Deadline): () => Promise<void> {
   const slice = new TimeSlice();
   return async () => {
     if (!slice.isOver) return;

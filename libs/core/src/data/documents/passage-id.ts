@@ -2,8 +2,8 @@
  * The id of a passage: `<source>#<check><hash>`. Pure.
  *
  * The check is a hash of the source. So the id alone shows that a row is a passage, and no other row is taken for one
- * by accident. The passages of a source are a range of keys. The last part is a hash of the passage's text, so a passage
- * keeps its id when it moves, and concurrent puts never write different texts to one row.
+ * by accident. The passages of a source are a range of keys. The last part is a hash of the passage's text, so a
+ * passage keeps its id when it moves, and concurrent puts never write different texts to one row.
  */
 import { tenantLengthMax } from '../../platform/access/rights.ts';
 import { keyBytesMax } from '../writes/item.ts';

@@ -5,9 +5,9 @@
 import { crc32 } from 'node:zlib';
 import { estimateTokens } from '../embedding/tokens.ts';
 import { blocksOfMarkdown, blocksOfText, lineEndsIn, storable, tooLarge } from './blocks.ts';
-import type { Block, Pause } from './blocks.ts';
+import type { Block, YieldTime } from './blocks.ts';
 
-/** The default for the most model tokens of a passage. Most passages have about three quarters of them. */
+/** The default for the most model tokens of a passage. Those of a long section have about three quarters. */
 export const passageTokensDefault = 256;
 export const passageTokensMin = 32;
 export const passagesMax = 20_000;
@@ -28,7 +28,7 @@ export interface SplitOptions {
   readonly format: 'markdown' | 'text';
   /** The most model tokens of a passage, by `estimateTokens`. */
   readonly tokensMax: number;
-  readonly pause: Pause;
+  readonly yieldTime: YieldTime;
 }
 
 export interface SplitText {
@@ -49,20 +49,20 @@ interface Piece {
 
 export async function splitText(
   text: string,
-  { format, tokensMax, pause }: SplitOptions,
+  { format, tokensMax, yieldTime }: SplitOptions,
 ): Promise<SplitText> {
-  const { blocks, title } = await (format === 'text' ? blocksOfText : blocksOfMarkdown)(text, pause);
+  const { blocks, title } = await (format === 'text' ? blocksOfText : blocksOfMarkdown)(text, yieldTime);
   const passages: Passage[] = [];
   const piecesMax = blocks.length + passagesMax;
   for (const section of sectionsOf(blocks)) {
-    await pause();
+    await yieldTime();
     if (section.blocks.length === 0) continue;
     const headings = shortened(section.headings, tokensMax / 2);
     const head = headings.length === 0 ? '' : `${headings.join(' > ')}\n\n`;
     const room = tokensMax - estimateTokens(head);
     const pieces: (Piece & { readonly line: number })[] = [];
     for (const [at, block] of section.blocks.entries()) {
-      await pause();
+      await yieldTime();
       const gap = block.kind === 'item' && section.blocks[at + 1]?.kind === 'item' ? '\n' : '\n\n';
       let { line } = block;
       for (const piece of piecesOf(block.text.trimEnd() + gap, room, block.kind === 'lines' ? 1 : 0)) {
@@ -72,7 +72,7 @@ export async function splitText(
     }
     const { page } = section.blocks[0]!;
     for (const { text: joined, line } of join(pieces, room)) {
-      await pause();
+      await yieldTime();
       if (!/[\p{L}\p{N}]/u.test(joined)) continue;
       const start = joined.search(/\S/);
       passages.push({
@@ -168,8 +168,10 @@ function join<T extends Piece>(pieces: readonly T[], room: number): T[] {
   /** At each end of a run, the place of its other end. */
   const otherEnd = Array.from(pieces.keys());
   for (const gap of gaps) {
-    const [first, last] = [otherEnd[gap - 1]!, otherEnd[gap]!];
-    const [before, after] = [runs[first]!, runs[gap]!];
+    const first = otherEnd[gap - 1]!;
+    const last = otherEnd[gap]!;
+    const before = runs[first]!;
+    const after = runs[gap]!;
     if (before.tokens + after.tokens > room) continue;
     runs[first] = { ...before, text: before.text + after.text, tokens: before.tokens + after.tokens };
     runs[gap] = null;
