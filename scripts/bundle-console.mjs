@@ -26,6 +26,12 @@ const withoutWasm = {
     })),
 };
 
+/** Only the text of a PDF is read, so the decoders for its pictures would never be loaded. They have 900 kB. */
+const withoutPictures = {
+  name: 'without-pictures',
+  setup: ({ onResolve }) => onResolve({ filter: /^\.\/pdfjs-(jbig2|openjpeg)/ }, () => ({ external: true })),
+};
+
 const { outputFiles, metafile } = await build({
   absWorkingDir: root,
   entryPoints: { console: 'apps/console/src/main.tsx', favicon: 'apps/console/favicon.svg' },
@@ -36,7 +42,7 @@ const { outputFiles, metafile } = await build({
   assetNames: '[name]-[hash]',
   loader: { '.woff2': 'file', '.svg': 'copy' },
   alias: { 'csv-parse': 'csv-parse/browser/esm' },
-  plugins: [withoutWasm],
+  plugins: [withoutWasm, withoutPictures],
   bundle: true,
   // With splitting, the code that reads import files is loaded only when a user drops a file on the page.
   splitting: true,

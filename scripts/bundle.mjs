@@ -18,7 +18,7 @@ const results = [];
 const build = async (options) =>
   results.push(await esbuild.build({ ...options, absWorkingDir: root, metafile: true }));
 
-/** These packages read files from their own folders, so Node loads them from node_modules. */
+/** These packages load files from their own folders, so Node loads them from node_modules. */
 const withFiles = [
   '@grpc/*',
   'grpc-health-check',
@@ -26,6 +26,7 @@ const withFiles = [
   '@node-rs/crc32',
   '@platformatic/wasm-utils',
   'libpg-query',
+  'unpdf',
 ];
 /** Nest and pg load these packages only for features that are not used here. */
 const optional = `

@@ -736,7 +736,7 @@ export interface DocumentRequest {
   readonly source: string;
   /** A text without words removes the passages. */
   readonly text: string;
-  /** Default: `markdown`. In `text`, a form feed begins a new page. */
+  /** Default: `markdown`. In both formats, a form feed begins a new page. */
   readonly format?: 'markdown' | 'text';
   /** Default: from the front matter, or the main heading. */
   readonly title?: string;

@@ -22,22 +22,25 @@ const endings: readonly (readonly [DocumentKind, RegExp])[] = [
 
 /** A document is read into memory as a whole. */
 const mebibytesMax = 256;
+/** Each passage has a copy of the title. */
+const titleLengthMax = 300;
 
 /** Returns undefined if the name is not that of a document. */
 export const documentKindOf = (name: string): DocumentKind | undefined =>
   endings.find(([, ending]) => ending.test(name))?.[0];
 
 /** Throws a `FileError`. Its message does not name the file. */
-export async function readDocument(file: DataFile): Promise<DocumentText> {
+export async function readDocument(file: DataFile, signal?: AbortSignal): Promise<DocumentText> {
   const kind = documentKindOf(file.name);
   if (kind === undefined)
     throw new FileError('is not a document', 'Documents end in .md, .txt, .html or .pdf.');
   if ((file.size ?? 0) > mebibytesMax * 2 ** 20)
     throw new FileError(`is larger than ${mebibytesMax} MiB`, 'Split it into several files.');
   // A reader that cannot be loaded is not the fault of the file, so this stands outside of `try`.
-  const read = await readerOf(kind);
+  const read = await readerOf(kind, signal);
   try {
-    return await read(new Uint8Array(await new Response(file.stream()).arrayBuffer()));
+    const { title, ...rest } = await read(new Uint8Array(await new Response(file.stream()).arrayBuffer()));
+    return { ...rest, title: title?.slice(0, titleLengthMax).toWellFormed() };
   } catch (cause) {
     if (cause instanceof FileError) throw cause;
     throw new FileError(`cannot be read: ${(cause as Error).message}`, 'Check the file.', cause);
@@ -46,6 +49,7 @@ export async function readDocument(file: DataFile): Promise<DocumentText> {
 
 async function readerOf(
   kind: DocumentKind,
+  signal: AbortSignal | undefined,
 ): Promise<(bytes: Uint8Array) => DocumentText | Promise<DocumentText>> {
   switch (kind) {
     case 'Markdown':
@@ -58,7 +62,7 @@ async function readerOf(
     }
     case 'PDF': {
       const { readPdf } = await import('./pdf.ts');
-      return async (bytes) => ({ ...(await readPdf(bytes)), format: 'markdown' });
+      return async (bytes) => ({ ...(await readPdf(bytes, signal)), format: 'markdown' });
     }
   }
 }

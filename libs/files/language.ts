@@ -1,5 +1,4 @@
-/** Finds the language of texts, for stemming. */
-import { franc } from 'franc';
+/** Finds the language of texts, for stemming. The detector is loaded only when needed, because it is large. */
 
 /** The text search configurations of Postgres 16, by the codes of ISO 639-3. */
 const configurations: Readonly<Record<string, string>> = {
@@ -32,6 +31,8 @@ const configurations: Readonly<Record<string, string>> = {
   ydd: 'yiddish',
 };
 
+export const languages = [...new Set(Object.values(configurations))].toSorted();
+
 /** Rare languages that are so close to a common one that short texts are mistaken for them. */
 const ignore = ['sco', 'glg', 'afr', 'nds', 'zlm'];
 
@@ -39,7 +40,8 @@ const pieceLength = 1000;
 const piecesOfText = 5;
 
 /** The text search configuration for more than half of the texts, or else `simple`, which does not stem. */
-export function languageOf(texts: readonly string[]): string {
+export async function languageOf(texts: readonly string[]): Promise<string> {
+  const { franc } = await import('franc');
   const votes = texts.flatMap((text) => {
     const prose = text.replaceAll(/^```[^]*?^```|^\|.*|\S*[/_=(]\S*/gm, ' ').replaceAll(/\s+/g, ' ');
     const step = Math.max(pieceLength, prose.length / piecesOfText);

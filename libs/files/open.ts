@@ -1,4 +1,7 @@
-/** Recognizes the format of a file by its first bytes, and opens it with the right reader. */
+/**
+ * Recognizes the format of a file by its first bytes, and opens it with the right reader. Any text could be read as CSV
+ * or as a list of ids, so these two need the right name.
+ */
 import { readNpy } from './npy.ts';
 import { FileError, joinBytes, peek, type DataFile, type Row, type Table } from './table.ts';
 import { readCsv, readIds, readNdjson, textOf } from './text.ts';
@@ -24,6 +27,13 @@ const refused: readonly (readonly [start: string, what: string, hint: string])[]
   ['\x89HDF', 'an HDF5 file', 'Save its array with np.save.'],
   ['\x28\xb5\x2f\xfd', 'compressed with zstd', 'Unpack it first, or compress it with gzip.'],
 ];
+
+export const unknownKind = (start = ''): FileError =>
+  new FileError(
+    `${start}is of no known kind`,
+    'Tables are NDJSON, Parquet, .npy, .csv or .tsv, and documents .md, .txt, .html or .pdf. For CSV with another ' +
+      'name, pgquorum import has --csv.',
+  );
 
 export async function openTable(file: DataFile): Promise<OpenTable> {
   const named = (cause: unknown): FileError =>
@@ -84,7 +94,10 @@ async function readerOf(file: DataFile, chunks: Chunks): Promise<Table> {
   if (start.startsWith('[{') || (/\.json$/i.test(file.name) && start.startsWith('[')))
     throw new FileError('is one JSON array', `Write one object on each line: jq -c '.[]' does that.`);
   if (start.startsWith('{')) return readNdjson(text);
-  return /\.txt$/i.test(file.name) && !/[,\t]/.test(head) ? readIds(text) : readCsv(text);
+  if (file.isCsv === true || /\.(csv|tsv|tab|psv)$/i.test(file.name)) return readCsv(text);
+  if (/\.txt$/i.test(file.name)) return readIds(text);
+  await chunks.return();
+  throw unknownKind();
 }
 
 /** Reads the stream with a reader, because not every browser supports `for await` on a stream. */

@@ -26,14 +26,21 @@ interface OutlineEntry {
   readonly page: number;
 }
 
-export async function readPdf(data: Uint8Array): Promise<{ text: string; title?: string }> {
+export async function readPdf(
+  data: Uint8Array,
+  signal?: AbortSignal,
+): Promise<{ text: string; title?: string }> {
   const { getDocument } = await getResolvedPDFJS();
   // Only pictures need WebAssembly, which the console forbids. With `verbosity`, warnings would go to standard output.
   const task = getDocument({ data, useWasm: false, disableFontFace: true, verbosity: 0 });
   try {
     const pdf = await task.promise;
     const pages: Line[][] = [];
-    for (let number = 1; number <= pdf.numPages; number++) pages.push(await linesOf(pdf, number));
+    for (let number = 1; number <= pdf.numPages; number++) {
+      await nextTask();
+      signal?.throwIfAborted();
+      pages.push(await linesOf(pdf, number));
+    }
     if (!pages.some((lines) => lines.some(({ text }) => /\p{L}/u.test(text))))
       throw new FileError('has no text; it may be scanned', 'Add the text with an OCR program.');
     const { Title } = (await pdf.getMetadata()).info as { Title?: unknown };
@@ -52,6 +59,16 @@ export async function readPdf(data: Uint8Array): Promise<{ text: string; title?:
   } finally {
     await task.destroy();
   }
+}
+
+/** Lets events in, which PDF.js does not. A timer would do so too, but browsers slow down the timers of hidden tabs. */
+function nextTask(): Promise<void> {
+  const { port1, port2 } = new MessageChannel();
+  return new Promise((resolve) => {
+    port1.addEventListener('message', () => resolve(port1.close()));
+    port1.start();
+    port2.postMessage(null);
+  });
 }
 
 async function linesOf(pdf: Pdf, number: number): Promise<Line[]> {

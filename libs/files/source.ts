@@ -2,7 +2,7 @@
 import { isRawNumber } from '#core/platform/requests/lossless-json.ts';
 import type { ImportItem } from '../client/types.ts';
 import { embeddingOf, fitted, shapeOf, ValueError, type ReadEmbedding, type Shape } from './embedding.ts';
-import { openTable, type OpenTable } from './open.ts';
+import { openTable, unknownKind, type OpenTable } from './open.ts';
 import {
   ColumnError,
   FileError,
@@ -66,6 +66,8 @@ export async function openSource(file: DataFile, choice: Choice = {}): Promise<S
     `${file.name}, ${table.format === 'NDJSON' ? 'line' : 'row'} ${row.at}`;
   const close = async (): Promise<void> => void (await table.rows.return());
   try {
+    // A list of ids can only be the second file.
+    if (main.format === 'text') throw unknownKind(`${file.name}: `);
     const sample = first.filter((row) => row.problem === undefined);
     if (sample.length === 0)
       throw first[0] === undefined

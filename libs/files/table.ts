@@ -6,6 +6,8 @@ import { isRawNumber, parseLossless } from '#core/platform/requests/lossless-jso
 
 export interface DataFile {
   readonly name: string;
+  /** Set if the user says so. Otherwise only the name tells CSV from other text. */
+  readonly isCsv?: boolean;
   /** Null for a pipe. */
   readonly size: number | null;
   /** Reads the file from its start. For a pipe, this can be called only once. */

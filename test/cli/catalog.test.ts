@@ -22,9 +22,6 @@ const all = below(Object.values(catalog).flat(), []);
 const withoutCommand: Readonly<Record<string, string>> = {
   getVector: '`get` reads one or many rows with getVectors',
   deleteVector: '`delete` removes one or many rows with deleteVectors',
-  putDocument: 'for programs, which have texts instead of files',
-  listDocuments: 'as putDocument',
-  deleteDocument: 'as putDocument',
   searchBatch: 'it saves round trips for programs; `search` sends one search',
   preflight: '`doctor` runs the same checks itself, because it must work before a gateway does',
   acquireLease: '`lease run` acquires through the databases, so that the lease ends with its process',

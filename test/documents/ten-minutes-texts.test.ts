@@ -1,8 +1,9 @@
 /** Follows docs/start/ten-minutes-texts.md with real paragraphs, in the terminal and the console. */
 import { spawn } from 'node:child_process';
-import { writeFileSync } from 'node:fs';
+import { cpSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { machineCacheDir } from '#embedded/find-postgres.ts';
 import { localModelName, prepareLocalModel, type LocalModel } from '#embedded/local-model.ts';
 import { run } from '#embedded/process.ts';
@@ -25,8 +26,14 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
     ['id,module,text', ...rows.map(({ id, module, text }) => [id, module, text].map(cell).join())].join('\n');
 
   describeInBrowser('a new user', (open) => {
-    test('imports paragraphs, asks in the console, and finds a row of psql by its meaning', async () => {
-      await using reader = await readerOf('docs/start/ten-minutes-texts.md');
+    test('imports a folder and paragraphs, asks in the console, and finds a row of psql by its meaning', async () => {
+      await using reader = await readerOf('docs/start/ten-minutes-texts.md', {
+        'npm start --': 'pgquorum up',
+        'npx pgquorum': 'pgquorum',
+      });
+      // The model needs minutes for the whole manual.
+      for (const part of isLong ? [''] : ['guides/import-export.md', 'guides/aliases.md', 'README.md'])
+        cpSync(join(projectRoot, 'docs', part), join(reader.folder, 'docs', part), { recursive: true });
       const others = texts.filter(({ text }) => !/director|folder|tree/i.test(text));
       writeFileSync(
         join(reader.folder, 'paragraphs.csv'),
@@ -41,7 +48,7 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
       const matches = page.getByRole('table', { name: 'Matches' }).locator('tbody tr');
       await expect(matches.first().innerText()).resolves.toMatch(/Saturn is a giant planet whose rings/);
 
-      await reader.follow('pgquorum rows facets');
+      await reader.follow('pgquorum import manual');
       await page.goto(`${http}/#/collections/manual?tab=search`);
       await page.getByRole('heading', { name: 'manual' }).waitFor();
       await page.getByLabel('Question').fill(`Don't I just erase a whole directory?`);
@@ -67,9 +74,7 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
         .slice(400, 800)
         .map((row) => ({ ...row, text: row.text.padEnd(900, ` ${row.text}`) }));
       const buffer = Buffer.from(csv(long).replace(',text', ',body'));
-      await page
-        .locator('input[type=file]')
-        .setInputFiles({ name: 'more.csv', mimeType: 'text/csv', buffer });
+      await page.getByLabel('Choose files').setInputFiles({ name: 'more.csv', mimeType: 'text/csv', buffer });
       await page.getByRole('dialog').getByRole('table').waitFor();
       await page.getByRole('dialog').getByRole('button', { name: 'Import', exact: true }).click();
       // All these rows are written at once, at the end. The progress must not wait for that.

@@ -180,7 +180,8 @@ describe('text', () => {
     function* endless() {
       for (;;) yield pack((chunks++ === 0 ? head : '') + line.repeat(3000));
     }
-    const source = await openSource({ name: 'a', size: null, stream: () => ReadableStream.from(endless()) });
+    const stream = () => ReadableStream.from(endless());
+    const source = await openSource({ name: 'a', size: null, isCsv: head !== '', stream });
     await source.close();
     expect(source.shape).toEqual({ vectorType: 'vector', dimension: 3 });
     expect(chunks).toBeLessThan(10);
@@ -195,12 +196,17 @@ test.each([
   [sample('shortened.csv'), /^shortened.csv, row 1: embedding: was shortened.*tolist/],
   [{ ...sample('pandas.parquet'), slice: undefined }, /is Parquet, which cannot be read from a pipe/],
   [fileWith('cut.parquet', 'PAR1 and nothing else'), /^cut.parquet: cannot be read.*complete/],
-  [fileWith('cut.gz', gzipSync('embedding\n[1 2]\n').subarray(0, -9)), /^cut.gz: cannot be read.*complete/],
+  [
+    fileWith('cut.csv.gz', gzipSync('embedding\n[1 2]\n').subarray(0, -9)),
+    /^cut.csv.gz: cannot be read.*complete/,
+  ],
   [fileWith('a.json', '[\n {"id": 1}]'), /^a.json: is one JSON array.*jq/],
   [fileWith('a.csv', Buffer.from('id,vec\né,[1]', 'latin1')), /^a.csv: is not text in UTF-8/],
   [fileWith('a.csv', 'id,vec\n1,[1]\n2,"[1\n'), /^a.csv: row 2 has a quote that does not end/],
   [fileWith('a.csv', 'id,vec\n1,[1]\n2,[1,2]\n'), /a.csv, row 2: has 3 cells, but the header has 2; put/],
   [fileWith('a.csv', '0.5,0.25\n'), /^a.csv: has no header/],
+  [fileWith('a.dat', 'id,vec\n1,[1]\n'), /^a.dat: is of no known kind.*--csv/],
+  [fileWith('a.txt.gz', gzipSync('Some words in a line\n')), /^a.txt.gz: is of no known kind/],
   [fileWith('a.csv', ''), /^a.csv: is empty/],
 ])('an error names the file and the remedy (%#)', async (file, message) => {
   expect(await refusal(file)).toMatch(message);
@@ -238,7 +244,7 @@ describe('embeddings', () => {
     ['1010', { vectorType: 'bit', dimension: 4 }],
     [`[${'1 '.repeat(3072)}]`, { vectorType: 'vector', dimension: 3072 }],
   ])('a new collection gets a type that fits (%#)', async (cell, definition) => {
-    const file = fileOfBlob('a', new Blob([`embedding\n${cell}\n`]));
+    const file = fileOfBlob('a.csv', new Blob([`embedding\n${cell}\n`]));
     expect(definitionFor(await openSource(file))).toEqual(definition);
   });
 });

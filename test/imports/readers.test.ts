@@ -96,7 +96,7 @@ test.each([
   await expect(read(name, content)).rejects.toThrow(reason);
 });
 
-test('the language is that of most of the text, if Postgres can stem it', () => {
+test('the language is that of most of the text, if Postgres can stem it', async () => {
   const english =
     'The server writes each change to its log before it answers, so that a crash loses nothing.';
   const german =
@@ -104,5 +104,11 @@ test('the language is that of most of the text, if Postgres can stem it', () => 
   const polish =
     'Serwer zapisuje każdą zmianę w dzienniku, zanim odpowie, dzięki czemu awaria niczego nie niszczy.';
   const samples = [[english], [german, english, german], [polish], [english, german, polish], []];
-  expect(samples.map(languageOf)).toEqual(['english', 'german', 'simple', 'simple', 'simple']);
+  expect(await Promise.all(samples.map(languageOf))).toEqual([
+    'english',
+    'german',
+    'simple',
+    'simple',
+    'simple',
+  ]);
 });

@@ -6,6 +6,7 @@ import { attach, collections, detach } from './commands/collections.ts';
 import { clashes } from './commands/clashes.ts';
 import { conflicts, deadLetters } from './commands/conflicts.ts';
 import { doctor, dumpSchema, migrate, preparePgUpgrade, uninstall } from './commands/databases.ts';
+import { documents } from './commands/documents.ts';
 import { events, jobs } from './commands/jobs.ts';
 import { importFiles } from './commands/import.ts';
 import { lease, leases } from './commands/leases.ts';
@@ -42,6 +43,7 @@ export const catalog: Catalog = {
     deleteRows,
     search,
     rows,
+    documents,
     transactions,
     importFiles,
     exportRows,

@@ -66,7 +66,7 @@ export const documentOperations = operations('documents', {
         format: z
           .enum(['markdown', 'text'])
           .optional()
-          .describe('Default: `markdown`. In `text`, a form feed begins a new page.'),
+          .describe('Default: `markdown`. In both formats, a form feed begins a new page.'),
         title: z
           .string()
           .max(1000)

@@ -1,3 +1,4 @@
+import type { Stats } from 'node:fs';
 import { command } from '../command.ts';
 import { CommandError, exitCodes, usageError } from '../exit.ts';
 import type { Cli } from '../cli.ts';
@@ -9,8 +10,8 @@ import type { Source } from '../../../../libs/files/source.ts';
 import type { DataFile } from '../../../../libs/files/table.ts';
 
 const options = {
-  create: flag('Create the collection if it does not exist, for the vectors or texts of the file'),
-  metric: choice('With --create: the distance', [
+  create: flag('For tables: create the collection if it does not exist'),
+  metric: choice('For a new collection: the distance', [
     'cosine',
     'l2',
     'inner-product',
@@ -18,18 +19,20 @@ const options = {
     'hamming',
     'jaccard',
   ]),
-  endpoint: text('name', 'With --create: the endpoint that embeds the texts (default: the only one)'),
+  endpoint: text('name', 'For a new collection: the embedder (default: the only one)'),
+  language: text('name', 'How documents are stemmed, such as german (default: detected)'),
+  csv: flag('Read CSV from a pipe, or from a file with another ending'),
   id: text('column', 'The column of the ids (default: id, _id or uuid, else row numbers)'),
   rowNumbers: flag('Use row numbers as ids, from 0 and through all files'),
-  idPrefix: text('text', 'Put this before each id'),
+  idPrefix: text('text', 'Put this before each id, or before the source of each document'),
   embedding: text(
     'column',
     `The column of the embeddings, or 'dim_*' for a column per dimension (default: guessed)`,
   ),
-  text: text('column', 'Instead: the column whose texts the collection embeds (default: guessed)'),
+  text: text('column', 'Instead: the column of the texts to embed (default: guessed)'),
   metadata: names('Only these columns become metadata (default: all others)'),
-  with: text('file', 'A file with the ids and further columns of the same rows, for a .npy file'),
-  dryRun: flag('Show the columns and the first rows, and write nothing'),
+  with: text('file', 'For a .npy file: a file with the ids and further columns'),
+  dryRun: flag('Show what would be imported, and write nothing'),
   consistency,
 };
 
@@ -40,19 +43,18 @@ type ImportOptions = Given<typeof options> & {
 
 export const importFiles = command({
   use: 'import <collection> <file...>',
-  about: 'Import NDJSON, CSV, Parquet or .npy files',
+  about: 'Import a folder of documents, or files with documents or tables',
   details:
-    'The content of a file tells its format. It may be compressed with gzip, and - is standard input. Rows replace ' +
-    'those with the same id, so an import can be repeated. Rows that fail are listed, the others are written, and ' +
-    'the exit code is 1.',
+    'Documents are Markdown, text, HTML or PDF. A repeat embeds what has changed, and removes what is gone from the ' +
+    'folder. Tables are NDJSON, CSV, Parquet or .npy, also with gzip, and - is standard input. Rows replace those ' +
+    'with the same id. What fails is listed, the rest is written, and the exit code is 1.',
   options,
   destroys: true,
   examples: [
+    'pgquorum import docs ./folder',
     'pgquorum import docs train-*.parquet --create',
     'pgquorum import docs embeddings.npy --with titles.csv --create',
     'pgquorum import docs docs.csv --id sku --embedding title_vector --dry-run',
-    'pgquorum import articles articles.csv --create --text body',
-    'pgquorum import docs - < docs.ndjson',
   ],
   run: async (args, cli) => {
     if (args.rowNumbers && args.id !== undefined)
@@ -60,12 +62,14 @@ export const importFiles = command({
     if (args.text !== undefined && args.embedding !== undefined)
       throw usageError('--embedding and --text exclude each other');
     if (args.with !== undefined && args.file.length > 1) throw usageError('--with belongs to a single file');
-    for (const name of ['metric', 'endpoint'] as const)
-      if (args[name] !== undefined && !args.create) throw usageError(`--${name} needs --create`);
     const { ColumnError, FileError } = await import('../../../../libs/files/table.ts');
     try {
-      // Opens all files first, so that a misspelled file name is noticed before anything is written.
-      const files = await Promise.all(args.file.map(fileAt));
+      if (await areDocuments(args))
+        return await (await import('../import-documents.ts')).importPaths(args, cli);
+      if (args.language !== undefined) throw usageError('--language is for documents, not for tables');
+      for (const name of ['metric', 'endpoint'] as const)
+        if (args[name] !== undefined && !args.create) throw usageError(`--${name} needs --create`);
+      const files = await Promise.all(args.file.map((path) => fileAt(path, args.csv)));
       return await (args.dryRun ? preview(args, files, cli) : write(args, files, cli));
     } catch (cause) {
       if (!(cause instanceof FileError)) throw cause;
@@ -76,24 +80,60 @@ export const importFiles = command({
   },
 });
 
-async function fileAt(path: string): Promise<DataFile> {
-  const { createReadStream, promises: fs } = await import('node:fs');
-  const { buffer } = await import('node:stream/consumers');
-  if (path === '-') return { name: 'standard input', size: null, stream: () => webStream(process.stdin) };
-  const found = await fs.stat(path).catch((cause: NodeJS.ErrnoException) => {
+async function statOf(path: string): Promise<Stats> {
+  const { stat } = await import('node:fs/promises');
+  return stat(path).catch((cause: NodeJS.ErrnoException) => {
     throw usageError(`${path} cannot be read (${cause.code})`, 'Check the name of the file.');
   });
-  if (found.isDirectory())
-    throw usageError(`${path} is a folder`, `Name its files, such as ${path}/*.parquet.`);
+}
+
+/** Looks at all paths, so that a misspelled one is noticed before anything is written. */
+async function areDocuments(args: ImportOptions): Promise<boolean> {
+  const { documentKindOf } = await import('../../../../libs/files/document.ts');
+  const isDocument = async (path: string): Promise<boolean> =>
+    path !== '-' && ((await statOf(path)).isDirectory() || (!args.csv && documentKindOf(path) !== undefined));
+  const kinds = await Promise.all(args.file.map(isDocument));
+  if (!kinds.includes(true)) return false;
+  const document = args.file[kinds.indexOf(true)]!;
+  if (kinds.includes(false))
+    throw usageError(
+      `${document} is read as documents, but ${args.file[kinds.indexOf(false)]} is not`,
+      'Import documents and tables separately. In a folder, other files are skipped.',
+    );
+  const { id, embedding, metadata, csv, rowNumbers } = args;
+  const forTables = {
+    id,
+    embedding,
+    text: args.text,
+    metadata,
+    with: args.with,
+    csv,
+    'row-numbers': rowNumbers,
+  };
+  const [name] = Object.entries(forTables).find(([, value]) => value !== undefined && value !== false) ?? [];
+  if (name !== undefined)
+    throw usageError(
+      `--${name} is for tables, but ${document} is read as documents`,
+      'Name the files of the tables. If one is CSV with another ending, add --csv.',
+    );
+  return true;
+}
+
+async function fileAt(path: string, isCsv: boolean): Promise<DataFile> {
+  const { createReadStream } = await import('node:fs');
+  const { buffer } = await import('node:stream/consumers');
+  if (path === '-')
+    return { name: 'standard input', isCsv, size: null, stream: () => webStream(process.stdin) };
+  const found = await statOf(path);
   const stream = () => webStream(createReadStream(path));
-  if (!found.isFile()) return { name: path, size: null, stream };
+  if (!found.isFile()) return { name: path, isCsv, size: null, stream };
   const slice = async (start: number, end: number): Promise<ArrayBuffer> =>
     new Uint8Array(
       end > start
         ? await buffer(createReadStream(path, { start, end: end - 1, highWaterMark: end - start }))
         : [],
     ).buffer;
-  return { name: path, size: found.size, stream, slice };
+  return { name: path, isCsv, size: found.size, stream, slice };
 }
 
 const webStream = (chunks: AsyncIterable<Uint8Array>): ReadableStream<Uint8Array> =>
@@ -102,7 +142,7 @@ const webStream = (chunks: AsyncIterable<Uint8Array>): ReadableStream<Uint8Array
 async function open(args: ImportOptions, file: DataFile, into?: Collection): Promise<Source> {
   const { openSource } = await import('../../../../libs/files/source.ts');
   const { embedding, metadata, idPrefix } = args;
-  const side = args.with === undefined ? undefined : await fileAt(args.with);
+  const side = args.with === undefined ? undefined : await fileAt(args.with, args.csv);
   const texts = { text: args.text, field: into?.definition.embedder?.field };
   return openSource(file, {
     id: args.rowNumbers ? null : args.id,

@@ -965,7 +965,7 @@ class DocumentRequest(TypedDict):
     text: str
     """A text without words removes the passages."""
     format: NotRequired[Literal["markdown", "text"]]
-    """Default: `markdown`. In `text`, a form feed begins a new page."""
+    """Default: `markdown`. In both formats, a form feed begins a new page."""
     title: NotRequired[str]
     """Default: from the front matter, or the main heading."""
     metadata: NotRequired[Metadata]

@@ -2,7 +2,7 @@
 import { X } from 'lucide-preact';
 import type { JobProgress as Progress, JobState } from '#client/index.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
-import type { FailedRow, FileProgress, SourceOptions } from '../../../../../libs/files/import.ts';
+import type { FailedRow, FileProgress } from '../../../../../libs/files/import.ts';
 import { Button } from '../../parts/controls.tsx';
 import { ErrorNotice, Notice } from '../../parts/feedback.tsx';
 import { countText, plural } from '../../parts/format.ts';
@@ -13,10 +13,25 @@ import { reloadAll, toError } from '../../state/load.ts';
 import { may, session } from '../../state/session.ts';
 import { Store, useStore } from '../../state/store.ts';
 
+/** What an import has done so far. */
+interface Outcome extends Pick<FileProgress, 'failed' | 'failures'> {
+  /** Such as `3 rows`. */
+  readonly written: string;
+  readonly detail?: string;
+  /** What `failed` counts. */
+  readonly unit: 'row' | 'file';
+}
+
+interface ImportHooks {
+  readonly signal: AbortSignal;
+  readonly onProgress: (progress: Pick<Progress, 'done' | 'total' | 'unit'>) => void;
+  readonly onOutcome: (outcome: Outcome) => void;
+}
+
 interface Import {
   readonly state: JobState;
   readonly progress: Progress;
-  readonly last?: FileProgress;
+  readonly last?: Outcome;
   readonly error?: Error;
   readonly stop: () => void;
 }
@@ -48,7 +63,7 @@ export function follow(collection: string, id: string, label: string): void {
 export async function runImport(
   collection: string,
   label: string,
-  start: (options: SourceOptions) => AsyncIterable<FileProgress>,
+  start: (hooks: ImportHooks) => Promise<void>,
 ): Promise<void> {
   const id = `import ${++imports}`;
   const stopped = new AbortController();
@@ -66,14 +81,14 @@ export async function runImport(
   addEventListener('beforeunload', warn);
   works.set([...works.value, { id, collection, label, import: now }]);
   timeLeft.seconds(0, 1, performance.now());
-  const onProgress: SourceOptions['onProgress'] = ({ done, total }) => {
+  const onProgress: ImportHooks['onProgress'] = ({ done, total, unit }) => {
     const secondsLeft = timeLeft.seconds(done, total ?? done, performance.now()) ?? undefined;
     update({
-      progress: { done, total, unit: 'rows', secondsLeft, perSecond: timeLeft.perSecond ?? undefined },
+      progress: { done, total, unit, secondsLeft, perSecond: timeLeft.perSecond ?? undefined },
     });
   };
   try {
-    for await (const last of start({ signal: stopped.signal, onProgress })) update({ last });
+    await start({ signal: stopped.signal, onProgress, onOutcome: (last) => update({ last }) });
     update({ state: 'done' });
   } catch (cause) {
     update(stopped.signal.aborted ? { state: 'cancelled' } : { state: 'failed', error: toError(cause) });
@@ -104,16 +119,19 @@ export const Activity = ({ collection }: { readonly collection: string }) => (
 const ImportState = ({ label, of: { state, progress, last, error } }: { label: string; of: Import }) => (
   <div class="stack tight">
     <div class="row spread" role="status">
-      <strong>
-        {state === 'done' ? `Imported ${plural(last!.written, 'row')} from ${label}` : `Importing ${label}`}
-      </strong>
+      <strong>{state === 'done' ? `Imported ${last!.written} from ${label}` : `Importing ${label}`}</strong>
       <JobBadge state={state} />
     </div>
     <JobProgress label="Import" state={state} progress={progress} />
+    {last?.detail && <p class="muted">{last.detail}</p>}
     {(state === 'cancelled' || state === 'failed') && <p class="muted">The rows that were written stay.</p>}
     <ErrorNotice error={error} />
     {last && (
-      <Failures count={last.failed} first={last.failures} title={`${plural(last.failed, 'row')} failed`} />
+      <Failures
+        count={last.failed}
+        first={last.failures}
+        title={`${plural(last.failed, last.unit)} failed`}
+      />
     )}
   </div>
 );
@@ -129,7 +147,7 @@ export const Failures = ({
 }) =>
   count === 0 ? null : (
     <Notice tone="warn" title={title}>
-      <Scroll label="Rows that fail" class="failures">
+      <Scroll label="Failures" class="failures">
         <ul>
           {first.map(({ place, problem }) => (
             <li key={place}>

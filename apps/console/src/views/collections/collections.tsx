@@ -51,7 +51,7 @@ function ListPage({ all }: { readonly all: Load<readonly SizedCollection[]> }) {
   const empty = (
     <Empty icon={Database} title="No collections yet">
       {mayImport
-        ? 'Drop a Parquet, CSV, NDJSON or .npy file here, create an empty collection, or attach a table that you have.'
+        ? 'Drop a folder of documents or a file of vectors here, create an empty collection, or attach your own table.'
         : 'Your key has no rights on any collection that exists.'}
     </Empty>
   );

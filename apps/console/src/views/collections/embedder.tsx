@@ -26,6 +26,32 @@ export const NoEndpoint = () => (
   </Notice>
 );
 
+/** Lets the user choose the model that embeds the texts of a new collection. */
+export function Endpoints({
+  value = '',
+  onChange,
+}: {
+  value: string | undefined;
+  onChange: (name: string) => void;
+}) {
+  const endpoints = useEndpoints();
+  if (endpoints === undefined) return null;
+  if (endpoints.length === 0) return <NoEndpoint />;
+  const options = endpoints.map(({ name, model }) => ({
+    value: name,
+    label: `${model ?? 'The endpoint'} (${name})`,
+  }));
+  if (options.length === 1) return <p class="muted">{options[0]!.label} will embed the texts.</p>;
+  return (
+    <Select
+      label="Model"
+      options={[{ value, label: 'Choose one' }, ...options].slice(value ? 1 : 0)}
+      value={value}
+      onChange={onChange}
+    />
+  );
+}
+
 /** The initial values of the embedder form. An empty value means the gateway's default. */
 export const blankEmbedder = {
   textIn: 'field' as 'field' | 'column',

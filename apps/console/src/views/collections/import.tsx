@@ -1,5 +1,5 @@
 /** Imports files that the user drops or chooses. The code that parses files is loaded only when it is needed. */
-import { Upload } from 'lucide-preact';
+import { FolderOpen, Upload } from 'lucide-preact';
 import { useEffect, useMemo, useState } from 'preact/hooks';
 import type { Collection } from '#client/index.ts';
 import {
@@ -18,13 +18,15 @@ import { ErrorNotice, Notice, Skeleton } from '../../parts/feedback.tsx';
 import { bytesText, plural } from '../../parts/format.ts';
 import { Card } from '../../parts/layout.tsx';
 import { Table } from '../../parts/table.tsx';
-import { useLoad } from '../../state/load.ts';
+import { toast } from '../../parts/toast.tsx';
+import { toError, useLoad } from '../../state/load.ts';
 import { navigate } from '../../state/route.ts';
 import { client } from '../../state/session.ts';
 import { Failures, runImport } from './activity.tsx';
 import { Bars } from './rows.tsx';
 import { nameFor } from './values.ts';
-import { NoEndpoint, useEndpoints } from './embedder.tsx';
+import { Endpoints } from './embedder.tsx';
+import { areDocuments, DocumentDialog, filesOfDrop, filesOfInput } from './import-documents.tsx';
 
 /** Takes files that are dropped anywhere on the page. */
 export function DropArea({ onFiles }: { readonly onFiles: (files: readonly File[]) => void }) {
@@ -39,7 +41,10 @@ export function DropArea({ onFiles }: { readonly onFiles: (files: readonly File[
       );
     listen('dragover', () => setOver(true));
     listen('dragleave', ({ relatedTarget }) => setOver(relatedTarget !== null));
-    listen('drop', ({ dataTransfer }) => (setOver(false), onFiles([...dataTransfer!.files])));
+    listen('drop', ({ dataTransfer }) => {
+      setOver(false);
+      filesOfDrop(dataTransfer!).then(onFiles, (cause: unknown) => toast(toError(cause)));
+    });
     return () => listening.abort();
   }, []);
   return isOver ? (
@@ -60,17 +65,32 @@ interface ImportProps {
 
 export function ImportDialog(props: ImportProps) {
   const { files, into, onFiles, onClose } = props;
-  if (files.length > 0) return <Preview key={files} {...props} />;
+  if (files.length > 0)
+    return areDocuments(files) ? (
+      <DocumentDialog key={files} {...props} />
+    ) : (
+      <Preview key={files} {...props} />
+    );
   return (
     <Dialog title={into === undefined ? 'Import files' : `Import into ${into}`} onClose={onClose}>
       <label class="file-choice">
         <Upload />
         <strong>Choose files, or drop them here</strong>
         <span class="muted">
-          Parquet, CSV, NDJSON or .npy, with vectors or texts. A .npy file may come with a second file that
-          has its ids and metadata.
+          Documents in Markdown, text, HTML or PDF. Or tables in Parquet, CSV, NDJSON or .npy, with vectors or
+          texts. A .npy file may come with a second file that has its ids and metadata.
         </span>
-        <input type="file" multiple onChange={({ currentTarget }) => onFiles([...currentTarget.files!])} />
+        <input type="file" multiple onChange={({ currentTarget }) => onFiles(filesOfInput(currentTarget))} />
+      </label>
+      <label class="file-choice">
+        <FolderOpen />
+        <strong>Choose a folder of documents, or drop it here</strong>
+        <span class="muted">A second import embeds only what has changed.</span>
+        <input
+          type="file"
+          ref={(input) => input?.setAttribute('webkitdirectory', '')}
+          onChange={({ currentTarget }) => onFiles(filesOfInput(currentTarget))}
+        />
       </label>
     </Dialog>
   );
@@ -94,14 +114,27 @@ async function open(file: File, side: File | undefined, choice: Choice): Promise
   return openSource(fileOfBlob(file.name, file), { ...choice, side: side && fileOfBlob(side.name, side) });
 }
 
+const truncatedText = ({ truncated }: FileProgress): string | undefined =>
+  truncated === 0 ? undefined : `The model has read only the beginning of ${plural(truncated, 'text')}.`;
+
 function start(collection: Collection, files: readonly File[], choice: Choice): void {
   const { main, side } = arranged(files);
   const label = main.length === 1 ? main[0]!.name : plural(main.length, 'file');
-  void runImport(collection.name, label, async function* (options) {
+  void runImport(collection.name, label, async ({ signal, onProgress, onOutcome }) => {
+    const options = {
+      signal,
+      onProgress: (rows: Pick<FileProgress, 'done' | 'total'>) => onProgress({ ...rows, unit: 'rows' }),
+    };
     let before: FileProgress | undefined;
     for (const file of main) {
       const source = await open(file, side, { ...choice, field: collection.definition.embedder?.field });
-      for await (before of importSource(client, collection, source, { ...options, before })) yield before;
+      for await (before of importSource(client, collection, source, { ...options, before }))
+        onOutcome({
+          ...before,
+          written: plural(before.written, 'row'),
+          detail: truncatedText(before),
+          unit: 'row',
+        });
     }
   });
 }
@@ -120,32 +153,6 @@ const Replacing = (props: { checked: boolean; onChange: (checked: boolean) => vo
     <Checkbox label="Replace them" hint="Or give the ids a prefix." {...props} />
   </Notice>
 );
-
-/** Lets the user choose the model that embeds the texts of a new collection. */
-function Endpoints({
-  value = '',
-  onChange,
-}: {
-  value: string | undefined;
-  onChange: (name: string) => void;
-}) {
-  const endpoints = useEndpoints();
-  if (endpoints === undefined) return null;
-  if (endpoints.length === 0) return <NoEndpoint />;
-  const options = endpoints.map(({ name, model }) => ({
-    value: name,
-    label: `${model ?? 'The endpoint'} (${name})`,
-  }));
-  if (options.length === 1) return <p class="muted">{options[0]!.label} will embed the texts.</p>;
-  return (
-    <Select
-      label="Model"
-      options={[{ value, label: 'Choose one' }, ...options].slice(value ? 1 : 0)}
-      value={value}
-      onChange={onChange}
-    />
-  );
-}
 
 function Preview({ files, into, known, onClose }: ImportProps) {
   const { main, side } = useMemo(() => arranged(files), []);

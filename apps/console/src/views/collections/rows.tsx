@@ -144,7 +144,7 @@ function Pages({ collection, filter }: { readonly collection: Collection; readon
     ) : (
       <Empty title="No rows yet">
         {may('importVectors', collection.name) &&
-          'Drop a Parquet, CSV, NDJSON or .npy file here, or add a row.'}
+          'Drop documents, or a Parquet, CSV, NDJSON or .npy file here, or add a row.'}
       </Empty>
     );
   return (

@@ -949,7 +949,7 @@ class DocumentsCalls(Calls):
             timeout_ms: How long the gateway tries before it fails with timeout.
             source: The name of the document, such as its path or its URL.
             text: A text without words removes the passages.
-            format: Default: `markdown`. In `text`, a form feed begins a new page.
+            format: Default: `markdown`. In both formats, a form feed begins a new page.
             title: Default: from the front matter, or the main heading.
             metadata: Each passage gets these fields.
             passage_tokens: The most model tokens of a passage, if the model reads them. Default: 256.

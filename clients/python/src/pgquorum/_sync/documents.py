@@ -38,7 +38,7 @@ class Documents(DocumentsCalls):
         Args:
             source: The name of the document, such as its path or its URL.
             text: A text without words removes the passages.
-            format: Default: `markdown`. In `text`, a form feed begins a new page.
+            format: Default: `markdown`. In both formats, a form feed begins a new page.
             metadata: Each passage gets these fields.
             timeout_ms: Applies to each request.
         """

@@ -130,14 +130,29 @@ export async function blocksOfMarkdown(sent: string, yieldTime: YieldTime): Prom
   }
 
   const blocks: Block[] = [];
+  const pageOf = whole.includes('\f') ? pageCounter(whole) : undefined;
   for (const { marker = '', isCode, ...block } of found) {
     await yieldTime();
     const tokens: Token[] = [];
     if (!isCode) parser.inline.parse(block.text, parser, definitions, tokens);
     const plain = isCode ? block.text : plainText(tokens);
-    if (/\S/.test(plain)) blocks.push({ ...block, text: marker + plain });
+    const page = pageOf && { page: pageOf(block.line) };
+    if (/\S/.test(plain)) blocks.push({ ...block, ...page, text: marker + plain });
   }
   return { blocks, title };
+}
+
+/** Returns a function that tells the page of a line. The lines must be asked for in ascending order. */
+function pageCounter(text: string): (line: number) => number {
+  let at = 0;
+  let atLine = 1;
+  let page = 1;
+  return (line) => {
+    for (; at < text.length && atLine <= line; at++)
+      if (text[at] === '\n') atLine += 1;
+      else if (text[at] === '\f') page += 1;
+    return page;
+  };
 }
 
 function frontMatterOf(text: string): { length: number; title?: string | undefined } {
