@@ -42,7 +42,7 @@ include-tag = "streams"
 enabled = false
 
 [[operations]]
-include-operation-id = ["getReadiness", "waitForStable", "transferLeader", "addWitness"]
+include-operation-id = ["getReadiness", "waitForStable", "transferLeader", "moveWriter", "addWitness"]
 enabled = false
 
 [[operations]]

@@ -16,7 +16,7 @@ import { asApp, startApplication } from '../schemas/application.ts';
 import { checksOf } from '../schemas/table-checks.ts';
 import { largeText } from './archiving.ts';
 import { lines, restoreInto } from './restoring.ts';
-import { archiveEnv } from './scheduling.ts';
+import { archiveEnv, moveShard } from './scheduling.ts';
 import { Taking } from './taking.ts';
 import { temporaryFolder } from './target-contract.ts';
 
@@ -125,6 +125,17 @@ test('a collection that is created, dropped or created again causes no second du
   expect(await cluster.call('GET', '/v1/backups/schedule')).not.toHaveProperty('failure');
 });
 
+test('a collection is dumped again if one of its shards has moved', async () => {
+  const moveAndCreate = async () => {
+    await moveShard(cluster, 0);
+    for (let left = 12; left > 0; left -= 1) await write();
+    await cluster.insist('PUT', '/v1/collections/other', { dimension: 3, shards: 2 });
+  };
+  await change(moveAndCreate, ['docs', 'more', 'notes', 'other']);
+  const { collections } = await readManifest(await from.target());
+  expect(collections.filter(({ dumpedIn }) => dumpedIn).map(({ name }) => name)).toEqual(['more', 'notes']);
+});
+
 async function restored(request: RestoreRequest) {
   await using empty = await startCluster({ count: 1, started: 'nodes' });
   const { complete } = await restoreInto(empty, from, request);
@@ -142,7 +153,12 @@ test('each moment is restored with the collections and the rows that it had', as
 test('a verification covers the earlier dumps', async () => {
   const { id } = await readManifest(await from.target());
   const { restored } = await job(`/v1/backups/${id}/verify`, { restore: true });
-  expect(restored).toMatchObject([{ name: 'docs' }, { name: 'notes', rows: 9 }, { name: 'more' }]);
+  expect(restored).toMatchObject([
+    { name: 'docs' },
+    { name: 'notes', rows: 9 },
+    { name: 'more' },
+    { name: 'other' },
+  ]);
 });
 
 test('a backup does not build on one that was encrypted for other keys', async () => {

@@ -12,11 +12,11 @@ import { restore } from '#core/backup/restore/restore.pg.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { isLong, seedOr } from '#testing/variables.ts';
-import { eventually, longWait } from '#testing/wait.ts';
+import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { Prng } from '../simulation/prng.ts';
 import { nowMsSql } from './archiving.ts';
-import { archiveEnv, scheduleOn } from './scheduling.ts';
+import { archiveEnv, moveShard, scheduleOn } from './scheduling.ts';
 import { temporaryFolder } from './target-contract.ts';
 
 const seed = seedOr();
@@ -145,22 +145,6 @@ const restoredSql = `select 'ledger ' || id as line from ledger
 
 const restoredState = async (cluster: Cluster): Promise<string[]> =>
   (await cluster.query<{ line: string }>(0, restoredSql)).map(({ line }) => line).toSorted();
-
-/** Moves a shard of `docs` from one of its replicas to the node that does not hold it. */
-async function moveShard(cluster: Cluster, shard: number): Promise<void> {
-  const sql = 'select replicas from pgquorum.shard_map where shard = $1 and next is null';
-  const { replicas } = await eventually(
-    'the shard is at rest',
-    async () => (await cluster.query<{ replicas: string[] }>(0, sql, [shard]))[0],
-  );
-  const to = cluster.nodes.find(({ name }) => !replicas.includes(name))!.name;
-  const path = `/v1/cluster/shards/docs/${shard}/move`;
-  const job = await eventually(
-    'the move begins',
-    async () => (await cluster.call<{ job?: { id: string } }>('POST', path, { from: replicas[0], to })).job,
-  );
-  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
-}
 
 test.each([
   ['that every node holds', {}],

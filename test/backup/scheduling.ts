@@ -44,3 +44,19 @@ export async function archivedKeys(cluster: Cluster, folder: string, backup: str
       if (entry.kind === 'row' && entry.row.table.collection === 'docs') keys.push(entry.formerKey[0]!);
   return keys;
 }
+
+/** Moves a shard of `docs` from one of its replicas to the node that does not hold it. */
+export async function moveShard(cluster: Cluster, shard: number): Promise<void> {
+  const sql = 'select replicas from pgquorum.shard_map where shard = $1 and next is null';
+  const { replicas } = await eventually(
+    'the shard is at rest',
+    async () => (await cluster.query<{ replicas: string[] }>(0, sql, [shard]))[0],
+  );
+  const to = cluster.nodes.find(({ name }) => !replicas.includes(name))!.name;
+  const path = `/v1/cluster/shards/docs/${shard}/move`;
+  const job = await eventually(
+    'the move begins',
+    async () => (await cluster.call<{ job?: { id: string } }>('POST', path, { from: replicas[0], to })).job,
+  );
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
+}

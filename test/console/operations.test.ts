@@ -3,7 +3,7 @@
  * begins empty and ends without one of its nodes, so their order matters.
  */
 import { createHash } from 'node:crypto';
-import { chmodSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
@@ -32,6 +32,7 @@ let started: ClusterFile;
 let client: PgquorumClient;
 
 async function startUp(run: string): Promise<void> {
+  writeFileSync(join(folder, 'passwords'), '');
   const grants = 'cluster:read+topology:read+leases:read';
   up = await startGuarded({
     folder: join(folder, run),
@@ -39,6 +40,7 @@ async function startUp(run: string): Promise<void> {
     args: [program[1], 'up'],
     env: {
       ...cleanEnvironment({}),
+      PGPASSFILE: join(folder, 'passwords'),
       PGQUORUM_DATA_DIR: join(folder, 'data'),
       PGQUORUM_HTTP_PORT: '0',
       PGQUORUM_GRPC_PORT: '0',
@@ -577,6 +579,11 @@ describeInBrowser('the console of pgquorum up', (open) => {
     expect(await page.getByLabel('Postgres URL').getAttribute('type')).toBe('password');
     expect(await page.locator('body').innerText()).not.toContain('a-wrong-password');
     await checkAppearance('add-node');
+    const logins = fresh.nodes.map((node) => new URL(node.url));
+    writeFileSync(
+      join(folder, 'passwords'),
+      logins.map(({ port, password }) => `*:${port}:*:*:${password}\n`).join(''),
+    );
     await page.getByLabel('Postgres URL').fill(url.href);
     await page.getByLabel('Role').selectOption('learner');
     await press(page, 'Check and add');

@@ -48,7 +48,7 @@ export interface PreparedServer {
   readonly hasRun: boolean;
   /** Why the script has failed. */
   readonly failure: string | null;
-  /** What the script has said. */
+  /** The messages of the script. */
   readonly messages: readonly string[];
   /** The settings of the script that need a restart. Null if only the script can find that out. */
   readonly afterRestart: readonly string[] | null;
@@ -76,7 +76,7 @@ interface Checked {
   readonly hasStandbys: boolean;
 }
 
-/** What has run on a server. */
+/** The outcome of the script on one server. */
 interface Run {
   readonly script: Setup['script'][number][];
   readonly messages: Set<string>;

@@ -142,7 +142,7 @@ async function readTies(snapshot: NodeSnapshot, { table }: CollectionRow): Promi
   return rows[0]!.ties;
 }
 
-/** What the manifest says about a collection, except for its rows. */
+/** The entry of a collection in the manifest, without its rows. */
 export async function describeCollection(
   snapshot: NodeSnapshot,
   collection: CollectionRow,

@@ -99,7 +99,7 @@ export async function carryOver({ id, base, nodes, snapshots }: Increment): Prom
   return carried;
 }
 
-/** What the manifest of an incremental backup needs from its base. */
+/** The parts of the manifest that an incremental backup inherits from its base. */
 export function inheritedBy(
   carried: readonly BackupCollection[],
   base: Manifest,

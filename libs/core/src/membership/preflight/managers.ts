@@ -10,7 +10,7 @@ interface Manager {
   readonly name: string;
   /** An SQL condition that is true on its servers. Every role may evaluate it. */
   readonly sign: string;
-  /** What the operator does with the configuration. */
+  /** Tells the operator how to apply the configuration. */
   readonly apply: (cluster: string) => string;
   /** The configuration is the head, followed by a piece for each parameter. */
   readonly head: (cluster: string, database: string) => string;
@@ -106,16 +106,17 @@ export const managerFindings = ({ manager, database }: ServerFacts): Omit<Findin
           seen: `${managers[manager].name} manages the server`,
           why:
             'it drops the logical slots that it does not know, and the node must then be resynced. Make sure that ' +
-            `patronictl show-config has ignore_slots for database ${database}: pgquorum cannot see that`,
+            `patronictl show-config has ignore_slots for database ${database}: pgquorum cannot see that. ` +
+            'With standbys, also install the callback drop-old-slots.sh (docs/operating/patroni.md)',
           fix: null,
         },
       ]
     : [];
 
-/** What the operator gives to the manager of a server. */
+/** The configuration that the operator gives to the manager of a server. */
 export interface ManagerSetup {
   readonly name: string;
-  /** What to do with `configuration`. */
+  /** Tells the operator how to apply `configuration`. */
   readonly apply: string;
   /** A command line for Patroni, and YAML for CloudNativePG. Null if there is nothing to change. */
   readonly configuration: string | null;
