@@ -27,7 +27,9 @@ const format = `syntax = "proto2";
     optional string name = 1; optional float real = 2; optional int64 whole = 3; repeated int64 list = 8;
     optional int32 type = 20;
   }
-  message Tensor { repeated int64 shape = 1; optional int32 type = 2; optional string name = 8; optional bytes raw = 9; }
+  message Tensor {
+    repeated int64 shape = 1; optional int32 type = 2; optional string name = 8; optional bytes raw = 9;
+  }
   message Value { optional string name = 1; optional Type type = 2; }
   message Type { optional TensorType tensor = 1; }
   message TensorType { optional int32 element = 1; }`;

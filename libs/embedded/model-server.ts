@@ -56,11 +56,16 @@ Object.assign(transformers.env, { cacheDir, remoteHost, allowRemoteModels: embed
 // Uses at most half of the cores, because the databases run on the same machine.
 const sessionOptions = { intraOpNumThreads: Math.min(4, Math.ceil(availableParallelism() / 2)) };
 
+/** Ends a download, which would keep the process alive. */
+const stopping = new AbortController();
+
 /** Reads a file of the reranker from its folder, or from the cache, into which it is downloaded once. */
 async function rerankerFile(name: string): Promise<Buffer> {
   const path = join(reranker.folder ?? join(cacheDir, reranker.model), name);
   if (reranker.folder === undefined && !existsSync(path)) {
-    const response = await fetch(`${remoteHost}${reranker.model}/resolve/main/${name}`);
+    const response = await fetch(`${remoteHost}${reranker.model}/resolve/main/${name}`, {
+      signal: stopping.signal,
+    });
     if (!response.ok) throw new Error(`the model hub answers ${response.status} for ${name}`);
     await mkdir(dirname(path), { recursive: true });
     const partial = `${path}.${process.pid}`;
@@ -109,7 +114,7 @@ let loadedScorer: Promise<Scorer | undefined> | undefined;
 /** If the reranker cannot be loaded, the next call tries again. */
 const scorer = (): Promise<Scorer | undefined> =>
   (loadedScorer ??= loadScorer().catch((cause: Error) => {
-    reportFailedLoad(reranker.model, cause);
+    if (!stopping.signal.aborted) reportFailedLoad(reranker.model, cause);
     return (loadedScorer = undefined);
   }));
 
@@ -160,15 +165,17 @@ async function answer(request: IncomingMessage, extract: Extractor): Promise<Ans
 }
 
 function serve(extract: Extractor): void {
-  createServer((request, response) => {
+  const server = createServer((request, response) => {
     void answer(request, extract)
       .catch((cause: Error) => refusal(500, cause.message))
       .then(([status, body]) =>
         response.writeHead(status, { 'content-type': 'application/json' }).end(JSON.stringify(body)),
       );
   }).listen(port, '127.0.0.1');
-  // A download may still be running, and must not keep the process alive.
-  process.once('SIGTERM', () => process.exit());
+  process.once('SIGTERM', () => {
+    stopping.abort();
+    server.close().closeAllConnections();
+  });
   // The cluster is ready without the reranker, which is four times as large as the embedder.
   if (reranker.isOffered) void scorer();
 }

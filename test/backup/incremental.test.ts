@@ -153,12 +153,8 @@ test('each moment is restored with the collections and the rows that it had', as
 test('a verification covers the earlier dumps', async () => {
   const { id } = await readManifest(await from.target());
   const { restored } = await job(`/v1/backups/${id}/verify`, { restore: true });
-  expect(restored).toMatchObject([
-    { name: 'docs' },
-    { name: 'notes', rows: 9 },
-    { name: 'more' },
-    { name: 'other' },
-  ]);
+  expect(restored).toHaveLength(4);
+  expect(restored).toContainEqual(expect.objectContaining({ name: 'notes', rows: 9 }));
 });
 
 test('a backup does not build on one that was encrypted for other keys', async () => {

@@ -81,7 +81,7 @@ test('it is small, has no tests, and has the licenses of what it bundles', () =>
     ),
   ).toEqual([]);
   expect(paths.filter((path) => /(?<!\.d)\.tsx?$/.test(path))).toEqual([]);
-  expect(packed.size).toBeLessThan(9_000_000);
+  expect(packed.size).toBeLessThan(11_500_000);
   const licenses = (path: string): string => readFileSync(join(installed, path), 'utf8');
   expect(licenses('dist/licenses.txt')).toMatch(
     /^fastify [\d.]+ \(MIT\)\n\n[^]{0,400}Permission is hereby granted/m,

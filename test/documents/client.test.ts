@@ -16,9 +16,9 @@ beforeAll(async () => {
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 test.each([
-  ['vectors', 0, 4],
+  ['vectors', 0, 5],
   ['whole collections', 1, 2],
-  ['errors, deadlines and retries', 2, 2],
+  ['errors, deadlines and retries', 2, 4],
   ['streams and long work', 3, 2],
   ['leases', 4, 2],
 ])('the example of %s prints what its comments say', async (_name, place, atLeast) => {

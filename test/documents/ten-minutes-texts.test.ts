@@ -94,6 +94,31 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
     });
   });
 
+  test('the reranker gives the scores that PyTorch computes for the same weights', async () => {
+    const { entry, args, reranker } = await prepareLocalModel({ print: () => undefined });
+    using _ = spawn(process.execPath, [entry, ...args], { stdio: 'inherit' });
+    const documents = [
+      'Berlin is well known for its museums.',
+      'Berlin had a population of 3,520,031 registered inhabitants in an area of 891.82 square kilometers.',
+      'A text that is longer than the model reads. '.repeat(100),
+    ];
+    const body = JSON.stringify({
+      model: reranker!.model,
+      query: 'How many people live in Berlin?',
+      documents,
+    });
+    const response = await eventually(
+      'it answers',
+      () => fetch(`${reranker!.url}/rerank`, { method: 'POST', body }),
+      longWait,
+    );
+    const { results } = (await response.json()) as { results: { index: number; relevance_score: number }[] };
+    expect(results.map(({ index }) => index)).toEqual([1, 0, 2]);
+    // The authors of the model publish the logits of these two examples.
+    const logits = results.slice(0, 2).map(({ relevance_score: score }) => Math.log(score / (1 - score)));
+    expect(logits).toEqual([expect.closeTo(8.607, 2), expect.closeTo(-4.32, 2)]);
+  });
+
   test('it is read from a folder, without the hub', async () => {
     const print = (): void => undefined;
     await expect(prepareLocalModel({ folder: '/', print })).rejects.toThrow('lacks config.json');

@@ -81,6 +81,9 @@ test('a folder becomes a collection with hybrid search, and a second import foll
   expect(items).toMatchObject([
     { metadata: { source: 'manual/paper.pdf', title: 'A sample', headings: ['Clocks'] } },
   ]);
+  expect((await run('search docs --text night --text-weight 1')).stdout).toMatch(
+    /^manual\/backup.md, line \d+ {2}score [\d.]+\n {2}Backups\n {2}The server writes a backup each night.\n$/,
+  );
 
   await client.documents.put('docs', { source: 'manual/by-hand.md', text: 'Written by a program.' });
   write('manual', { 'backup.md': manual['backup.md'].replace('night', 'hour'), 'paper.pdf': 'broken' });

@@ -15,7 +15,8 @@ import { command } from '../command.ts';
 import { CommandError, exitCodes, usageError } from '../exit.ts';
 import { exitCodeOf, sentenceOf } from '../failure.ts';
 import { consistency, decimal, flag, integer, json, names, text, withDefault } from '../options.ts';
-import { dim, fieldsText, oneLine } from '../text.ts';
+import { widthOfStream } from '../terminal.ts';
+import { bold, dim, fieldsText, folded, oneLine } from '../text.ts';
 
 export const embedding = json<EmbeddingInput>('The vector, or @file');
 export const metadata = json<Metadata>('An object, or @file');
@@ -141,6 +142,25 @@ export const deleteRows = command({
   },
 });
 
+/** Shows the passages of documents in full, because a table would cut them off. Undefined for other rows. */
+function passagesText(matches: readonly Match[]): string | undefined {
+  const width = Math.min(widthOfStream(process.stdout), 120) - 2;
+  const blocks = matches.map(({ metadata: fieldsOfRow, score }) => {
+    const { source, headings, line, page, text: passage } = (fieldsOfRow ?? {}) as Record<string, unknown>;
+    if (typeof source !== 'string' || typeof passage !== 'string' || !Array.isArray(headings))
+      return undefined;
+    const place =
+      typeof page === 'number' ? `, page ${page}` : typeof line === 'number' ? `, line ${line}` : '';
+    const lines = passage
+      .replaceAll('\t', '  ')
+      .split(/\n+/)
+      .flatMap((part) => (part.length <= width ? [part] : folded(part, width)));
+    const head = `${bold(oneLine(source))}${place}  ${dim(`score ${score.toFixed(3)}`)}`;
+    return [head, ...lines.map((part) => `  ${oneLine(part)}`)].join('\n');
+  });
+  return blocks.length === 0 || blocks.includes(undefined) ? undefined : blocks.join('\n\n');
+}
+
 export const search = command({
   use: 'search <collection>',
   about: 'Find the rows nearest to a text, a vector or another row',
@@ -204,17 +224,20 @@ export const search = command({
     const answer = await cli.client.vectors.search(args.collection, request as SearchRequest);
     if (answer.partial)
       cli.warn(`only ${answer.shardsSearched} of ${answer.shardsTotal} shards were searched`);
-    const matches = cli.table(
-      answer.matches,
-      {
-        ...(args.groupBy === undefined ? {} : { GROUP: (match: Match) => JSON.stringify(match.group) }),
-        ID: (match) => match.id,
-        SCORE: (match) => match.score,
-        DISTANCE: (match) => match.distance,
-        METADATA: contentText,
-      },
-      'no row matches',
-    );
+    const passages = args.groupBy === undefined ? passagesText(answer.matches) : undefined;
+    const matches =
+      passages ??
+      cli.table(
+        answer.matches,
+        {
+          ...(args.groupBy === undefined ? {} : { GROUP: (match: Match) => JSON.stringify(match.group) }),
+          ID: (match) => match.id,
+          SCORE: (match) => match.score,
+          DISTANCE: (match) => match.distance,
+          METADATA: contentText,
+        },
+        'no row matches',
+      );
     const ways = (answer.explain ?? []).map(({ node, way, quantization, codes, candidates, ms }) => {
       const ranked = codes === undefined ? '' : `, ${candidates} candidates from the codes in the ${codes}`;
       return dim(`${node}: ${way}${quantization ? ` (${quantization})` : ''}${ranked}, ${ms.toFixed(1)} ms`);

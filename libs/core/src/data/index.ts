@@ -29,7 +29,7 @@ export { Embedders } from './embedding/embedders.ts';
 export { planReembed, reembedJob, type ReembedJob } from './embedding/reembed.ts';
 export { Rerankers } from './embedding/rerankers.ts';
 export { rerankedMax } from './search/request.ts';
-export { searchAndRerank } from './search/reranking.ts';
+export { searchAndRerank } from './embedding/reranking.ts';
 export { embedItems, embedSearches } from './embedding/requests.ts';
 
 export { exportLine, floatBytes, lastLine, parseExportOptions, type ExportOptions } from './exports/line.ts';

@@ -91,7 +91,7 @@ export interface SearchRequest {
   readonly textWeight: number;
   /** The sort key of the rows: the distance, the relevance of the text, or the ranks of both. */
   readonly by: 'distance' | 'text' | 'both';
-  /** reranking.ts turns such a request into a search for the candidates. */
+  /** embedding/reranking.ts turns such a request into a search for the candidates. */
   readonly rerank: Rerank | null;
   /** Include in the answer how the rows were found. */
   readonly explain: boolean;

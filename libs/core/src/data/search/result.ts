@@ -42,7 +42,7 @@ export interface Match {
   readonly version?: VersionView | null;
 }
 
-/** A match of a search with a reranker, before reranking.ts has removed its text. */
+/** A match of a search with a reranker, before embedding/reranking.ts has removed its text. */
 export interface Candidate extends Match {
   readonly passage?: string;
 }

@@ -4,10 +4,10 @@
  */
 import { isPgquorumError, type PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import type { Reranker, Rerankers } from '../embedding/rerankers.ts';
-import { attempt } from './batch.ts';
-import { candidatesOfRerank, type SearchRequest } from './request.ts';
-import type { Candidate, Match, SearchOutcome, SearchResult } from './result.ts';
+import { attempt } from '../search/batch.ts';
+import { candidatesOfRerank, type SearchRequest } from '../search/request.ts';
+import type { Candidate, Match, SearchOutcome, SearchResult } from '../search/result.ts';
+import type { Reranker, Rerankers } from './rerankers.ts';
 
 type Requests = readonly (SearchRequest | PgquorumError)[];
 
