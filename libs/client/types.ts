@@ -865,7 +865,10 @@ export interface SearchAnswer {
   readonly nodes: readonly string[];
   readonly explain?: readonly {
     readonly node: string;
-    /** docs/guides/search.md explains the values. */
+    /**
+     * `nearest`: by a vector index. `index`: the same, until enough rows have passed the filter. `all`: all rows
+     * that pass were compared. `text`: by words.
+     */
     readonly way: 'nearest' | 'index' | 'all' | 'text';
     /** Estimated number of rows that match the filter. Null if no estimate was needed. */
     readonly rowsMatching: number | null;

@@ -200,7 +200,10 @@ export const searchAnswer = shows<SearchResult>()(
             node: z.string(),
             way: z
               .enum(['nearest', 'index', 'all', 'text'])
-              .describe('docs/guides/search.md explains the values.'),
+              .describe(
+                '`nearest`: by a vector index. `index`: the same, until enough rows have passed the filter. `all`: ' +
+                  'all rows that pass were compared. `text`: by words.',
+              ),
             rowsMatching: z
               .int()
               .nullable()

@@ -1105,7 +1105,9 @@ class Match(TypedDict):
 class SearchAnswerExplainItem(TypedDict):
     node: str
     way: Literal["nearest", "index", "all", "text"]
-    """docs/guides/search.md explains the values."""
+    """`nearest`: by a vector index. `index`: the same, until enough rows have passed the filter. `all`: all rows
+    that pass were compared. `text`: by words.
+    """
     rowsMatching: int | None
     """Estimated number of rows that match the filter. Null if no estimate was needed."""
     quantization: NotRequired[Literal["halfvec", "binary"]]
