@@ -7,6 +7,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Locator, Page } from 'playwright-core';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { eventually } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -58,18 +59,23 @@ const drop = (page: Page, name: string, bytes: Buffer) =>
 describeInBrowser('the collections', (open) => {
   let cluster: Cluster;
   let client: PgquorumClient;
+  let endpoint: EmbeddingEndpoint;
   const visit = (path: string, apiKey = keys.admin) =>
     open(`${cluster.gateways[0]!.url}/#/collections${path}`, { apiKey });
   const textsOf = async (select: string, node = 0): Promise<unknown[]> =>
     (await cluster.query(node, select)).map((row) => Object.values(row).join(' '));
 
   beforeAll(async () => {
-    cluster = await startCluster({ count: 2, env });
+    endpoint = await EmbeddingEndpoint.start();
+    cluster = await startCluster({ count: 2, env: { ...env, ...endpoint.env(), ...endpoint.rerankerEnv() } });
     client = cluster.client(0, { apiKey: keys.admin, deadlineMs: 120_000 });
     await client.collections.put('papers', { dimension: 32, textSearch: { field: 'title' } });
     await client.vectors.upsert('papers', [...papers, { id: 'p60', embedding: null }]);
   });
-  afterAll(() => cluster?.[Symbol.asyncDispose]());
+  afterAll(async () => {
+    await cluster?.[Symbol.asyncDispose]();
+    await endpoint?.[Symbol.asyncDispose]();
+  });
 
   test('a collection is created, changed and dropped, and the list needs one request', async () => {
     const { page, requests, allowErrors, checkAppearance } = await visit('');
@@ -242,8 +248,13 @@ describeInBrowser('the collections', (open) => {
   });
 
   test('a search like a row, by vector or by text has a picture for the mouse and the keyboard', async () => {
-    const { page, checkAppearance } = await visit('/papers', keys.reader);
+    const { page, requests, checkAppearance } = await visit('/papers', keys.reader);
+    const searched = page.waitForResponse(/\/search/);
     await page.getByRole('link', { name: 'Find rows like p02' }).click();
+    await rowsOf(page, 'Matches').nth(49).waitFor();
+    expect(await (await searched).text()).not.toContain('"embedding"');
+    expect(requests).not.toContain('POST /v1/collections/papers/vectors/get');
+    await page.getByRole('tab', { name: 'Plot' }).click();
     const picture = page.getByRole('listbox', { name: 'Neighbours' });
     await picture.getByRole('option').nth(49).waitFor();
     expect(await page.getByRole('list', { name: 'Legend' }).textContent()).toContain('Consensus');
@@ -255,6 +266,7 @@ describeInBrowser('the collections', (open) => {
     await press(page.getByRole('dialog', { name: 'p02' }), 'Close');
     await labelled(page, 'Colour by').selectOption('year');
     await page.getByRole('list', { name: 'Legend' }).getByText('from 19').first().waitFor();
+    await page.getByRole('tab', { name: 'List' }).click();
     await page.getByRole('radio', { name: 'Vector' }).check();
     await page.getByLabel('Vector to search near').fill(JSON.stringify(papers[7]!.embedding));
     await press(page, 'Search');
@@ -264,6 +276,7 @@ describeInBrowser('the collections', (open) => {
       .waitFor();
     await page.getByRole('radio', { name: 'Text' }).check();
     await page.getByLabel('Words').fill('storage 11');
+    expect(await page.getByRole('radiogroup', { name: 'Rank by' }).count()).toBe(0);
     await press(page, 'Search');
     // A row matches if it has any of the words. The row that has both words comes first.
     await page
@@ -274,10 +287,62 @@ describeInBrowser('the collections', (open) => {
     await page.getByLabel('Words').fill('11');
     await press(page, 'Search');
     await page.getByRole('region', { name: '1 match' }).waitFor();
+    await page.getByRole('tab', { name: 'Plot' }).click();
     await picture.getByRole('option').hover();
     await page.getByRole('tooltip').getByText('Storage in practice, part 11').waitFor();
     await picture.getByRole('option').click();
     await page.getByRole('dialog', { name: 'p11' }).waitFor();
+  });
+
+  test('the passages of documents are found by words, by meaning or reranked, and many fit on the screen', async () => {
+    await client.collections.put('manual', { embedder: { field: 'text' }, textSearch: { field: 'text' } });
+    const filler = 'It goes on with a sentence that has nothing to add. '.repeat(8);
+    const chapters = Array.from({ length: 8 }, (_, n) => `## Chapter ${n}\n\n${filler}`);
+    const text = ['# Backups', '## Archive', `Note that the WAL is archived. ${filler}`, ...chapters].join(
+      '\n\n',
+    );
+    await client.documents.put('manual', { source: 'guide/backups.md', format: 'markdown', text });
+    const longest = `\fThe longest passage. ${filler}${filler.slice(0, 104)}`;
+    await client.documents.put(
+      'manual',
+      { source: 'paper.pdf', format: 'text', text: longest },
+      { consistency: 'all' },
+    );
+    const { page, allowErrors, checkAppearance } = await visit('/manual?tab=search');
+    const matches = rowsOf(page, 'Matches');
+    const code = page.getByRole('region', { name: 'This search as code' });
+    await labelled(page, 'Question').fill('Where is that WAL archive?');
+    await press(page, 'Search');
+    await matches.nth(9).waitFor();
+    const found = matches.filter({ hasText: 'Note that' });
+    expect(await found.innerText()).toMatch(
+      /guide\/backups\.md, line \d\s+Backups › Archive\s+Note that the WAL/,
+    );
+    expect(await found.locator('mark').allInnerTexts()).toEqual(['WAL', 'archived']);
+    const sixth = (await matches.nth(5).boundingBox())!;
+    expect(sixth.y + sixth.height).toBeLessThan(page.viewportSize()!.height);
+    await checkAppearance('collection-passages');
+
+    await page.getByRole('radio', { name: 'Words' }).check();
+    await page.getByRole('region', { name: '1 match' }).waitFor();
+    await code.getByText('"textWeight":1').waitFor();
+    await page.getByRole('radio', { name: 'Meaning' }).check();
+    await page.getByRole('columnheader', { name: 'Distance' }).waitFor();
+    await code.getByText('"textWeight":0').waitFor();
+    await labelled(page, 'Rerank').check();
+    await code.getByText('"rerank":{"endpoint":"test"}').waitFor();
+    expect(await matches.first().innerText()).toMatch(/paper\.pdf, page 2/);
+
+    endpoint.beforeRerank = () => ({ status: 400 });
+    allowErrors(/status of \d+.*manual\/search/);
+    await page.getByRole('radio', { name: 'Both' }).check();
+    await page
+      .getByRole('alert')
+      .getByText(/^reranker_\w+ · request/)
+      .waitFor();
+    expect(await matches.count()).toBe(0);
+    await labelled(page, 'Rerank').uncheck();
+    await matches.nth(9).waitFor();
   });
 
   test('files are previewed and imported, and the readers are loaded only then', async () => {

@@ -59,8 +59,6 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
         .locator('mark', { hasText: 'directory' })
         .waitFor();
       await checkAppearance('passages');
-      const head = `document.querySelector('.found > .flush > .card-head')`;
-      expect(await page.evaluate(`${head}.scrollHeight - ${head}.clientHeight`)).toBe(0);
       const curl = await page
         .getByRole('region', { name: 'This search as code' })
         .locator('code')

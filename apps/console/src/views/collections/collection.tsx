@@ -63,8 +63,30 @@ export function CollectionPage({ name, all }: { name: string; all: Load<readonly
   );
 }
 
+function Figures({ collection: { definition, size } }: { readonly collection: SizedCollection }) {
+  const copies = definition.replicationFactor;
+  return (
+    <Stats>
+      <Stat label="Rows" value={rowsText(size)} hint={size?.estimated ? 'estimated' : 'counted'} />
+      <Stat label="Size" value={bytesText(size?.bytes)} hint="of one copy" />
+      <Stat
+        label="Dimensions"
+        value={countText(definition.dimension || null)}
+        hint={
+          definition.dimension > 0 ? `${definition.vectorType}, ${definition.metric}` : typeText(definition)
+        }
+      />
+      <Stat
+        label="Shards"
+        value={countText(definition.shards)}
+        hint={copies === undefined ? 'on all nodes' : `on ${plural(copies, 'node')} each`}
+      />
+    </Stats>
+  );
+}
+
 function Content({ collection }: { readonly collection: SizedCollection }) {
-  const { name, definition, size } = collection;
+  const { name, definition } = collection;
   const { query } = useRoute();
   const aliases = useLoad((options) => client.aliases.list(options), [], { when: may('listAliases') });
   const hiding = aliases.data?.find((alias) => alias.name === name);
@@ -74,25 +96,8 @@ function Content({ collection }: { readonly collection: SizedCollection }) {
     { value: 'details', label: 'Details' },
   ];
   const tab = (tabs.find(({ value }) => value === query['tab']) ?? tabs[0]!).value;
-  const copies = definition.replicationFactor;
   return (
     <>
-      <Stats>
-        <Stat label="Rows" value={rowsText(size)} hint={size?.estimated ? 'estimated' : 'counted'} />
-        <Stat label="Size" value={bytesText(size?.bytes)} hint="of one copy" />
-        <Stat
-          label="Dimensions"
-          value={countText(definition.dimension || null)}
-          hint={
-            definition.dimension > 0 ? `${definition.vectorType}, ${definition.metric}` : typeText(definition)
-          }
-        />
-        <Stat
-          label="Shards"
-          value={countText(definition.shards)}
-          hint={copies === undefined ? 'on all nodes' : `on ${plural(copies, 'node')} each`}
-        />
-      </Stats>
       {hiding && (
         <Notice tone="warn" title="An alias hides this collection">
           Rows, searches and imports on this page use{' '}
@@ -102,6 +107,7 @@ function Content({ collection }: { readonly collection: SizedCollection }) {
       )}
       <Activity collection={name} />
       <Tabs label="Collection" options={tabs} value={tab} onChange={(chosen) => setQuery({ tab: chosen })}>
+        {tab !== 'search' && <Figures collection={collection} />}
         {tab === 'rows' && <Rows collection={collection} />}
         {tab === 'search' && <Search collection={collection} />}
         {tab === 'details' && <Details collection={collection} />}

@@ -14,8 +14,6 @@ interface PictureProps {
   /** The vector of the search, or the id of the row that it started from. */
   readonly origin: { readonly embedding?: Embedding | undefined; readonly id?: string | undefined };
   readonly byAngle: boolean;
-  readonly active: string | undefined;
-  readonly onActive: (id: string | undefined) => void;
   readonly onOpen: (id: string) => void;
 }
 
@@ -25,7 +23,7 @@ interface Place {
 }
 
 /** The plot's width divided by its height. It must match collections.css. */
-const aspect = 4 / 3;
+const aspect = 2;
 const groupsMax = 6;
 
 /** Computes the position of each match, in percent. The last position is that of the query vector, if there is one. */
@@ -83,6 +81,7 @@ export function Picture(props: PictureProps) {
   ];
   return (
     <Card
+      class="picture"
       title="Neighbourhood"
       description={`This plane shows ${Math.round(100 * shown)} % of the variance (PCA).`}
       actions={
@@ -109,9 +108,10 @@ const at = ({ x, y }: Place) => ({ left: `${x}%`, top: `${y}%` });
 function Plane(
   props: PictureProps & { places: readonly Place[]; groups: ReturnType<typeof groupsOf> | undefined },
 ) {
-  const { matches, origin, places, groups, onActive, onOpen } = props;
+  const { matches, origin, places, groups, onOpen } = props;
+  const [activeId, setActive] = useState<string>();
   const id = useId();
-  const active = matches.findIndex((match) => match.id === props.active);
+  const active = matches.findIndex((match) => match.id === activeId);
   const start = origin.embedding
     ? places.at(-1)
     : places[matches.findIndex((match) => match.id === origin.id)];
@@ -126,7 +126,7 @@ function Plane(
       Home: 0,
       End: -1,
     }[event.key];
-    if (to !== undefined) onActive(matches.at(to)!.id);
+    if (to !== undefined) setActive(matches.at(to)!.id);
     else if (event.key === 'Enter' && active >= 0) onOpen(matches[active]!.id);
     else return;
     event.preventDefault();
@@ -155,8 +155,8 @@ function Plane(
             aria-selected={rank === active}
             aria-label={[match.id, groups?.labels[groups.of[rank]!]].filter(Boolean).join(', ')}
             style={at(places[rank]!)}
-            onPointerEnter={() => onActive(match.id)}
-            onPointerLeave={() => onActive(undefined)}
+            onPointerEnter={() => setActive(match.id)}
+            onPointerLeave={() => setActive(undefined)}
             onClick={() => onOpen(match.id)}
           >
             <span class={`mark group-${groups?.of[rank] ?? 0}`} />

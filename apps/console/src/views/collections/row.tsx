@@ -11,7 +11,7 @@ import { Facts } from '../../parts/layout.tsx';
 import { toast } from '../../parts/toast.tsx';
 import { useLoad } from '../../state/load.ts';
 import { client, may } from '../../state/session.ts';
-import { likeHref } from './search.tsx';
+import { likeHref } from './matches.tsx';
 import {
   embeddingText,
   exampleVector,

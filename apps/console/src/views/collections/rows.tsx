@@ -14,7 +14,7 @@ import { client, may } from '../../state/session.ts';
 import { ExportDialog, PatchDialog, confirmDelete } from './bulk.tsx';
 import { useDraft } from './form.ts';
 import { AddDialog } from './row.tsx';
-import { likeHref } from './search.tsx';
+import { likeHref } from './matches.tsx';
 import { fieldNames, fieldOf, hasMetadata, readFilter, valueText } from './values.ts';
 import { FacetsDialog } from './facets.tsx';
 

@@ -1,28 +1,21 @@
 /** Searches by an existing row, by a vector or by text. The search is stored in the route, so a link repeats it. */
 import { ScanSearch, Search as SearchIcon } from 'lucide-preact';
-import { useState } from 'preact/hooks';
-import type { CallOptions, Collection, Embedding, Match, SearchRequest } from '#client/index.ts';
-import { Button, Field, Segments, Select, Tabs } from '../../parts/controls.tsx';
-import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
-import { durationText, plural } from '../../parts/format.ts';
-import { Card, classes } from '../../parts/layout.tsx';
-import { Table, type Column } from '../../parts/table.tsx';
+import type {
+  CallOptions,
+  Collection,
+  CollectionDefinition,
+  Embedding,
+  SearchRequest,
+} from '#client/index.ts';
+import { Button, Checkbox, Field, Segments, Select } from '../../parts/controls.tsx';
+import { Empty, ErrorNotice, Loaded, Notice } from '../../parts/feedback.tsx';
+import { Card } from '../../parts/layout.tsx';
 import { useLoad } from '../../state/load.ts';
-import { href, setQuery, useRoute } from '../../state/route.ts';
-import { client, gatewayUrl, hasKey } from '../../state/session.ts';
-import { Picture } from './picture.tsx';
+import { setQuery, useRoute } from '../../state/route.ts';
+import { client } from '../../state/session.ts';
 import { useDraft } from './form.ts';
-import {
-  captionOf,
-  exampleVector,
-  readEmbedding,
-  readFilter,
-  markedPieces,
-  passageOf,
-  textSourceOf,
-} from './values.ts';
-import { Command } from '../../parts/code.tsx';
-import { requestCode, type Sent } from './request-code.ts';
+import { Found, type Answer } from './matches.tsx';
+import { exampleVector, readEmbedding, readFilter, textSourceOf } from './values.ts';
 
 interface Query {
   readonly by: string;
@@ -31,39 +24,46 @@ interface Query {
   /** Empty for the gateway's default. */
   readonly recall: string;
   readonly filter: string;
+  /** `words` or `meaning`. Empty for both. */
+  readonly only: string;
+  /** The name of a reranker. Empty for none. */
+  readonly rerank: string;
 }
 
-export const likeHref = (collection: string, id: string): string =>
-  href(['collections', collection], { tab: 'search', by: 'row', q: id });
+const textWeights: Readonly<Record<string, number>> = { meaning: 0, words: 1 };
+
+const isHybrid = ({ embedder, textSearch }: CollectionDefinition): boolean =>
+  embedder !== undefined && textSearch !== undefined;
 
 async function run(
   { name, definition }: Collection,
-  { by, q, k, recall, filter }: Query,
+  { by, q, k, recall, filter, only, rerank }: Query,
   options: CallOptions,
-) {
+): Promise<Answer> {
   const embedding = by === 'vector' ? (readEmbedding(q, definition) ?? undefined) : undefined;
-  const origin = { embedding: embedding as Embedding | undefined, id: by === 'row' ? q : undefined };
   // With an embedder, the gateway always returns the text column, so the request need not name it.
   const { column } = definition.embedder ? {} : textSourceOf(definition);
   const request: SearchRequest = {
-    ...(by === 'row' ? { id: q } : by === 'text' ? { text: q } : { embedding: origin.embedding! }),
+    ...(by === 'row' ? { id: q } : by === 'text' ? { text: q } : { embedding: embedding as Embedding }),
+    textWeight: by === 'text' && isHybrid(definition) ? textWeights[only] : undefined,
+    rerank: by === 'text' && rerank !== '' ? { endpoint: rerank } : undefined,
     k: Number(k),
     recall: recall === '' ? undefined : Number(recall),
     filter: readFilter(filter),
     fields: column !== undefined && definition.attached && by === 'text' ? [`$columns.${column}`] : undefined,
   };
   const startedAt = performance.now();
-  // Also request the embeddings, because the scatter plot needs them.
-  const sent = { ...request, include: ['metadata', 'embedding'], allowPartial: true } as const;
-  const answer = await client.vectors.search(name, sent, options);
-  return { ...answer, request, origin, ms: performance.now() - startedAt };
+  const answer = await client.vectors.search(name, { ...request, allowPartial: true }, options);
+  return { ...answer, request, ms: performance.now() - startedAt };
 }
 
 export function Search({ collection }: { readonly collection: Collection }) {
   const usual = collection.definition.embedder ? 'text' : 'row';
-  const { by = usual, q = '', k = '50', recall = '', filter = '' } = useRoute().query;
-  const query = { by, q, k, recall, filter };
-  const found = useLoad((options) => run(collection, query, options), [by, q, k, recall, filter], {
+  const route = useRoute().query;
+  const { by = usual, q = '', k = by === 'text' ? '10' : '50' } = route;
+  const { recall = '', filter = '', only = '', rerank = '' } = route;
+  const query = { by, q, k, recall, filter, only, rerank };
+  const found = useLoad((options) => run(collection, query, options), Object.values(query), {
     when: q !== '',
   });
   const start = async (): Promise<void> => {
@@ -85,7 +85,7 @@ export function Search({ collection }: { readonly collection: Collection }) {
             title="Find the nearest rows"
             actions={<Button onClick={start}>Start from any row</Button>}
           >
-            The matches come with a picture of how they lie to each other.
+            Ask a question, or start from a vector or a row.
           </Empty>
         </Card>
       ) : (
@@ -110,6 +110,36 @@ const recalls = [
   { value: '1', label: 'Exact' },
 ];
 
+const sides = [
+  { value: '', label: 'Both' },
+  { value: 'words', label: 'Words' },
+  { value: 'meaning', label: 'Meaning' },
+];
+
+interface RerankProps {
+  readonly value: string;
+  readonly onChange: (name: string) => void;
+}
+
+/** Offers the rerankers that have a default model. */
+function RerankChoice({ value, onChange }: RerankProps) {
+  const { data = [], error, reload } = useLoad((options) => client.collections.rerankers(options), []);
+  const offered = data.filter(({ model }) => model !== undefined).map(({ name }) => name);
+  // A link may name a reranker that is gone. The user must be able to turn it off.
+  const names = [...new Set([...offered, value])].filter(Boolean);
+  if (error !== undefined) return <ErrorNotice error={error} onRetry={reload} />;
+  if (names.length === 0) return null;
+  if (names.length === 1)
+    return (
+      <Checkbox label="Rerank" checked={value !== ''} onChange={(on) => onChange(on ? names[0]! : '')} />
+    );
+  const options = [
+    { value: '', label: 'No reranking' },
+    ...names.map((name) => ({ value: name, label: `Rerank with ${name}` })),
+  ];
+  return <Select label="Rerank" hideLabel options={options} value={value} onChange={onChange} />;
+}
+
 interface FormProps {
   readonly collection: Collection;
   readonly query: Query;
@@ -119,20 +149,18 @@ interface FormProps {
 function SearchForm({ collection: { definition }, query, onSubmit }: FormProps) {
   const [draft, setDraft] = useDraft(query);
   const change = (part: Partial<Query>): void => setDraft({ ...draft, ...part });
+  // Searches at once, so that the rankings are easy to compare.
+  const rank = (part: Partial<Query>): void =>
+    draft.q === '' ? change(part) : onSubmit({ ...draft, ...part });
   const asked = {
     vector: { label: 'Vector to search near', placeholder: exampleVector(definition), mono: true },
     text: { label: definition.embedder ? 'Question' : 'Words', placeholder: 'Some words, or a question' },
   }[draft.by] ?? { label: 'Id of a row', placeholder: 'Id of a row', mono: true };
-  const lacksText = draft.by === 'text' && (definition.embedder ?? definition.textSearch) === undefined;
+  const isText = draft.by === 'text';
+  const lacksText = isText && (definition.embedder ?? definition.textSearch) === undefined;
   return (
     <form class="stack tight" role="search" onSubmit={(event) => (event.preventDefault(), onSubmit(draft))}>
       <div class="row search-bar">
-        <Segments
-          label="Search by"
-          options={ways}
-          value={draft.by}
-          onChange={(by) => change({ by, q: '' })}
-        />
         <Field
           {...asked}
           hideLabel
@@ -140,6 +168,23 @@ function SearchForm({ collection: { definition }, query, onSubmit }: FormProps) 
           disabled={lacksText}
           value={draft.q}
           onChange={(q) => change({ q })}
+        />
+        {isText && isHybrid(definition) && (
+          <Segments label="Rank by" options={sides} value={draft.only} onChange={(only) => rank({ only })} />
+        )}
+        {isText && !lacksText && (
+          <RerankChoice value={draft.rerank} onChange={(rerank) => rank({ rerank })} />
+        )}
+        <Button type="submit" kind="primary" icon={SearchIcon} disabled={lacksText}>
+          Search
+        </Button>
+      </div>
+      <div class="row search-bar">
+        <Segments
+          label="Search by"
+          options={ways}
+          value={draft.by}
+          onChange={(by) => change({ by, q: '' })}
         />
         <Field
           label="Filter"
@@ -163,9 +208,6 @@ function SearchForm({ collection: { definition }, query, onSubmit }: FormProps) 
           value={draft.recall}
           onChange={(recall) => change({ recall })}
         />
-        <Button type="submit" kind="primary" icon={SearchIcon} disabled={lacksText}>
-          Search
-        </Button>
       </div>
       {lacksText && (
         <Notice title="This collection has no embedder and no text search">
@@ -173,132 +215,5 @@ function SearchForm({ collection: { definition }, query, onSubmit }: FormProps) 
         </Notice>
       )}
     </form>
-  );
-}
-
-const open = (row: string): void => setQuery({ row });
-
-const Passage = ({ caption, text, question = '' }: { caption: string; text: string; question?: string }) => (
-  <>
-    {!text.startsWith(caption) && <span class={classes('truncate', text === '' && 'muted')}>{caption}</span>}
-    {text !== '' && (
-      <p class="passage muted">
-        {markedPieces(text, question).map((piece, at) => (at % 2 === 0 ? piece : <mark>{piece}</mark>))}
-      </p>
-    )}
-  </>
-);
-
-function RequestCode({ collection, request }: Pick<Sent, 'collection' | 'request'>) {
-  const code = requestCode({ url: gatewayUrl, collection, request, needsKey: hasKey() });
-  const languages = Object.keys(code) as (keyof typeof code)[];
-  const [language, setLanguage] = useState(languages[0]!);
-  return (
-    <Card title="This search as code">
-      <Tabs label="Language" options={languages} value={language} onChange={setLanguage}>
-        <Command plain text={code[language]} />
-      </Tabs>
-    </Card>
-  );
-}
-
-function columnsOf(
-  collection: Collection,
-  matches: readonly Match[],
-  { question, setActive }: { question: string | undefined; setActive: (id: string | undefined) => void },
-): Column<Match>[] {
-  const { definition } = collection;
-  const isRanked = question !== undefined && definition.textSearch !== undefined;
-  return [
-    { title: '#', kind: 'number', cell: (match) => <span class="muted">{matches.indexOf(match) + 1}</span> },
-    {
-      title: 'Row',
-      cell: (match) => (
-        <div
-          class="match"
-          onPointerEnter={() => setActive(match.id)}
-          onPointerLeave={() => setActive(undefined)}
-        >
-          <button type="button" class="row-id truncate" onClick={() => open(match.id)}>
-            {match.id}
-          </button>
-          <Passage
-            caption={captionOf(match.metadata)}
-            text={passageOf(definition, match)}
-            question={question}
-          />
-        </div>
-      ),
-    },
-    {
-      title: isRanked ? 'Relevance' : 'Distance',
-      kind: 'number',
-      cell: ({ score, distance }) => (isRanked ? score : (distance ?? score)).toFixed(4),
-    },
-    {
-      title: 'Actions',
-      kind: 'actions',
-      cell: ({ id }) => (
-        <Button
-          kind="ghost"
-          small
-          icon={ScanSearch}
-          label={`Find rows like ${id}`}
-          href={likeHref(collection.name, id)}
-        />
-      ),
-    },
-  ];
-}
-
-function Found({ collection, answer }: { collection: Collection; answer: Awaited<ReturnType<typeof run>> }) {
-  const { matches, request, origin, partial, shardsSearched, shardsTotal, ms } = answer;
-  // `nodes` is missing if the API key lacks topology:read.
-  const nodes = (answer.nodes as readonly string[] | undefined) ?? [];
-  const [active, setActive] = useState<string>();
-  const columns = columnsOf(collection, matches, { question: request.text, setActive });
-  return (
-    <>
-      {partial && (
-        <Notice tone="warn" title={`Only ${shardsSearched} of ${shardsTotal} shards were searched`}>
-          The others have no replica that answers, so matches may be missing.
-        </Notice>
-      )}
-      {matches.length === 0 ? (
-        <Card>
-          <Empty icon={SearchIcon} title="No row matches">
-            {request.text !== undefined && collection.definition.embedder === undefined
-              ? 'No row has any of these words.'
-              : 'Rows without a vector are found only by their text.'}
-          </Empty>
-        </Card>
-      ) : (
-        <div class="found">
-          <Picture
-            matches={matches.filter(({ embedding }) => embedding != null)}
-            origin={origin}
-            byAngle={collection.definition.metric === 'cosine'}
-            active={active}
-            onActive={setActive}
-            onOpen={open}
-          />
-          <Card
-            flush
-            title={plural(matches.length, 'match', 'matches')}
-            description={`In ${durationText(ms)}${nodes.length === 0 ? '' : `, from ${nodes.join(', ')}`}`}
-          >
-            <Table
-              label="Matches"
-              columns={columns}
-              rows={matches}
-              keyOf={({ id }) => id}
-              isSelected={({ id }) => id === active}
-              onOpen={({ id }) => open(id)}
-            />
-          </Card>
-        </div>
-      )}
-      <RequestCode collection={collection.name} request={request} />
-    </>
   );
 }

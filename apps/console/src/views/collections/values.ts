@@ -83,27 +83,6 @@ export function passageOf(definition: CollectionDefinition, { metadata, columns 
   return valueText((field ? field.split('.').reduce(fieldOf, metadata) : fieldOf(columns, column)) ?? '');
 }
 
-const passageLengthMax = 320;
-
-/**
- * Takes an excerpt of the passage around the first word that matches the search text, and splits it into pieces. The
- * pieces at odd indexes are the matching words.
- */
-export function markedPieces(passage: string, question: string): string[] {
-  // Skips short words, which are mostly articles. Cuts up to two letters off the others, to match other word endings.
-  const stems = (question.match(/[\p{L}\p{N}]{4,}/gu) ?? []).map((word) =>
-    word.slice(0, Math.max(4, word.length - 2)),
-  );
-  const words = new RegExp(`(?<![\\p{L}\\p{N}])((?:${stems.join('|') || '(?!)'})\\p{L}*)`, 'iu');
-  const first = passage.search(words);
-  const from = first < passageLengthMax / 2 ? 0 : passage.indexOf(' ', first - 60) + 1;
-  const start = from > first ? Math.max(0, first) : from;
-  const end = start + passageLengthMax;
-  return `${start > 0 ? '… ' : ''}${passage.slice(start, end)}${end < passage.length ? ' …' : ''}`.split(
-    words,
-  );
-}
-
 export const embeddingText = (embedding: Embedding | null): string =>
   embedding === null ? '' : valueText(embedding).replaceAll(',', ', ');
 
