@@ -52,6 +52,12 @@ const results = {
     ['20,000 rows, 10 % pass a filter', '10 %: async', 'the time of `hnsw`'],
     ['the same with `hnsw`', '10 %', 'the time of SQL'],
   ],
+  answers: [
+    ['mean reciprocal rank, vectors', 'vectors'],
+    ['words', 'words'],
+    ['both, the default', 'both', 'the better of them'],
+    ['reranked', 'reranked', 'the default'],
+  ],
   'gateway-reads': [
     ['a search of three nodes, `hnsw`', 'search, p50', "a bare server's time"],
     ['a read by id', 'by id, p50', "a bare server's time"],

@@ -112,7 +112,7 @@ export function finish(): void {
 }
 
 /** These variables name programs or choose the output. All others that begin with BENCH_ change the measurement. */
-const unrecorded = /^BENCH_(INDEX|PROFILE|RECORD|WEAVIATE)/;
+const unrecorded = /^BENCH_(INDEX|MANUAL|PROFILE|RECORD|WEAVIATE)/;
 
 /** Keeps the figures in bench/results. The table of bench/README.md and the chart of the README are made from them. */
 function record(): void {

@@ -8,7 +8,8 @@ import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import { readClusterFile, type ClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { processCpuMs } from './cpu.ts';
 
-const readyWithinMs = 120_000;
+/** The first start with a local model downloads it. */
+const readyWithinMs = 600_000;
 const stopWithinMs = 60_000;
 
 /** One process of the cluster. `part` is what it belongs to: a replicator, the gateway, a server, … */
@@ -30,7 +31,7 @@ export class StartedCluster implements AsyncDisposable {
   }
 
   /** All settings have their defaults. If BENCH_PROFILE names a folder, each process writes a CPU profile to it. */
-  static async start(nodes = 3): Promise<StartedCluster> {
+  static async start(nodes = 3, options: readonly string[] = []): Promise<StartedCluster> {
     const folder = mkdtempSync(join(tmpdir(), 'pgquorum-idle-'));
     chmodSync(folder, 0o755); // the account that runs Postgres for root must be able to enter it
     const profile = process.env['BENCH_PROFILE'];
@@ -40,7 +41,7 @@ export class StartedCluster implements AsyncDisposable {
     const server = await startGuarded({
       folder: join(folder, 'up'),
       command: process.execPath,
-      args: [join(projectRoot, 'dist/apps/cli/src/main.js'), 'up', `--nodes=${nodes}`],
+      args: [join(projectRoot, 'dist/apps/cli/src/main.js'), 'up', `--nodes=${nodes}`, ...options],
       env: {
         ...env,
         PGQUORUM_DATA_DIR: join(folder, 'data'),
