@@ -295,7 +295,8 @@ describeInBrowser('the collections', (open) => {
   });
 
   test('the passages of documents are found by words, by meaning or reranked, and many fit on the screen', async () => {
-    await client.collections.put('manual', { embedder: { field: 'text' }, textSearch: { field: 'text' } });
+    const textSearch = { field: 'text', language: 'english' };
+    await client.collections.put('manual', { embedder: { field: 'text' }, textSearch });
     const filler = 'It goes on with a sentence that has nothing to add. '.repeat(8);
     const chapters = Array.from({ length: 8 }, (_, n) => `## Chapter ${n}\n\n${filler}`);
     const text = ['# Backups', '## Archive', `Note that the WAL is archived. ${filler}`, ...chapters].join(
