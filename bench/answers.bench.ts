@@ -37,7 +37,8 @@ async function importFolder(url: string, folder: string): Promise<void> {
 
 /** Fails if the import has lost an answer, or cut it in two. Returns the number of passages. */
 async function checkPassages(client: PgquorumClient): Promise<number> {
-  const passages = await Array.fromAsync(client.vectors.export(collection), ({ metadata }) => metadata);
+  const passages: unknown[] = [];
+  for await (const { metadata } of client.vectors.export(collection)) passages.push(metadata);
   const lost = questions.filter((question) => !passages.some((passage) => isAnswer(question, passage)));
   if (lost.length > 0)
     throw new Error(
@@ -46,12 +47,14 @@ async function checkPassages(client: PgquorumClient): Promise<number> {
   return passages.length;
 }
 
-async function ask(client: PgquorumClient, request: SearchRequest): Promise<Outcome> {
+type Ranking = Pick<SearchRequest, 'textWeight' | 'rerank'>;
+
+async function ask(client: PgquorumClient, ranking: Ranking): Promise<Outcome> {
   const reciprocals: number[] = [];
   const times: number[] = [];
   for (const question of questions) {
     const began = performance.now();
-    const { matches } = await client.vectors.search(collection, { ...request, text: question.question });
+    const { matches } = await client.vectors.search(collection, { ...ranking, text: question.question });
     times.push(performance.now() - began);
     const rank = 1 + matches.findIndex(({ metadata }) => isAnswer(question, metadata));
     reciprocals.push(rank === 0 ? 0 : 1 / rank);
