@@ -41,7 +41,7 @@ import { passageTokensDefault, passageTokensMin, splitText } from './split.ts';
 /** Each passage has a copy of the metadata. */
 const sharedBytesMax = 16 * 1024;
 /** Batches grow from the first size while they are quick. So a slow model gets few texts at a time. */
-const batches = { first: 32, max: 256, quickMs: 2000 };
+const batches = { first: 8, max: 256, quickMs: 2000 };
 const idsPerPage = 2000;
 /** The model's tokens are only estimated, so passages use this share of its limit. */
 const shareOfLimit = 0.75;
