@@ -73,9 +73,10 @@ export const agoText = (time: string, nowMs = wallClockMs()): string =>
 export function progressText({ done, total, unit, perSecond, secondsLeft }: JobProgress): string {
   const amount = (value: number): string =>
     unit === 'bytes' ? bytesText(value) : `${countText(value)} ${unit}`;
+  const rate = (value: number): string => (value < 2 ? `${amount(60 * value)}/min` : `${amount(value)}/s`);
   return [
     total === null ? amount(done) : `${Math.floor((100 * done) / Math.max(1, total))} % of ${amount(total)}`,
-    ...(perSecond === undefined ? [] : [`${amount(perSecond)}/s`]),
+    ...(perSecond === undefined ? [] : [rate(perSecond)]),
     ...(secondsLeft === undefined ? [] : [`${durationText(1000 * Math.max(1, secondsLeft))} left`]),
   ].join(', ');
 }
