@@ -19,6 +19,8 @@ import { fetchManual, isAnswer, questions } from './setup/manual.ts';
 import { StartedCluster } from './setup/npm-start.ts';
 
 const collection = 'manual';
+/** On a slow machine, the local reranker may need longer than the default. */
+const patient = { timeoutMs: 120_000 };
 
 interface Outcome {
   /** For each question. */
@@ -54,7 +56,11 @@ async function ask(client: PgquorumClient, ranking: Ranking): Promise<Outcome> {
   const times: number[] = [];
   for (const question of questions) {
     const began = performance.now();
-    const { matches } = await client.vectors.search(collection, { ...ranking, text: question.question });
+    const { matches } = await client.vectors.search(
+      collection,
+      { ...ranking, text: question.question },
+      patient,
+    );
     times.push(performance.now() - began);
     const rank = 1 + matches.findIndex(({ metadata }) => isAnswer(question, metadata));
     reciprocals.push(rank === 0 ? 0 : 1 / rank);

@@ -91,8 +91,8 @@ export function crossEncoderOf(weights: Buffer, config: BertConfig): Uint8Array 
   const headSize = config.hidden_size / config.num_attention_heads;
   const byHead = (rows: string, perm: number[]): string =>
     apply('Transpose', [apply('Reshape', [rows, integers(0, -1, headSize)])], { perm });
-  const attention = (input: string, name: string): string => {
-    const queries = byHead(linear(input, `${name}.query`, headSize ** -0.5), [1, 0, 2]);
+  const attention = (asking: string, input: string, name: string): string => {
+    const queries = byHead(linear(asking, `${name}.query`, headSize ** -0.5), [1, 0, 2]);
     const keys = byHead(linear(input, `${name}.key`), [1, 2, 0]);
     const values = byHead(linear(input, `${name}.value`), [1, 0, 2]);
     const mixed = apply('MatMul', [apply('Softmax', [apply('MatMul', [queries, keys])]), values]);
@@ -105,12 +105,17 @@ export function crossEncoderOf(weights: Buffer, config: BertConfig): Uint8Array 
   let state = normalizedSum(placed, lookUp('token_type', 'segments'), 'bert.embeddings');
   for (let at = 0; at < config.num_hidden_layers; at += 1) {
     const layer = `bert.encoder.layer.${at}`;
-    const attended = linear(attention(state, `${layer}.attention.self`), `${layer}.attention.output.dense`);
-    state = normalizedSum(state, attended, `${layer}.attention.output`);
+    // The result depends only on the first token of the last layer.
+    const kept = at === config.num_hidden_layers - 1 ? apply('Gather', [state, integers(0)]) : state;
+    const attended = linear(
+      attention(kept, state, `${layer}.attention.self`),
+      `${layer}.attention.output.dense`,
+    );
+    state = normalizedSum(kept, attended, `${layer}.attention.output`);
     const widened = apply('Gelu', [linear(state, `${layer}.intermediate.dense`)]);
     state = normalizedSum(state, linear(widened, `${layer}.output.dense`), `${layer}.output`);
   }
-  const pooled = apply('Tanh', [linear(apply('Gather', [state, integers(0)]), 'bert.pooler.dense')]);
+  const pooled = apply('Tanh', [linear(state, 'bert.pooler.dense')]);
   nodes.push({ kind: 'Identity', inputs: [linear(pooled, 'classifier')], output: 'logit' });
 
   const valueOf = (name: string, element: number) => ({ name, type: { tensor: { element } } });
