@@ -39,6 +39,8 @@ export interface Plan {
   readonly gone: readonly string[];
   /** Whether a folder has lost most of its documents. It may be the wrong one, or incomplete. */
   readonly isMostGone: boolean;
+  /** The documents that another folder of the same name has brought, and that this import leaves alone. */
+  readonly ofNamesakes: readonly string[];
   /** The documents that came from elsewhere, and have the source of one of the files. */
   readonly foreign: readonly { readonly source: string; readonly from: string | undefined }[];
 }
@@ -125,7 +127,7 @@ export async function planFor(
   if (twins !== undefined)
     throw new FileError(
       `${twins[0]!.name} and ${twins[1]!.name} would both be the document ${source}`,
-      'Import a folder that contains both.',
+      'Rename one of them, or import a folder that has them in different subfolders.',
     );
   const stored = collection === undefined ? [] : await storedDocuments(client, collection);
   const foreign = stored.filter((document) =>
@@ -135,26 +137,40 @@ export async function planFor(
     !bySource.has(name) && !unlisted.some(({ prefix }) => name.startsWith(prefix));
   // A folder without any file is not among these, so it removes nothing.
   const folders = [...new Set(files.map(({ root }) => root))].map(({ from, prefix }) => {
-    const own = stored.filter(
-      (document) => prefix !== undefined && document.from === from && document.source.startsWith(prefix),
-    );
-    return { own, gone: own.map((document) => document.source).filter(isGone) };
+    const below = stored.filter((document) => prefix !== undefined && document.source.startsWith(prefix));
+    const own = below.filter((document) => document.from === from);
+    const others = below.filter((document) => ![from, undefined].includes(document.from));
+    const missing = (some: typeof below): string[] => some.map((document) => document.source).filter(isGone);
+    return { own, gone: missing(own), left: missing(others) };
   });
   return {
     gone: [...new Set(folders.flatMap(({ gone }) => gone))],
     isMostGone: folders.some(({ own, gone }) => gone.length > own.length / 2),
+    ofNamesakes: [...new Set(folders.flatMap(({ left }) => left))],
     foreign,
   };
 }
 
-/** The first passage stands for its document. A put writes it first, so a document that is half written has it too. */
+/** The first passage stands for its document. If a failed removal has taken that one, any other does. */
 async function storedDocuments(client: PgquorumClient, collection: string): Promise<Plan['foreign']> {
-  const request = { filter: { position: 0 }, fields: ['source', 'importedFrom'], limit: 1000 };
+  const fields = ['source', 'importedFrom'];
+  const firsts = new Map<unknown, unknown>();
+  for await (const { metadata } of client.vectors.all(collection, {
+    filter: { position: 0 },
+    fields,
+    limit: 1000,
+  }))
+    if (isObject(metadata)) firsts.set(metadata['source'], metadata['importedFrom']);
+  const originOf = async (source: string): Promise<unknown> => {
+    if (firsts.has(source)) return firsts.get(source);
+    for await (const { metadata } of client.vectors.all(collection, { filter: { source }, fields, limit: 1 }))
+      return isObject(metadata) ? metadata['importedFrom'] : undefined;
+    return undefined;
+  };
   const found: Plan['foreign'][number][] = [];
-  for await (const { metadata } of client.vectors.all(collection, request)) {
-    const { source, importedFrom } = isObject(metadata) ? metadata : {};
-    if (typeof source === 'string')
-      found.push({ source, from: typeof importedFrom === 'string' ? importedFrom : undefined });
+  for await (const { source } of client.documents.all(collection)) {
+    const from = await originOf(source);
+    found.push({ source, from: typeof from === 'string' ? from : undefined });
   }
   return found;
 }

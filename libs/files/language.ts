@@ -38,6 +38,8 @@ const ignore = ['sco', 'glg', 'afr', 'nds', 'zlm'];
 
 const pieceLength = 1000;
 const piecesOfText = 5;
+/** The detector takes a few words for any language. */
+const lengthMin = 60;
 
 /** The text search configuration for more than half of the texts, or else `simple`, which does not stem. */
 export async function languageOf(texts: readonly string[]): Promise<string> {
@@ -47,7 +49,10 @@ export async function languageOf(texts: readonly string[]): Promise<string> {
     const step = Math.max(pieceLength, prose.length / piecesOfText);
     return Array.from({ length: Math.ceil(prose.length / step) }, (_, at) => {
       const piece = prose.slice(at * step, at * step + pieceLength);
-      return { language: configurations[franc(piece, { ignore })] ?? 'simple', weight: piece.length };
+      return {
+        language: configurations[franc(piece, { ignore, minLength: lengthMin })] ?? 'simple',
+        weight: piece.length,
+      };
     });
   });
   const weightOf = (some: typeof votes): number => some.reduce((sum, { weight }) => sum + weight, 0);

@@ -178,7 +178,7 @@ test('the token of many batches works, and passages fit into a model with a low 
   });
 });
 
-test('the next put repairs what two puts at once have left', async () => {
+test('two puts at once leave one of their texts, and not a mix', async () => {
   await using second = await cluster.startGateway();
   const other = new PgquorumClient({ url: `http://127.0.0.1:${second.gateway.httpPort}` });
   await put('raced', sections('a', 'b'));
@@ -190,6 +190,8 @@ test('the next put repairs what two puts at once have left', async () => {
     put('raced', sections('x', 'shared', 'a')),
     other.documents.put('docs', { source: 'raced', text: sections('shared', 'b', 'y') }, all),
   ]);
+  const texts = (await rowsOf('raced')).map(({ metadata }) => metadata.text).toSorted();
+  expect([['a', 'shared', 'x'].map(passageOf), ['b', 'shared', 'y'].map(passageOf)]).toContainEqual(texts);
   expect(await put('raced', sections('x', 'shared', 'a'))).toMatchObject({ passages: 3 });
   await expectPassages('raced', ['x', 'shared', 'a']);
 });

@@ -119,6 +119,7 @@ describe('a reranker', () => {
     [{ ...nearOrigin, rerank: { field: 'text' } }, 'needs the question'],
     [{ ...nearOrigin, rerank: { text: 'Which?' } }, 'rerank.field: must name the text'],
     [rerank({ field: '$columns.xmin' }), 'no attached column'],
+    [rerank({ field: 'misspelled' }), 'no candidate has a text in misspelled'],
     [rerank({ endpoint: 'cohere' }), 'no endpoint "cohere"; PGQUORUM_RERANKERS has test'],
     [rerank({ url: 'http://elsewhere' }), 'rerank.url'],
     [{ ...nearOrigin, k: 1001 }, 'at most 1000 rows'],

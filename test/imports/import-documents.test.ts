@@ -108,7 +108,9 @@ test('an empty folder, an emptied one, and another of the same name cannot silen
   const refused = (code: number, text: string) => ({ code, stderr: expect.stringContaining(text) });
   expect(await run('import notes one/notes')).toMatchObject({ code: 0 });
   expect(await run('import notes three/notes --yes')).toMatchObject(refused(1, 'has no Markdown'));
-  expect(await run('import notes two/notes --yes')).toMatchObject({ code: 0 });
+  expect(await run('import notes two/notes --yes')).toMatchObject(
+    refused(0, 'brought 3 documents that this one lacks'),
+  );
   write('two/notes', { 'a.md': 'Another first' });
   expect(await run('import notes two/notes')).toMatchObject(refused(2, `notes/a.md from ${home}/one/notes`));
   expect(await run('import notes one/notes/a.md two/notes/a.md')).toMatchObject(refused(1, 'would both be'));
@@ -119,6 +121,15 @@ test('an empty folder, an emptied one, and another of the same name cannot silen
   expect(JSON.parse(stdout)).toMatchObject({ documents: 2, embedded: 1, gone: ['notes/b.md', 'notes/c.md'] });
   expect((await run('documents delete notes notes/a.md')).stdout).toBe('removed 1 passage of notes/a.md\n');
   expect((await run('documents list notes')).stdout).toMatch(/^SOURCE +PASSAGES\na.md +1\nnotes\/z.md +1\n$/);
+});
+
+test('a document that has lost its first passage is still removed with its file', async () => {
+  write('halves', { 'kept.md': 'Kept', 'half.md': '# One\n\nFirst\n\n# Two\n\nSecond' });
+  await run('import halves halves --consistency all');
+  const filter = { source: 'halves/half.md', position: 0 };
+  await client.vectors.deleteWhere('halves', { filter }, { consistency: 'all' });
+  rmSync(join(home, 'halves/half.md'));
+  expect((await run('import halves halves')).stdout).toContain('1 unchanged, 1 removed');
 });
 
 test('text of unknown kind is refused, and is read as CSV only with --csv', async () => {

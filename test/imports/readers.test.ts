@@ -103,10 +103,18 @@ test('the language is that of most of the text, if Postgres can stem it', async 
     'Der Server schreibt jede Änderung in sein Protokoll, bevor er antwortet, damit nichts verloren geht.';
   const polish =
     'Serwer zapisuje każdą zmianę w dzienniku, zanim odpowie, dzięki czemu awaria niczego nie niszczy.';
-  const samples = [[english], [german, english, german], [polish], [english, german, polish], []];
+  const samples = [
+    [english],
+    [german, english, german],
+    [polish],
+    [english, german, polish],
+    [],
+    ['Alpha readme text'],
+  ];
   expect(await Promise.all(samples.map(languageOf))).toEqual([
     'english',
     'german',
+    'simple',
     'simple',
     'simple',
     'simple',

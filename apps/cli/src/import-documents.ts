@@ -56,6 +56,13 @@ export async function importPaths(args: DocumentArguments, cli: Cli): Promise<nu
   });
   if (existing !== undefined) checkTakesDocuments(existing);
   const plan = await planFor(cli.client, existing?.name, found);
+  if (plan.ofNamesakes.length > 0)
+    cli.note(
+      oneLine(
+        `Another folder of this name has brought ${counted(plan.ofNamesakes.length, 'document')} that this one ` +
+          `lacks, such as ${plan.ofNamesakes[0]}. If the folder has moved, use pgquorum documents delete.`,
+      ),
+    );
   if (args.dryRun) return preview(args, { ...found, ...plan }, existing, cli);
   for (const question of questionsOf(plan)) await cli.confirm(question);
   const collection = existing ?? (await created(args, found, cli));
@@ -139,6 +146,10 @@ async function created(args: DocumentArguments, { files }: Selection, cli: Cli):
   cli.note(
     `created the collection ${made.name}: meaning by ${made.definition.embedder!.model}, ${wordsText(language)}`,
   );
+  if (args.language === undefined && language === 'simple')
+    cli.note('The language of the texts is not clear. --language sets it, also in a later import.');
+  if (made.definition.embedder!.endpoint === 'local' && !['english', 'simple'].includes(language))
+    cli.warn('the local models know only English; see docs/guides/embedding.md for others');
   return made;
 }
 

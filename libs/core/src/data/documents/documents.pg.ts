@@ -2,20 +2,25 @@
  * Makes the passages of a source equal to those of a text (docs/guides/documents.md).
  *
  * Nothing is stored about a document but its passages, and a put trusts nothing but the rows that it reads at its
- * consistency level. So a put repairs whatever earlier puts have left, whether they failed half way or ran at the same
- * time. Passages that are gone are removed last, so that searches find the document all the time.
+ * consistency level. So a put repairs whatever a failed put has left. Passages that are gone are removed last, so that
+ * searches find the document all the time.
+ *
+ * Two puts of one source may remove each other's passages. So a put reads the ids again after its last change, and
+ * starts over if they are not its own. Whichever put changes the document last thus leaves it whole.
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { TextSource } from '../../collections/embedder.ts';
 import { checkTenant, plainId } from '../../collections/tenants.ts';
 import { weakest } from '../../model/consistency.ts';
+import { backoffMs } from '../../platform/backoff.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { mapInSlices, TimeSlice } from '../../platform/event-loop/time-slices.ts';
+import { until } from '../../platform/loops.ts';
 import { invalid, isObject } from '../../platform/requests/fields.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
-import { monotonicMs } from '../../platform/runtime.ts';
+import { jittered, monotonicMs } from '../../platform/runtime.ts';
 import { isOver, remainingMs, timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { fitsInToken, joinTokens, tokenText, type Token } from '../../replica/token.ts';
 import type { WriteItem } from '../../replica/writes.ts';
@@ -42,6 +47,11 @@ import { passageTokensDefault, passageTokensMin, splitText } from './split.ts';
 const sharedBytesMax = 16 * 1024;
 /** Batches grow from the first size while they are quick. So a slow model gets few texts at a time. */
 const batches = { first: 8, max: 256, quickMs: 2000 };
+/** A put that finds the passages of another one starts over after a random pause. */
+const afterOverlap = {
+  attempts: 5,
+  everyMs: (pauses: number) => jittered(backoffMs({ firstMs: 200, maxMs: 2000 }, pauses)),
+};
 const idsPerPage = 2000;
 /** The model's tokens are only estimated, so passages use this share of its limit. */
 const shareOfLimit = 0.75;
@@ -185,9 +195,6 @@ export class Documents {
   async #reconcile(context: Context, source: string, rows: readonly Row[]): Promise<WrittenDocument> {
     const { collection, deadline, level } = context;
     await this.#parts.replicator.checkFence(context);
-    const stored = new Set<string>();
-    for await (const id of this.#ids(context, idPrefixOf(source)))
-      if (sourceOfId(id) === source) stored.add(id);
     const progress: Progress = {
       written: 0,
       embedded: 0,
@@ -196,18 +203,48 @@ export class Documents {
       levels: new Set([level]),
       coordinators: new Set(),
     };
-    const answer = async (done: boolean): Promise<WrittenDocument> => {
-      const { written, embedded, removed, levels } = progress;
-      const token = tokenText(await this.#tokenOf(progress, deadline));
-      const consistency = weakest([...levels])!;
-      return { source, passages: rows.length, written, embedded, removed, done, consistency, token };
+    const changes = (): number => progress.written + progress.removed;
+    const storedIdsNow = async (): Promise<Set<string>> => {
+      const token = changes() === 0 ? null : await this.#tokenOf(progress, deadline);
+      return this.#storedIds({ ...context, token, level: weakest([...progress.levels])! }, source);
     };
+    const attempt = async (): Promise<'done' | 'out of time' | null> => {
+      const before = changes();
+      if (!(await this.#replace(context, { rows, stored: await storedIdsNow() }, progress)))
+        return 'out of time';
+      if (changes() === before) return 'done';
+      const stored = await storedIdsNow();
+      return stored.size === rows.length && rows.every(({ id }) => stored.has(id)) ? 'done' : null;
+    };
+    const done = (await until(attempt, { ...afterOverlap, deadline })) === 'done';
 
+    const { written, embedded, removed, levels } = progress;
+    const token = tokenText(await this.#tokenOf(progress, deadline));
+    const consistency = weakest([...levels])!;
+    return { source, passages: rows.length, written, embedded, removed, done, consistency, token };
+  }
+
+  async #storedIds(
+    scan: Omit<Scan, 'filter'> & Pick<Context, 'tenant'>,
+    source: string,
+  ): Promise<Set<string>> {
+    const stored = new Set<string>();
+    for await (const id of this.#ids(scan, idPrefixOf(source))) if (sourceOfId(id) === source) stored.add(id);
+    return stored;
+  }
+
+  /** Writes the rows, and removes the other stored passages. Returns false if the time does not suffice. */
+  async #replace(
+    context: Context,
+    { rows, stored }: { readonly rows: readonly Row[]; readonly stored: ReadonlySet<string> },
+    progress: Progress,
+  ): Promise<boolean> {
+    const { deadline } = context;
     // New passages come first, so that a repeat does not begin by reading all that is done.
     const waiting = rows.toSorted((a, b) => Number(stored.has(a.id)) - Number(stored.has(b.id)));
     let size = batches.first;
     while (waiting.length > 0) {
-      if (progress.written > 0 && remainingMs(deadline) < (2 / 3) * deadline.timeoutMs) return answer(false);
+      if (progress.written > 0 && remainingMs(deadline) < (2 / 3) * deadline.timeoutMs) return false;
       const beganMs = monotonicMs();
       const batch = waiting.splice(0, size);
       await this.#write(context, await this.#changed(context, batch, stored), progress);
@@ -223,7 +260,7 @@ export class Documents {
       const results = await writer.remove(context, keys, (missed) => reader.locate(context, missed));
       progress.removed += record(progress, results);
     }
-    return answer(true);
+    return true;
   }
 
   /** The ids after `from` that begin with a prefix, in order, and without the tenant. */

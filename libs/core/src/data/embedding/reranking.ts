@@ -3,6 +3,7 @@
  * reranker scores the texts, and the page is taken from that order. If the reranker fails, so does the search.
  */
 import { isPgquorumError, type PgquorumError } from '../../platform/errors/error.ts';
+import { invalid } from '../../platform/requests/fields.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { attempt } from '../search/batch.ts';
 import { candidatesOfRerank, type SearchRequest } from '../search/request.ts';
@@ -49,13 +50,15 @@ export async function searchAndRerank(
 }
 
 async function rerank(
-  { k, offset, groupBy }: SearchRequest,
+  { k, offset, groupBy, rerank: asked }: SearchRequest,
   found: SearchResult,
   scoresOf: (passages: readonly string[]) => Promise<number[]>,
 ): Promise<SearchResult> {
   const candidates: readonly Candidate[] = found.matches;
   // Endpoints refuse an empty text. A row without a text comes last.
   const passages = [...new Set(candidates.flatMap(({ passage }) => (passage?.trim() ? [passage] : [])))];
+  if (passages.length === 0 && candidates.length > 0)
+    throw invalid(`rerank: no candidate has a text in ${asked!.fields.join(' or ')}; check rerank.field`);
   const scores = new Map((await scoresOf(passages)).map((score, at) => [passages[at], score]));
   const least = Math.min(0, ...scores.values());
   const matches = candidates
