@@ -1,4 +1,4 @@
-/** What the console shows of the text of a match: where it is from, an excerpt, and the words of the question. Pure. */
+/** Prepares a match for display: finds its source, takes an excerpt, and marks the words of the question. Pure. */
 import { fieldsOf } from './values.ts';
 
 interface Place {
