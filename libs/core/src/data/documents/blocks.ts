@@ -21,7 +21,7 @@ export interface Block {
   readonly text: string;
   /** The first line is 1. */
   readonly line: number;
-  /** Of a heading: 1 to 6. */
+  /** Only a heading has a depth, from 1 to 6. */
   readonly depth?: number;
   readonly page?: number;
 }

@@ -106,7 +106,7 @@ interface Row {
   readonly metadata: () => Readonly<Record<string, unknown>>;
 }
 
-/** What a call has done so far. */
+/** Counts the changes of one call, and collects the token of its writes. */
 interface Progress {
   written: number;
   embedded: number;
