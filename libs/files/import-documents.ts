@@ -33,7 +33,7 @@ export interface Selection {
   readonly unlisted: readonly (FailedRow & { readonly prefix: string })[];
 }
 
-/** What an import does to the documents that the collection has. */
+/** Lists the stored documents that an import would remove, replace or leave behind. */
 export interface Plan {
   /** The sources whose files are no longer in their folder. */
   readonly gone: readonly string[];
@@ -184,7 +184,7 @@ export interface DocumentOptions extends Pick<WriteQuery, 'consistency'> {
 
 /**
  * Puts the files, and then removes the documents that are `gone`. A file that cannot be read keeps its old passages.
- * What was written stays, also if this throws.
+ * If this function throws, the passages that it has written stay.
  */
 export async function importDocuments(
   client: PgquorumClient,
@@ -262,7 +262,7 @@ async function inTurns<Item>(
   stop.throwIfAborted();
 }
 
-/** What the import did to the passages, such as `3 passages embedded, 40 unchanged, 2 removed`. */
+/** Sums up the passages of an import, as in `3 passages embedded, 40 unchanged, 2 removed`. */
 export function passagesText({ embedded, unchanged, removed }: DocumentReport): string {
   const [first, second, third] = [embedded, unchanged, removed].map((count) => count.toLocaleString('en'));
   return `${first} ${embedded === 1 ? 'passage' : 'passages'} embedded, ${second} unchanged, ${third} removed`;
