@@ -171,7 +171,7 @@ type Page = Pick<SearchRequest, 'k' | 'offset' | 'groupBy'>;
 /** The most rows that a search ranks for its answer, including those before its offset. */
 export const rowsOf = ({ k, offset, groupBy }: Page): number => (offset + k) * (groupBy?.size ?? 1);
 
-/** The page with the rows that the reranker gets. Without a reranker, the page ends where that of the request does. */
+/** Returns the page of rows that the reranker gets. Without a reranker, it has all rows up to `offset + k`. */
 export function candidatesOfRerank({ k, offset, groupBy, rerank }: SearchRequest): Page {
   const groups = Math.floor((rerank?.candidates ?? 0) / (groupBy?.size ?? 1));
   return { k: Math.max(offset + k, groups), offset: 0, groupBy };
