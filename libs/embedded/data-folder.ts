@@ -22,6 +22,8 @@ export interface DataFolder {
   readonly serverFolder: string;
   readonly logs: string;
   readonly backups: string;
+  /** The folder of the broker of `up --kafka`. */
+  readonly kafka: string;
   readonly lockFile: string;
   readonly clusterFile: string;
   readonly childrenFile: string;
@@ -33,6 +35,7 @@ export function dataFolderPaths(path: string): Omit<DataFolder, 'serverFolder'> 
     root,
     logs: join(root, 'logs'),
     backups: join(root, 'backups'),
+    kafka: join(root, 'kafka'),
     lockFile: join(root, 'lock'),
     clusterFile: join(root, 'cluster.json'),
     childrenFile: join(root, 'children.json'),

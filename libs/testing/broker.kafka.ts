@@ -6,21 +6,13 @@
  * returns a broker for a single test, which may stop or kill it. After a restart it has the same ports and data.
  * `startKafkaCluster` returns several such brokers, which replicate each other.
  */
-import {
-  mkdirSync,
-  mkdtempSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  statSync,
-  truncateSync,
-  writeFileSync,
-} from 'node:fs';
+import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, truncateSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
+import { brokerArguments, prepareBroker, type BrokerConfig, type Listener } from '#embedded/kafka.ts';
 import { freePorts } from '#embedded/ports.ts';
-import { run, signal } from '#embedded/process.ts';
+import { signal } from '#embedded/process.ts';
 import { type GuardedServer, startGuarded } from './guarded-server.ts';
 import { kafkaAvailable } from './kafka-jars.ts';
 import { sharedInTestRun, testRunPid } from './test-run.ts';
@@ -31,20 +23,13 @@ import { sharedInTestRun, testRunPid } from './test-run.ts';
  */
 const startMsMax = 300_000;
 const stopMsMax = 30_000;
-/**
- * A test broker runs for only a minute or two. The optimizing compiler and a parallel garbage collector would cost more
- * than they save.
- */
-const shortRunFlags = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC'];
-/** Kafka wants 16 bytes in URL-safe base64. The value does not matter. */
-const clusterId = 'cGdxdW9ydW0tdGVzdC1pZA';
 const portTaken = /Address already in use|BindException/;
 
 export interface KafkaOptions {
   /**
    * One more listener, for clients that connect through a proxy. The broker tells them to use the port of the proxy.
    */
-  through?: { readonly port: number; readonly advertisedPort: number };
+  through?: Listener;
   /** More listeners. Maps a Kafka protocol such as `SASL_SSL` to its port. */
   listeners?: Readonly<Record<string, number>>;
   /** Users for SCRAM authentication, in the format of kafka-storage: `SCRAM-SHA-512=[name=a,password=b]`. */
@@ -81,7 +66,7 @@ export async function startKafka(options: KafkaOptions = {}): Promise<KafkaBroke
 
 export interface ClusterMember {
   /** Listeners for clients, by name. A client is told the `advertisedPort` of the same listener of each broker. */
-  readonly listeners: Readonly<Record<string, NonNullable<KafkaOptions['through']>>>;
+  readonly listeners: Readonly<Record<string, Listener>>;
 }
 
 /** Starts brokers that form one cluster. Each is also a controller. They reach each other directly. */
@@ -93,27 +78,17 @@ export async function startKafkaCluster(members: readonly ClusterMember[]): Prom
   const starting = members.map(async ({ listeners }, at) => {
     const port = ports[2 * at]!;
     const controllerPort = ports[2 * at + 1]!;
-    const all = Object.entries({ PLAINTEXT: { port, advertisedPort: port }, ...listeners });
-    const urls = (key: 'port' | 'advertisedPort') =>
-      all.map(([name, listener]) => `${name}://127.0.0.1:${listener[key]}`);
-    const own = {
+    const properties = {
       'node.id': String(at + 1),
       'controller.quorum.voters': voters,
-      listeners: [...urls('port'), `CONTROLLER://127.0.0.1:${controllerPort}`].join(','),
-      'advertised.listeners': urls('advertisedPort').join(','),
-      'listener.security.protocol.map': [...all, ['CONTROLLER']]
-        .map(([name]) => `${name}:PLAINTEXT`)
-        .join(','),
       // These are Kafka's defaults. With shorter times, the brokers on a busy machine would consider each other dead.
       'broker.session.timeout.ms': '9000',
       'broker.heartbeat.interval.ms': '2000',
-      'log.cleaner.backoff.ms': '15000',
     };
     const folder = mkdtempSync(join(tmpdir(), 'pgquorum-kafka-'));
-    const properties = serverProperties({ folder, port, controllerPort, options: { properties: own } });
-    const storage = { folder, jars: availability.jars, properties, scram: [] };
-    await format(storage);
-    const broker = new KafkaBroker(storage, { port, watchedPid: process.pid });
+    const config = { folder, jars: availability.jars, port, controllerPort, listeners, properties };
+    await format(config);
+    const broker = new KafkaBroker(config, process.pid);
     await broker.start();
     return broker;
   });
@@ -130,16 +105,17 @@ interface Launch {
 async function launch({ folder, options, watchedPid }: Launch): Promise<KafkaBroker> {
   const availability = await kafkaAvailable();
   if (availability.kind === 'unavailable') throw new Error(availability.reason);
+  const listeners: Record<string, Listener> = options.through ? { THROUGH: options.through } : {};
+  for (const [protocol, port] of Object.entries(options.listeners ?? {}))
+    listeners[protocol] = { port, advertisedPort: port, protocol };
+  // The log cleaner polls for work every 200 ms, instead of every 15 s.
+  const properties = { 'log.cleaner.backoff.ms': 200, ...options.properties };
   for (let attempt = 1; ; attempt += 1) {
     const [port = 0, controllerPort = 0] = await freePorts(2);
-    const storage = {
-      folder,
-      jars: availability.jars,
-      properties: serverProperties({ folder, port, controllerPort, options }),
-      scram: options.scram ?? [],
-    };
-    await format(storage);
-    const broker = new KafkaBroker(storage, { port, watchedPid });
+    const { jars } = availability;
+    const config = { folder, jars, port, controllerPort, listeners, properties, scram: options.scram };
+    await format(config);
+    const broker = new KafkaBroker(config, watchedPid);
     try {
       await broker.start();
       return broker;
@@ -151,16 +127,16 @@ async function launch({ folder, options, watchedPid }: Launch): Promise<KafkaBro
 
 export class KafkaBroker {
   readonly brokers: string[];
-  readonly #storage: Storage;
+  readonly #config: BrokerConfig;
   readonly #folder: string;
   readonly #watchedPid: number;
   #process: GuardedServer | undefined;
 
-  constructor(storage: Storage, { port, watchedPid }: { port: number; watchedPid: number }) {
-    this.#storage = storage;
-    this.#folder = storage.folder;
+  constructor(config: BrokerConfig, watchedPid: number) {
+    this.#config = config;
+    this.#folder = config.folder;
     this.#watchedPid = watchedPid;
-    this.brokers = [`127.0.0.1:${port}`];
+    this.brokers = [`127.0.0.1:${config.port}`];
   }
 
   get folder(): string {
@@ -184,20 +160,11 @@ export class KafkaBroker {
   /** Starts the broker, or starts it again with its stored data, and waits until it answers. */
   async start(): Promise<void> {
     if (this.isRunning) throw new Error('this broker is running already');
-    const loggingOption = `-Dlog4j2.configurationFile=${join(this.#folder, 'log4j2.properties')}`;
     this.#process = await startGuarded({
       folder: this.#folder,
       command: 'java',
-      args: [
-        '-Xmx512m',
-        ...shortRunFlags,
-        '-Djava.awt.headless=true',
-        loggingOption,
-        '-cp',
-        join(this.#storage.jars, '*'),
-        'kafka.Kafka',
-        join(this.#folder, 'server.properties'),
-      ],
+      args: brokerArguments(this.#config),
+      cwd: this.#folder,
       watchedPid: this.#watchedPid,
     });
     await this.#waitUntilReady(this.#process);
@@ -217,7 +184,7 @@ export class KafkaBroker {
   /** Simulates the loss of the disk: after the next start the broker has no topics. Stop the broker first. */
   async loseData(): Promise<void> {
     if (this.isRunning) throw new Error('this broker is running');
-    await format(this.#storage);
+    await format(this.#config);
   }
 
   /** The current size of each log file of a topic. */
@@ -282,94 +249,9 @@ async function answers(brokers: string[]): Promise<boolean> {
   }
 }
 
-interface Storage {
-  readonly folder: string;
-  readonly jars: string;
-  readonly properties: string;
-  readonly scram: readonly string[];
-}
-
-async function format({ folder, jars, properties, scram }: Storage): Promise<void> {
-  rmSync(join(folder, 'data'), { recursive: true, force: true });
-  rmSync(join(folder, 'log'), { force: true });
-  mkdirSync(folder, { recursive: true });
-  const config = join(folder, 'server.properties');
-  writeFileSync(config, properties);
-  writeFileSync(join(folder, 'log4j2.properties'), logging);
-  const tool = [
-    '-cp',
-    join(jars, '*'),
-    'kafka.tools.StorageTool',
-    'format',
-    '-t',
-    clusterId,
-    '-c',
-    config,
-    ...scram.flatMap((user) => ['--add-scram', user]),
-  ];
-  const { code, stdout, stderr } = await run('java', [...shortRunFlags, ...tool]);
-  if (code !== 0) throw new Error(`the broker's storage could not be formatted: ${stderr}${stdout}`);
-}
-
-const logging = `
-appender.console.type = Console
-appender.console.name = console
-appender.console.layout.type = PatternLayout
-appender.console.layout.pattern = %d %p %m (%c{1})%n
-rootLogger.level = info
-rootLogger.appenderRef.console.ref = console
-`;
-
-interface PropertiesInput {
-  folder: string;
-  port: number;
-  controllerPort: number;
-  options: KafkaOptions;
-}
-
-/**
- * Internal topics have one replica, because there is only one broker. Buffers are small so that they fit into the heap.
- */
-function serverProperties({ folder, port, controllerPort, options }: PropertiesInput): string {
-  const { through, listeners = {} } = options;
-  const listen = (at: (name: string) => number): string[] =>
-    ['PLAINTEXT', ...Object.keys(listeners), ...(through === undefined ? [] : ['THROUGH'])].map(
-      (name) => `${name}://127.0.0.1:${at(name)}`,
-    );
-  const portOf = (name: string): number => listeners[name] ?? (name === 'PLAINTEXT' ? port : through!.port);
-  const advertised = listen((name) => (name === 'THROUGH' ? through!.advertisedPort : portOf(name)));
-  const properties: Record<string, string | number> = {
-    'process.roles': 'broker,controller',
-    'node.id': 1,
-    'controller.quorum.voters': `1@127.0.0.1:${controllerPort}`,
-    listeners: [...listen(portOf), `CONTROLLER://127.0.0.1:${controllerPort}`].join(','),
-    'advertised.listeners': advertised.join(','),
-    'controller.listener.names': 'CONTROLLER',
-    'listener.security.protocol.map': [
-      'PLAINTEXT:PLAINTEXT',
-      'CONTROLLER:PLAINTEXT',
-      'THROUGH:PLAINTEXT',
-      ...Object.keys(listeners).map((name) => `${name}:${name}`),
-    ].join(','),
-    'log.dirs': join(folder, 'data'),
-    'auto.create.topics.enable': 'false',
-    'offsets.topic.replication.factor': 1,
-    'offsets.topic.num.partitions': 4,
-    'transaction.state.log.replication.factor': 1,
-    'transaction.state.log.min.isr': 1,
-    'transaction.state.log.num.partitions': 4,
-    'share.coordinator.state.topic.replication.factor': 1,
-    'share.coordinator.state.topic.min.isr': 1,
-    'group.initial.rebalance.delay.ms': 0,
-    // A broker that was killed can join again only after its old session has ended. The default is 9 s.
-    'broker.session.timeout.ms': 3_000,
-    'broker.heartbeat.interval.ms': 500,
-    'log.cleaner.dedupe.buffer.size': 4 * 1024 * 1024,
-    // The log cleaner polls for work every 200 ms, instead of every 15 s.
-    'log.cleaner.backoff.ms': 200,
-    ...options.properties,
-  };
-  return Object.entries(properties)
-    .map(([name, value]) => `${name}=${value}\n`)
-    .join('');
+/** Gives the broker an empty storage and an empty log. */
+async function format(config: BrokerConfig): Promise<void> {
+  rmSync(join(config.folder, 'data'), { recursive: true, force: true });
+  rmSync(join(config.folder, 'log'), { force: true });
+  await prepareBroker(config);
 }

@@ -24,7 +24,7 @@ import { machineCacheDir } from '#embedded/find-postgres.ts';
 import { waitForLock } from '#embedded/lock.ts';
 import { run } from '#embedded/process.ts';
 import { fetchWheel, wheelBinDir } from '#embedded/wheel.ts';
-import { kafkaJars, kafkaVersion } from './kafka-jars.ts';
+import { kafkaJars, kafkaVersion } from '#embedded/kafka.ts';
 
 const minuteMs = 60_000;
 const postgresMajor = 18;

@@ -54,6 +54,7 @@ export interface GuardedOptions {
   command: string;
   args: readonly string[];
   env?: NodeJS.ProcessEnv;
+  cwd?: string;
   /** Default: the account of this process. Another one must own the folder. */
   account?: ProcessAccount | undefined;
   /** The server ends when the process with this pid ends. Default: the current process. */
@@ -86,13 +87,14 @@ export class GuardedServer {
 
 /** Starts a server under a guard. Resolves when its process exists, which does not mean that the server is ready. */
 export async function startGuarded(options: GuardedOptions): Promise<GuardedServer> {
-  const { folder, command, args, env, account, watchedPid = process.pid } = options;
+  const { folder, command, args, env, cwd, account, watchedPid = process.pid } = options;
   mkdirSync(folder, { recursive: true });
   rmSync(join(folder, 'pid'), { force: true });
   const guard = spawn('sh', ['-c', GUARD, 'guard', String(watchedPid), folder, command, ...args], {
     detached: true,
     stdio: 'ignore',
     env: env ?? process.env,
+    cwd,
     ...(account && { uid: account.uid, gid: account.gid, cwd: folder }),
   });
   guard.unref();

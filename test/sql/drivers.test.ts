@@ -10,7 +10,7 @@ import { createInterface } from 'node:readline';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { run } from '#embedded/process.ts';
-import { mavenJars } from '#testing/kafka-jars.ts';
+import { mavenJars } from '#embedded/maven.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { skipped } from '#testing/variables.ts';

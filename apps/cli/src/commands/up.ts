@@ -13,19 +13,23 @@ export const up = command({
     'these databases instead.',
   options: {
     nodes: integer('How many embedded nodes (default: 3, or as many as the data folder has)', 3, 12),
+    kafka: flag(
+      'Also run a Kafka broker, and replicate through it. It needs Java 17, and Maven for one download',
+    ),
     localModel: flag('Also serve small models that embed texts and rerank matches, for a trial'),
     modelFolder: text('folder', 'Read these models from this folder, and not from the model hub'),
   },
   serves: true,
   examples: [
     'pgquorum up',
+    'pgquorum up --kafka',
     'pgquorum up --local-model',
     'pgquorum up --nodes 6',
     'PGQUORUM_HTTP_PORT=9000 pgquorum up',
   ],
-  run: async ({ nodes, localModel, modelFolder: folder }, cli) => {
+  run: async ({ nodes, kafka, localModel, modelFolder: folder }, cli) => {
     const model = localModel || folder !== undefined ? { folder } : undefined;
-    return (await import('../supervisor/up.ts')).up({ nodes, model, isJson: cli.options.json });
+    return (await import('../supervisor/up.ts')).up({ nodes, model, kafka, isJson: cli.options.json });
   },
 });
 

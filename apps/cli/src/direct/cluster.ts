@@ -21,6 +21,13 @@ export async function nodesOf(settings: Settings): Promise<readonly NodeAddress[
   return running.nodes.map((node) => ({ ...node, weight: 1 }));
 }
 
+/** Adds the broker of the embedded cluster that is running, if it has one. */
+export function withEmbeddedBroker(settings: Settings): Settings {
+  if (namesNodes(settings) || settings.kafkaBrokers !== undefined) return settings;
+  const kafka = readClusterFile(dataFolderPaths(settings.dataDir).clusterFile)?.kafka;
+  return kafka === undefined ? settings : { ...settings, kafkaBrokers: [...kafka] };
+}
+
 /** Like `nodesOf`, for commands that write. Throws if this program does not know the version of the cluster. */
 export async function writableNodesOf(settings: Settings): Promise<readonly NodeAddress[]> {
   const nodes = await nodesOf(settings);

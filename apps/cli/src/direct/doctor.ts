@@ -2,7 +2,7 @@ import { preflight } from '#core/membership/index.pg.ts';
 import type { PreflightNeeds, PreflightNode, PreflightReport } from '#core/membership/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Cli } from '../cli.ts';
-import { nodesOf } from './cluster.ts';
+import { nodesOf, withEmbeddedBroker } from './cluster.ts';
 
 export const needsOf = (settings: Settings): PreflightNeeds => ({
   cluster: settings.cluster,
@@ -30,7 +30,7 @@ export const managerLines = ({ name, manager }: PreflightNode): string[] =>
       ];
 
 export async function doctor(cli: Cli): Promise<number> {
-  const { settings } = cli;
+  const settings = withEmbeddedBroker(cli.settings);
   const report = await preflight({ nodes: await nodesOf(settings), ...needsOf(settings) });
   cli.print(report, asText(report));
   return report.ok ? 0 : 1;

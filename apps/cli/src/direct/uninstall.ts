@@ -4,7 +4,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import type { Cli } from '../cli.ts';
 import { environmentWith } from '../settings.ts';
-import { nodesOf } from './cluster.ts';
+import { nodesOf, withEmbeddedBroker } from './cluster.ts';
 
 interface Given {
   readonly dryRun: boolean;
@@ -16,7 +16,7 @@ interface Given {
 /** Uses the databases and no gateway, because a gateway cannot serve a cluster that is half uninstalled. */
 export async function uninstallCluster(args: Given, cli: Cli): Promise<void> {
   armFaults(environmentWith({}));
-  const { settings } = cli;
+  const settings = withEmbeddedBroker(cli.settings);
   const options = {
     ...args,
     nodes: await nodesOf(settings),

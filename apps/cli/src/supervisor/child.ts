@@ -1,5 +1,5 @@
 /**
- * Supervises one process of pgquorum (gateway, replicator or local model).
+ * Supervises one process of `up` (gateway, replicator, local model or Kafka).
  * - The process has its own process group, so that Ctrl-C in the terminal does not end it too early.
  * - If it ends unexpectedly, it is restarted. The pause before a restart grows while it keeps failing.
  * - When it must stop, it gets time to finish its work.
@@ -9,15 +9,25 @@ import { createInterface } from 'node:readline';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { clearTimer, monotonicMs, setTimer, type Timer } from '#core/platform/runtime.ts';
 import { replyTo, supervisedFlag, type AskSupervisor } from '#embedded/channel.ts';
-import { LogFile, readLogLine } from './log.ts';
+import { LogFile, readLogLine, type LogEntry } from './log.ts';
 
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };
 /** If a process has run for this long, the next failure counts as the first one again. */
 const stableAfterMs = 60_000;
 
+interface OtherProgram {
+  readonly program: string;
+  readonly cwd: string;
+  /** Its exit code after an orderly stop. */
+  readonly stoppedCode: number;
+  /** Returns the entry if the user should see this line of its output. */
+  readonly readLogLine: (line: string) => LogEntry | undefined;
+}
+
 export interface ChildOptions {
   readonly name: string;
-  readonly entry: string;
+  /** The script that Node runs, or another program. */
+  readonly entry: string | OtherProgram;
   readonly args?: readonly string[];
   /** Called at every start, so that each start may use other ports. */
   readonly environment: () => NodeJS.ProcessEnv | Promise<NodeJS.ProcessEnv>;
@@ -32,6 +42,7 @@ export interface ChildOptions {
 export class SupervisedChild {
   readonly name: string;
   readonly #options: ChildOptions;
+  readonly #other: OtherProgram | undefined;
   #child: ChildProcess | undefined;
   #stopping = false;
   #failures = 0;
@@ -41,6 +52,7 @@ export class SupervisedChild {
   constructor(options: ChildOptions) {
     this.name = options.name;
     this.#options = options;
+    this.#other = typeof options.entry === 'string' ? undefined : options.entry;
   }
 
   get pid(): number | undefined {
@@ -63,8 +75,10 @@ export class SupervisedChild {
     if (this.#stopping) return;
     const log = new LogFile(logFile, { print });
     const startedAt = monotonicMs();
-    const child = spawn(process.execPath, [entry, ...args, ...(onRequest ? [supervisedFlag] : [])], {
+    const [program, ...script] = typeof entry === 'string' ? [process.execPath, entry] : [entry.program];
+    const child = spawn(program, [...script, ...args, ...(onRequest ? [supervisedFlag] : [])], {
       env,
+      cwd: this.#other?.cwd,
       stdio: ['ignore', 'pipe', 'pipe', onRequest === undefined ? 'ignore' : 'ipc'],
       detached: true,
     });
@@ -93,8 +107,7 @@ export class SupervisedChild {
   }
 
   /**
-   * Sends SIGTERM, and SIGKILL after `timeoutMs`. Returns whether the process ended without SIGKILL and with exit code
-   * 0.
+   * Sends SIGTERM, and SIGKILL after `timeoutMs`. Returns whether the process ended without SIGKILL and without an error.
    */
   async stop(timeoutMs: number): Promise<boolean> {
     this.#stopping = true;
@@ -109,7 +122,7 @@ export class SupervisedChild {
       }, timeoutMs);
       child.once('close', (code) => {
         clearTimer(timer);
-        resolve(clean && code === 0);
+        resolve(clean && (code === 0 || code === this.#other?.stoppedCode));
       });
       child.kill('SIGTERM');
     });
@@ -117,7 +130,7 @@ export class SupervisedChild {
 
   #onLine(line: string, log: LogFile): void {
     log.write(line);
-    const entry = readLogLine(line);
+    const entry = (this.#other?.readLogLine ?? readLogLine)(line);
     if (entry === undefined) return;
     this.#lastError = entry.text;
     this.#options.print(`${this.name} ${entry.level}: ${entry.text}`);

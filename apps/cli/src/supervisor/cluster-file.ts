@@ -8,6 +8,8 @@ export interface ClusterFile {
   readonly http: string;
   readonly grpc: string;
   readonly sql?: string | undefined;
+  /** The brokers of Kafka, if `up` runs them. */
+  readonly kafka?: readonly string[] | undefined;
   readonly nodes: readonly { readonly name: string; readonly zone: string; readonly url: string }[];
 }
 

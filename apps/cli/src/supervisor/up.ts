@@ -1,7 +1,7 @@
 /**
  * `pgquorum up`, which `npm start` runs. It starts the embedded nodes (unless the settings name databases of the
  * user), initializes the cluster, and then starts the replicators and the gateway. SIGINT and SIGTERM stop everything:
- * first the gateway, then the replicators, then the nodes.
+ * first the gateway, then the replicators, then the nodes and the broker of `--kafka`.
  */
 import { roundTripsOf } from '#core/platform/config/round-trips.ts';
 import { settingsTable, type NodeAddress, type Settings } from '#core/platform/config/settings.ts';
@@ -30,6 +30,7 @@ import { replicateSchema } from '#core/schema/index.pg.ts';
 import { CommandError, usageError } from '../exit.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from './applications.ts';
+import { EmbeddedBroker, hasBroker } from './broker.ts';
 import { readClusterFile, removeClusterFile, writeClusterFile } from './cluster-file.ts';
 import { ProcessRecord } from './leftovers.ts';
 import { StatusBoard } from '#core/health/index.pg.ts';
@@ -42,6 +43,8 @@ export interface UpOptions {
   readonly nodes: number | undefined;
   /** If set, `up` also serves the local embedding model. It is read from `folder`, or else from the model hub. */
   readonly model?: { readonly folder: string | undefined } | undefined;
+  /** Whether to run a Kafka broker. A data folder that has one runs it in any case. */
+  readonly kafka?: boolean;
   readonly isJson: boolean;
 }
 
@@ -49,6 +52,10 @@ export async function up(options: UpOptions): Promise<number> {
   const settings = readSettings();
   if (options.nodes !== undefined && namesNodes(settings))
     throw usageError('--nodes is for embedded nodes, but the settings name your own databases');
+  if (options.kafka && namesNodes(settings))
+    throw usageError('--kafka is for embedded nodes: for your own databases, set PGQUORUM_KAFKA_BROKERS');
+  if (options.kafka && settings.kafkaBrokers !== undefined)
+    throw usageError('--kafka runs a broker, but PGQUORUM_KAFKA_BROKERS names your own');
   if (
     options.model !== undefined &&
     [...(settings.embedders ?? []), ...(settings.rerankers ?? [])].some(({ name }) => name === 'local')
@@ -130,14 +137,22 @@ const openingOf = (settings: Settings, nodes: readonly NodeAddress[], signal: Ab
   onWaiting: print,
 });
 
-async function runUntilStopped(settings: Settings, folder: DataFolder, options: UpOptions): Promise<number> {
+async function runUntilStopped(given: Settings, folder: DataFolder, options: UpOptions): Promise<number> {
+  let settings = given;
   const stop = stopSignal();
   const record = new ProcessRecord(folder.childrenFile);
   removeClusterFile(folder.clusterFile);
   const left = await record.endLeftovers();
   if (left.length > 0) print(`stopped processes of an earlier run: ${left.join(', ')}`);
-  const running = { children: [] as readonly number[], servers: [] as readonly number[] };
-  const note = (change: Partial<typeof running>) => record.update(Object.assign(running, change));
+  const running = {
+    children: [] as readonly number[],
+    servers: [] as readonly number[],
+    brokers: [] as readonly number[],
+  };
+  const note = (change: Partial<typeof running>): void => {
+    const { children, servers, brokers } = Object.assign(running, change);
+    record.update({ children: [...children, ...brokers], servers });
+  };
 
   const servers = !namesNodes(settings)
     ? new EmbeddedCluster({
@@ -149,13 +164,21 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, options: 
         onChange: (pids) => note({ servers: pids }),
       })
     : undefined;
+  let broker: EmbeddedBroker | undefined;
   let applications: Applications | undefined;
   let regions: Regions<NodeAddress> | undefined;
   let clean = true;
   try {
     const model =
       options.model && (await prepareLocalModel({ ...options.model, print, signal: stop.signal }));
+    if (servers && settings.kafkaBrokers === undefined && (options.kafka || hasBroker(folder))) {
+      const onChange = (pids: readonly number[]): void => note({ brokers: pids });
+      broker = await EmbeddedBroker.prepare({ folder, print, signal: stop.signal, onChange });
+      settings = { ...settings, kafkaBrokers: broker.brokers };
+      await broker.start();
+    }
     await servers?.start();
+    await broker?.waitUntilReady();
     if (!stop.signal.aborted) {
       const opening = openingOf(
         settings,
@@ -179,12 +202,20 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, options: 
         print,
         onChange: (pids) => note({ children: pids }),
       });
-      await serve(applications, { settings, folder, nodes, topology, stop, isJson: options.isJson });
+      await serve(applications, {
+        settings,
+        folder,
+        nodes,
+        topology,
+        kafka: broker?.brokers,
+        stop,
+        isJson: options.isJson,
+      });
     }
   } catch (cause) {
     if (!stop.signal.aborted) throw cause;
   } finally {
-    clean = await stopAll(applications, servers);
+    clean = await stopAll(applications, servers, broker);
     await regions?.[Symbol.asyncDispose]();
     removeClusterFile(folder.clusterFile);
     await record.close();
@@ -201,15 +232,17 @@ async function serve(
     folder: DataFolder;
     nodes: readonly ClusterNode[];
     topology: Topology;
+    kafka: readonly string[] | undefined;
     stop: StopSignal;
     isJson: boolean;
   },
 ): Promise<void> {
-  const { settings, folder, nodes, topology, stop, isJson } = options;
+  const { settings, folder, nodes, topology, kafka, stop, isJson } = options;
   const writeAddresses = (all: readonly { readonly address: NodeAddress }[]): void =>
     writeClusterFile(folder.clusterFile, {
       ...applications.addresses,
       sql: applications.sqlUrl,
+      kafka,
       nodes: all.map(({ address: { name, zone, url } }) => ({ name, zone, url })),
     });
   await applications.start();
@@ -240,8 +273,10 @@ async function serve(
     writeAddresses(watched.all);
     // Only a terminal gets the password, because other output may go to a log.
     const sql = process.stdout.isTTY ? applications.sqlUrl : applications.sqlUrl?.replace(/:[^:/]+@/, '@');
-    const ready = `pgquorum ready: console ${http}/ HTTP ${http} gRPC ${grpc}${sql ? ` SQL ${sql}` : ''}`;
-    process.stdout.write(`${isJson ? JSON.stringify({ ready: true, http, grpc, sql }) : ready}\n`);
+    const ready =
+      `pgquorum ready: console ${http}/ HTTP ${http} gRPC ${grpc}${sql ? ` SQL ${sql}` : ''}` +
+      (kafka ? ` Kafka ${kafka.join(',')}` : '');
+    process.stdout.write(`${isJson ? JSON.stringify({ ready: true, http, grpc, sql, kafka }) : ready}\n`);
     await stop.requested;
   } finally {
     await watched.close();
@@ -279,9 +314,11 @@ async function replicatePublic(nodes: readonly ClusterNode[], topology: Topology
 async function stopAll(
   applications: Applications | undefined,
   servers: EmbeddedCluster | undefined,
+  broker: EmbeddedBroker | undefined,
 ): Promise<boolean> {
-  const hard = await (applications?.stop() ?? []);
-  const hardServers = await (servers?.stop() ?? []);
+  const hard: string[] = await (applications?.stop() ?? []);
+  const [hardServers, isBrokerClean] = await Promise.all([servers?.stop() ?? [], broker?.stop() ?? true]);
+  if (!isBrokerClean) hard.push('kafka');
   for (const name of [...hard, ...hardServers.map((name) => `node ${name}`)])
     print(`${name} did not stop cleanly: it has failed, or took too long and was killed`);
   return hard.length + hardServers.length === 0;
