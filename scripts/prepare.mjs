@@ -5,7 +5,16 @@
  */
 import { spawn } from 'node:child_process';
 import { createHash } from 'node:crypto';
-import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import {
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  readdirSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
 import { basename, dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
@@ -70,6 +79,18 @@ export async function installIfMissing() {
   // from building.
   if (!existsSync(projectNode))
     await npm('rebuild', 'node', '--ignore-scripts=false', '--prefer-offline', '--loglevel=error');
+  linkCommand();
+}
+
+/** Lets `npx pgquorum` find the command in the checkout. bin.mjs says why package.json does not declare it. */
+export function linkCommand() {
+  const link = join(projectRoot, 'node_modules/.bin/pgquorum');
+  mkdirSync(dirname(link), { recursive: true });
+  try {
+    symlinkSync('../../scripts/run.mjs', link);
+  } catch (cause) {
+    if (cause.code !== 'EEXIST') throw cause;
+  }
 }
 
 async function npm(...args) {
