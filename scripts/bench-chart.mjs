@@ -9,7 +9,7 @@ import { figureOf } from './bench-results.mjs';
 /** A bar has its label, its benchmark, and the name of its figure there. With `isTime`, a smaller figure is better. */
 const wanted = [
   {
-    title: 'Beside Weaviate: three nodes, writes to a majority, the default index',
+    title: 'Beside Weaviate: 33,000 rows of 384 dimensions, three nodes, writes to a majority',
     bars: [
       { label: 'Single writes, 16 clients', bench: 'beside-weaviate', name: 'single upserts, 16 clients' },
       { label: 'Loading in batches', bench: 'beside-weaviate', name: 'loading in batches of 200, 2 clients' },
@@ -23,9 +23,9 @@ const wanted = [
     ],
   },
   {
-    title: "Beside Postgres with native replication: both with pgvector's index",
+    title: "Beside one native subscription: rows of 768 dimensions, both with pgvector's index",
     bars: [
-      { label: 'A node catches up', bench: 'peer-drain', name: 'pgquorum through wal' },
+      { label: 'A node catches up on 3,000 rows', bench: 'peer-drain', name: 'pgquorum through wal' },
       {
         label: 'SQL commits that wait for a peer',
         bench: 'sql-waits',

@@ -15,7 +15,6 @@ import { startCluster, type ClusterOptions } from '../harness/cluster.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 
 const page = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
-export const readme = page('README.md');
 export const firstSteps = page('docs/start/first-steps.md');
 export const pythonGuide = page('docs/guides/python.md');
 
@@ -33,8 +32,8 @@ export interface ReadmeCluster extends AsyncDisposable {
   readonly grpcAddress: string;
   /** Starts another gateway for the same nodes. */
   addGateway(): Promise<TestGateway>;
-  /** Returns the command that contains `part`, with its continuation lines. */
-  command(part: string, text?: string): string;
+  /** Returns the command of the first steps that contains `part`, with its continuation lines. */
+  command(part: string): string;
   /**
    * Runs commands as in the folder of `npm start`, which has the file with the addresses of the nodes. Returns their
    * output.
@@ -60,7 +59,7 @@ export async function readmeCluster(options: ClusterOptions = { count: 2 }): Pro
     url: `http://127.0.0.1:${gateway.gateway.httpPort}`,
     grpcAddress,
     addGateway: () => cluster.startGateway(),
-    command: (part, text = firstSteps) => here(commandIn(text, part)),
+    command: (part) => here(commandIn(firstSteps, part)),
     shell: async (...commands) =>
       (await run('bash', ['-c', commands.join('\n')], { cwd: folder, env })).stdout,
     block: (language, text, part = '') =>

@@ -1,11 +1,13 @@
 /**
- * Runs the examples of the first steps exactly as a reader copies them, one after the other in one cluster:
- * commands, curl, psql and TypeScript. For Python, see test/documents/readme-python.test.ts.
+ * Runs the examples of the README and of the first steps exactly as a reader copies them. The README stops a node, so
+ * it has a cluster of its own. The first steps share one: commands, curl, psql and TypeScript. For Python, see
+ * test/documents/readme-python.test.ts.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { print } from './examples.ts';
-import { firstSteps, psqlAvailable, readme, readmeCluster, type ReadmeCluster } from './readme-cluster.ts';
+import { firstSteps, psqlAvailable, readmeCluster, type ReadmeCluster } from './readme-cluster.ts';
+import { readerOf } from './transcript.ts';
 
 const available = await psqlAvailable();
 if (!available) process.stderr.write(`skipped: psql in the first steps (there is none on this machine)\n`);
@@ -17,10 +19,15 @@ beforeAll(async () => {
 });
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
-test('the lines of the README write and search', async () => {
-  const lines = ['create notes', 'put notes east', 'put notes north', 'search notes'];
-  const printed = await cluster.shell(...lines.map((part) => cluster.command(part, readme)));
-  expect(printed).toMatch(/^ID .*\nnorth .*\n$/m);
+test('in the lines of the README, a write survives its node', async () => {
+  await using reader = await readerOf('README.md', {
+    '$ npm start': '$ pgquorum up',
+    '$ npm test': '',
+    'npx pgquorum': 'pgquorum',
+    // On a busy machine, other replicas may answer first.
+    'version 1.1, on n1, n2': '…',
+  });
+  expect(await reader.follow()).toContain('still here');
 });
 
 test('a collection and a write', async () => {
