@@ -65,7 +65,6 @@ export class EmbeddedBroker {
       name: 'kafka',
       entry: { program: 'java', cwd: config.folder, stoppedCode, readLogLine },
       args: brokerArguments(config),
-      environment: () => process.env,
       logFile: join(options.folder.logs, 'kafka.log'),
       print: options.print,
       onChange: () => options.onChange(this.#child.pid === undefined ? [] : [this.#child.pid]),

@@ -29,8 +29,8 @@ export interface ChildOptions {
   /** The script that Node runs, or another program. */
   readonly entry: string | OtherProgram;
   readonly args?: readonly string[];
-  /** Called at every start, so that each start may use other ports. */
-  readonly environment: () => NodeJS.ProcessEnv | Promise<NodeJS.ProcessEnv>;
+  /** Called at every start, so that each start may use other ports. Default: the environment of this process. */
+  readonly environment?: () => NodeJS.ProcessEnv | Promise<NodeJS.ProcessEnv>;
   readonly logFile: string;
   readonly print: (line: string) => void;
   /** Called when the process starts or ends. */
@@ -71,7 +71,7 @@ export class SupervisedChild {
 
   async start(): Promise<void> {
     const { entry, args = [], environment, logFile, print, onChange, onRequest } = this.#options;
-    const env = await environment();
+    const env = await environment?.();
     if (this.#stopping) return;
     const log = new LogFile(logFile, { print });
     const startedAt = monotonicMs();
@@ -107,7 +107,7 @@ export class SupervisedChild {
   }
 
   /**
-   * Sends SIGTERM, and SIGKILL after `timeoutMs`. Returns whether the process ended without SIGKILL and without an error.
+   * Sends SIGTERM, and SIGKILL after `timeoutMs`. Returns whether the process ended in good order.
    */
   async stop(timeoutMs: number): Promise<boolean> {
     this.#stopping = true;
