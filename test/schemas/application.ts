@@ -158,6 +158,13 @@ export async function schemasConverged(cluster: Cluster): Promise<void> {
     expect((await cluster.everywhere(buildsSql)).flat()).toEqual([]);
     return true;
   });
+  // A node's reconciler creates this trigger a moment after the table of a new collection.
+  const waitsSql = `select tgrelid::regclass::text from pg_trigger where tgname = 'pgquorum_wait' order by 1`;
+  await eventually('all nodes have the same triggers for waiting', async () => {
+    const tables = await cluster.everywhere(waitsSql);
+    expect(tables).toEqual(tables.map(() => tables[0]));
+    return true;
+  });
   const dumps = (await dumpSchemas({ nodes: cluster.members })).map(withoutSteps).map(withoutCasts);
   for (const dump of dumps) expect(dump).toBe(dumps[0]);
 }
