@@ -318,6 +318,13 @@ function jsonSql(root: string, comparison: Comparison, bind: Bind): string {
   }
 }
 
+/**
+ * The text of a `jsonb[]`. A text of JSON has no control characters, so JSON quotes it just as an array of Postgres
+ * does. The driver would take five times as long, and block the process for a list of many values.
+ */
+const jsonbArray = (values: readonly unknown[]): string =>
+  `{${JSON.stringify(values.map((value) => JSON.stringify(value))).slice(1, -1)}}`;
+
 function isOneOfSql(
   { document, at }: Values,
   { names, values }: Extract<Comparison, { kind: 'in' }>,
@@ -332,7 +339,7 @@ function isOneOfSql(
     parts.push(`jsonb_path_match(${document}, ${path(`${at} == null || ${isMissing}`)}) is not false`);
   }
   if (others.length > shortListMax || !others.every(isScalar)) {
-    const list = `any(${bind(others.map((value) => JSON.stringify(value)))}::jsonb[])`;
+    const list = `any(${bind(jsonbArray(others))}::jsonb[])`;
     const isAmong = (those: string): string =>
       `exists (select from jsonb_path_query(${document}, ${path(those)}) f(v) where f.v = ${list})`;
     const slowly = [`${at}[*]`, ...(others.every(isScalar) ? [] : [at])].map(isAmong).join(' or ');
