@@ -120,6 +120,8 @@ export const routes = {
   listEmbeddedNodes: { method: 'GET', path: '/v1/embedded/nodes', repeatable: true },
   stopEmbeddedNode: { method: 'POST', path: '/v1/embedded/nodes/{node}/stop', repeatable: true },
   startEmbeddedNode: { method: 'POST', path: '/v1/embedded/nodes/{node}/start', repeatable: true },
+  listEmbeddedLinks: { method: 'GET', path: '/v1/embedded/links', repeatable: true },
+  changeEmbeddedLinks: { method: 'POST', path: '/v1/embedded/links', repeatable: true },
   makeConflict: { method: 'POST', path: '/v1/embedded/conflict', repeatable: false },
   getProcess: { method: 'GET', path: '/healthz', repeatable: true },
   getReadiness: { method: 'GET', path: '/readyz', repeatable: false },
@@ -549,6 +551,17 @@ export class EmbeddedCalls extends Calls {
   /** Starts the Postgres of an embedded node that was stopped. */
   start(node: string, options?: CallOptions): Promise<Api.EmbeddedNode> {
     return this.transport.json(requestTo(routes.startEmbeddedNode, { node }), options);
+  }
+
+  /** The simulated links between the zones. The list is empty without PGQUORUM_ROUND_TRIP_MS. */
+  async links(options?: CallOptions): Promise<Api.EmbeddedLinkPage['items']> {
+    return (await this.transport.json<Api.EmbeddedLinkPage>(requestTo(routes.listEmbeddedLinks), options))
+      .items;
+  }
+
+  /** Cuts, heals or delays simulated links between the zones. */
+  changeLinks(body: Api.EmbeddedLinkChange, options?: CallOptions): Promise<Api.EmbeddedLinkPage> {
+    return this.transport.json(requestTo(routes.changeEmbeddedLinks, {}, { body }), options);
   }
 
   /** Makes a conflict: two embedded nodes change the metadata of a row, and neither has seen the other. */

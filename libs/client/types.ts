@@ -2436,6 +2436,25 @@ export interface EmbeddedNode {
   readonly state: 'running' | 'starting' | 'stopped';
 }
 
+export interface EmbeddedLinkPage {
+  readonly items: readonly EmbeddedLink[];
+}
+
+export interface EmbeddedLink {
+  /** The two zones that it connects. */
+  readonly zones: readonly string[];
+  readonly roundTripMs: number;
+  readonly cut: boolean;
+}
+
+export interface EmbeddedLinkChange {
+  /** Two zones mean the link between them, and one zone means its links. Default: all links. */
+  readonly zones?: readonly string[];
+  /** A link that is cut drops all data, and reports no error. */
+  readonly cut?: boolean;
+  readonly roundTripMs?: number;
+}
+
 export interface ConflictingWrites {
   readonly collection: string;
   readonly id: string;

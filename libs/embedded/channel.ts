@@ -14,15 +14,36 @@ export interface EmbeddedNodeView {
   readonly state: 'running' | 'starting' | 'stopped';
 }
 
-export type NodeRequest =
-  { readonly kind: 'list' } | { readonly kind: 'stop' | 'start'; readonly name: string };
+/** The simulated network between two zones. */
+export interface LinkView {
+  readonly zones: readonly string[];
+  readonly roundTripMs: number;
+  readonly cut: boolean;
+}
 
-/** Executes a request, and returns all nodes as they are afterwards. */
-export type AskSupervisor = (request: NodeRequest) => Promise<readonly EmbeddedNodeView[]>;
+export interface LinkChange {
+  /** Two zones mean the link between them, one zone means its links, and none means all links. */
+  readonly zones?: readonly string[] | undefined;
+  readonly roundTripMs?: number | undefined;
+  readonly cut?: boolean | undefined;
+}
+
+export type NodeRequest =
+  | { readonly kind: 'list' }
+  | { readonly kind: 'stop' | 'start'; readonly name: string }
+  | { readonly kind: 'links'; readonly change: LinkChange };
+
+export interface EmbeddedView {
+  readonly nodes: readonly EmbeddedNodeView[];
+  /** Empty if no regions are simulated. */
+  readonly links: readonly LinkView[];
+}
+
+/** Executes a request, and returns all nodes and links as they are afterwards. */
+export type AskSupervisor = (request: NodeRequest) => Promise<EmbeddedView>;
 
 type Reply = { readonly id: number } & (
-  | { readonly nodes: readonly EmbeddedNodeView[] }
-  | { readonly error: { readonly code: ErrorCode; readonly detail: string } }
+  { readonly view: EmbeddedView } | { readonly error: { readonly code: ErrorCode; readonly detail: string } }
 );
 
 /** The gateway's end of the channel. Undefined if no supervisor with embedded nodes has started this process. */
@@ -38,7 +59,7 @@ export function supervisorOf(child: NodeJS.Process): AskSupervisor | undefined {
       child.send!({ id, request }, (cause: Error | null) => cause !== null && reject(cause));
     }).finally(() => waiting.delete(id));
     if ('error' in reply) throw new PgquorumError(reply.error.code, reply.error.detail);
-    return reply.nodes;
+    return reply.view;
   };
 }
 
@@ -50,7 +71,7 @@ export async function replyTo(message: unknown, execute: AskSupervisor): Promise
   const { id, request } = message as { id: number; request?: NodeRequest };
   if (request === undefined) return undefined;
   try {
-    return { id, nodes: await execute(request) };
+    return { id, view: await execute(request) };
   } catch (cause) {
     const { code, detail } = isPgquorumError(cause)
       ? cause

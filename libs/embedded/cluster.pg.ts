@@ -9,6 +9,7 @@ import type { EmbeddedNodeView, NodeRequest } from './channel.ts';
 import { choosePostgres, type ChoiceOptions } from './choice.pg.ts';
 import type { Origin } from './installation.ts';
 import { EmbeddedNode, majorOfData } from './node.pg.ts';
+import type { ServerSettings } from './server-settings.ts';
 
 const zones = 3;
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };
@@ -32,6 +33,7 @@ function placesIn(nodesFolder: string, count: number | undefined): { name: strin
 }
 
 export interface ClusterOptions extends ChoiceOptions {
+  readonly serverSettings?: ServerSettings | undefined;
   readonly count?: number | undefined;
   /** Called when a node starts or ends, with the pids of all running nodes. */
   readonly onChange: (pids: readonly number[]) => void;
@@ -81,6 +83,7 @@ export class EmbeddedCluster {
         logFile: join(folder.logs, `postgres-${name}.log`),
         installation,
         account,
+        settings: this.#options.serverSettings,
       });
     });
     const started = await Promise.allSettled(this.#nodes.map((node) => this.#startOne(node)));
@@ -111,7 +114,7 @@ export class EmbeddedCluster {
 
   /** Executes a request of the gateway, and returns all nodes as they are afterwards. */
   async execute(request: NodeRequest): Promise<EmbeddedNodeView[]> {
-    const node = this.#nodes.find(({ name }) => request.kind !== 'list' && name === request.name);
+    const node = this.#nodes.find(({ name }) => 'name' in request && name === request.name);
     if (node !== undefined) {
       const done = this.#lastRequest.then(() =>
         request.kind === 'stop' ? this.#stopOnRequest(node) : this.#startOnRequest(node),

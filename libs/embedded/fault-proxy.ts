@@ -100,11 +100,12 @@ export class FaultProxy implements AsyncDisposable {
   static async before(
     target: { readonly host: string; readonly port: number },
     port = 0,
+    host = '127.0.0.1',
   ): Promise<FaultProxy> {
     const proxy = new FaultProxy(target);
     await new Promise<void>((resolve, reject) => {
       proxy.#server.once('error', reject);
-      proxy.#server.listen(port, '127.0.0.1', resolve);
+      proxy.#server.listen(port, host, resolve);
     });
     return proxy;
   }
@@ -160,6 +161,12 @@ export class FaultProxy implements AsyncDisposable {
   /** Resets all open connections, like a machine that has rebooted. */
   reset(): void {
     for (const connection of this.#connections) end(connection);
+  }
+
+  /** Ends a black hole, and resets the connections that have lost data in it, so that their clients connect again. */
+  reopen(): void {
+    this.toServer.swallow = this.toClient.swallow = false;
+    for (const connection of this.#connections) if (connection.silent) end(connection);
   }
 
   heal(): void {

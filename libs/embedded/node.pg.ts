@@ -30,7 +30,7 @@ export interface NodeOptions {
   readonly installation: Installation;
   readonly account: ServerAccount | undefined;
   /** The default is the settings of the embedded cluster. */
-  readonly settings?: ServerSettings;
+  readonly settings?: ServerSettings | undefined;
 }
 
 interface Secrets {

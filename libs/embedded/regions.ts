@@ -33,7 +33,7 @@ export interface TrafficFilter {
 interface Link {
   readonly from: string;
   readonly to: string;
-  /** The region of the node `to`. */
+  /** The region of the server `to`. */
   readonly toRegion: string;
   readonly proxy: FaultProxy;
 }
@@ -72,6 +72,11 @@ export class Regions<Node extends Located = Located> implements AsyncDisposable 
     return regions;
   }
 
+  /** Adds a link to a server that is no node, such as a broker. It is shaped and cut like the others. */
+  add(link: Link): void {
+    this.#links.push(link);
+  }
+
   has(region: string): boolean {
     return [...this.#regions.values()].includes(region);
   }
@@ -104,15 +109,18 @@ export class Regions<Node extends Located = Located> implements AsyncDisposable 
       .map(({ proxy }) => proxy);
   }
 
+  /** Returns the proxies of all links between two regions. */
+  linksBetween([one, other]: readonly [string, string]): FaultProxy[] {
+    return this.linksOf(one).filter((proxy) => this.linksOf(other).includes(proxy));
+  }
+
   /**
    * Sets the delay and bandwidth of the links between two regions, or of all links. Open connections are affected too.
    */
   shape(shape: LinkShape, between?: readonly [string, string]): void {
     const { roundTripMs, jitterMs = 0, bytesPerSecond = Infinity } = shape;
     const proxies =
-      between === undefined
-        ? this.#links.map(({ proxy }) => proxy)
-        : this.linksOf(between[0]).filter((proxy) => this.linksOf(between[1]).includes(proxy));
+      between === undefined ? this.#links.map(({ proxy }) => proxy) : this.linksBetween(between);
     for (const faults of proxies.flatMap(({ toServer, toClient }) => [toServer, toClient]))
       Object.assign(faults, { delayMs: roundTripMs / 2, jitterMs, bytesPerSecond });
   }

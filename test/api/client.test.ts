@@ -261,9 +261,11 @@ test('waiting for a job that somebody cancels ends with an error that says so', 
 
 test('a cluster on other databases has no embedded nodes to stop, to start, or to make a conflict on', async () => {
   expect(await client.embedded.nodes()).toEqual([]);
+  expect(await client.embedded.links()).toEqual([]);
   for (const call of [
     () => client.embedded.stop('n1'),
     () => client.embedded.start('n1'),
+    () => client.embedded.changeLinks({ cut: true }),
     () => client.embedded.makeConflict({ collection: 'docs', id: 'told', first: {}, second: {} }),
   ])
     await expect(call()).rejects.toMatchObject({ code: 'not_embedded', status: 409 });
@@ -385,8 +387,10 @@ test('there is a method for every route', async () => {
     () => client.backups.setSchedule({ everyMs: 86_400_000, keep: { count: 7 } }),
     () => client.backups.deleteSchedule(),
     () => client.embedded.nodes(),
+    () => client.embedded.links(),
     () => client.embedded.stop('n1'),
     () => client.embedded.start('n1'),
+    () => client.embedded.changeLinks({ cut: true }),
     () => client.embedded.makeConflict({ collection: 'docs', id: 'a', first: {}, second: {} }),
     () => client.jobs.list(),
     () => client.jobs.get(id),

@@ -10,6 +10,7 @@ import { documents } from './commands/documents.ts';
 import { events, jobs } from './commands/jobs.ts';
 import { importFiles } from './commands/import.ts';
 import { lease, leases } from './commands/leases.ts';
+import { links } from './commands/links.ts';
 import { leader, nodes, resume } from './commands/nodes.ts';
 import { replicas, sync, throttle, verify } from './commands/replication.ts';
 import { restore } from './commands/restore.ts';
@@ -68,6 +69,7 @@ export const catalog: Catalog = {
     events,
     leases,
     lease,
+    links,
   ],
 
   Backups: [backup, restore],

@@ -2,7 +2,8 @@
  * The embedded nodes of `pgquorum up`: operations that cause an outage or a conflict, to show how the cluster reacts.
  */
 import { z } from 'zod';
-import type { EmbeddedNodeView } from '#embedded/channel.ts';
+import { roundTripMsMax } from '#core/platform/config/round-trips.ts';
+import type { EmbeddedNodeView, LinkView } from '#embedded/channel.ts';
 import { operations } from '../operation.ts';
 import { answer, emptyBody, filters, metadata, nodeName, shows } from '../schemas.ts';
 
@@ -16,6 +17,18 @@ const embeddedNode = shows<EmbeddedNodeView>()(
     })
     .meta({ id: 'EmbeddedNode' }),
 );
+
+const link = shows<LinkView>()(
+  z
+    .object({
+      zones: z.array(z.string()).describe('The two zones that it connects.'),
+      roundTripMs: z.int(),
+      cut: z.boolean(),
+    })
+    .meta({ id: 'EmbeddedLink' }),
+);
+
+const allLinks = answer('All links.', z.object({ items: z.array(link) }).meta({ id: 'EmbeddedLinkPage' }));
 
 const ofOneNode = {
   repeatable: true,
@@ -51,6 +64,36 @@ export const embeddedOperations = operations('embedded nodes', {
     client: 'embedded.start',
     audit: { action: 'embedded.start', fields: ['node'] },
     ...ofOneNode,
+  },
+  listEmbeddedLinks: {
+    summary: 'The simulated links between the zones. The list is empty without PGQUORUM_ROUND_TRIP_MS.',
+    guide: 'operating/nodes.md#stopping-an-embedded-node',
+    http: 'GET /v1/embedded/links',
+    client: { itemsOf: 'embedded.links' },
+    needs: ['cluster:admin'],
+    answers: allLinks,
+  },
+  changeEmbeddedLinks: {
+    summary: 'Cuts, heals or delays simulated links between the zones.',
+    http: 'POST /v1/embedded/links',
+    client: 'embedded.changeLinks',
+    repeatable: true,
+    needs: ['cluster:admin'],
+    audit: { action: 'embedded.links', fields: ['zones', 'cut', 'roundTripMs'] },
+    body: z
+      .strictObject({
+        zones: z
+          .array(filters.text)
+          .max(2)
+          .optional()
+          .describe(
+            'Two zones mean the link between them, and one zone means its links. Default: all links.',
+          ),
+        cut: z.boolean().optional().describe('A link that is cut drops all data, and reports no error.'),
+        roundTripMs: z.int().min(0).max(roundTripMsMax).optional(),
+      })
+      .meta({ id: 'EmbeddedLinkChange' }),
+    answers: allLinks,
   },
   makeConflict: {
     summary:

@@ -3,7 +3,16 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { command } from '../command.ts';
-import { flag, integer, text } from '../options.ts';
+import { usageError } from '../exit.ts';
+import { flag, integer, option, text } from '../options.ts';
+
+function readZoneBrokers(input: string) {
+  if (!/^[^:,]+:\d+,[^:,]+:\d+$/.test(input)) throw new Error('write host:port,host:port');
+  return input.split(',').map((address, at) => {
+    const [host, port] = address.split(':') as [string, string];
+    return { zone: `z${at + 2}`, host, port: Number(port), advertisedPort: Number(port) };
+  });
+}
 
 export const up = command({
   use: 'up',
@@ -18,6 +27,17 @@ export const up = command({
     ),
     localModel: flag('Also serve small models that embed texts and rerank matches, for a trial'),
     modelFolder: text('folder', 'Read these models from this folder, and not from the model hub'),
+    forTests: flag('For fixtures: use free ports and a temporary folder, and stop at the end of the input'),
+    forwardFrom: integer(
+      'With --for-tests: open HTTP, gRPC, SQL and the nodes on all addresses, from this port on',
+      1,
+      65_000,
+    ),
+    zoneBrokers: option(
+      'a,b',
+      "With --for-tests: Kafka's listeners for z2 and z3, which advertise the same port of 127.0.0.1",
+      readZoneBrokers,
+    ),
   },
   serves: true,
   examples: [
@@ -27,9 +47,19 @@ export const up = command({
     'pgquorum up --nodes 6',
     'PGQUORUM_HTTP_PORT=9000 pgquorum up',
   ],
-  run: async ({ nodes, kafka, localModel, modelFolder: folder }, cli) => {
+  run: async ({ nodes, kafka, localModel, modelFolder: folder, forTests: isForTests, ...ofTests }, cli) => {
+    const { forwardFrom, zoneBrokers } = ofTests;
+    if (!isForTests && (forwardFrom ?? zoneBrokers) !== undefined)
+      throw usageError('--forward-from and --zone-brokers need --for-tests');
+    const forTests = isForTests ? { forwardFrom, zoneListeners: zoneBrokers ?? [] } : undefined;
     const model = localModel || folder !== undefined ? { folder } : undefined;
-    return (await import('../supervisor/up.ts')).up({ nodes, model, kafka, isJson: cli.options.json });
+    return (await import('../supervisor/up.ts')).up({
+      nodes,
+      model,
+      kafka,
+      forTests,
+      isJson: cli.options.json,
+    });
   },
 });
 

@@ -10,7 +10,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';
 import type { DataFolder } from '#embedded/data-folder.ts';
-import type { Regions } from '#embedded/regions.ts';
+import type { Links } from '#embedded/links.ts';
 import { portOr } from '#embedded/ports.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
@@ -37,7 +37,7 @@ export interface ApplicationsOptions {
    * Simulated regions. If set, each replicator is in the region of its node, and the gateway is in the region of the
    * first node.
    */
-  readonly regions: Regions<NodeAddress> | undefined;
+  readonly links: Links | undefined;
   /** All nodes and witnesses of the cluster. */
   readonly nodes: readonly { readonly name: string }[];
   /** Executes the gateway's requests about the embedded nodes, if there are any. */
@@ -175,14 +175,12 @@ export class Applications {
   }
 
   #environment(beside: string, own: Record<string, string>): NodeJS.ProcessEnv {
-    const { settings, listed, regions, folder } = this.#options;
-    // A node that was added after the start has no simulated region.
-    const region = regions?.regionOf(beside);
-    const nodes = region === undefined ? [...listed] : regions!.seenFrom(region);
+    const { settings, listed, links, folder } = this.#options;
+    const seen = { ...settings, nodes: [...listed], ...links?.seenFrom(beside) };
     return {
       ...process.env,
       // With DNS discovery, pass no node addresses: each process looks them up when it starts.
-      ...settingsAsEnvironment(settings.discovery === undefined ? { ...settings, nodes } : settings),
+      ...settingsAsEnvironment(settings.discovery === undefined ? seen : settings),
       // Unset, because a process refuses this setting together with node addresses. The addresses in `nodes` already
       // point to the proxies that simulate the round trips.
       PGQUORUM_ROUND_TRIP_MS: '',
@@ -196,7 +194,7 @@ export class Applications {
    * After that, users know the ports, so a restart must use the same ones.
    */
   async #gatewayEnvironment(): Promise<NodeJS.ProcessEnv> {
-    const { settings, listed, regions, print } = this.#options;
+    const { settings, listed, links, print } = this.#options;
     const taken = new Set<number>();
     const choose = async (what: string, wanted: number): Promise<number> => {
       let port = await portOr(wanted, settings.host);
@@ -213,7 +211,7 @@ export class Applications {
       };
     const first = listed[0]!;
     return this.#environment(first.name, {
-      ...(regions === undefined ? {} : { PGQUORUM_ZONE: settings.zone ?? first.zone }),
+      ...(links === undefined ? {} : { PGQUORUM_ZONE: settings.zone ?? first.zone }),
       PGQUORUM_HTTP_PORT: String(this.#ports.http),
       PGQUORUM_GRPC_PORT: String(this.#ports.grpc),
       PGQUORUM_SQL_PORT: String(this.#ports.sql),

@@ -15,6 +15,7 @@ import {
   prepareBroker,
   type BrokerConfig,
 } from '#embedded/kafka.ts';
+import type { ZoneListener } from '#embedded/links.ts';
 import { freePorts, portOr } from '#embedded/ports.ts';
 import { CommandError } from '../exit.ts';
 import { SupervisedChild } from './child.ts';
@@ -28,8 +29,8 @@ const stoppedCode = 143;
 
 export interface BrokerOptions {
   readonly folder: DataFolder;
-  /** More listeners, for clients that connect through a proxy. */
-  readonly listeners?: BrokerConfig['listeners'];
+  /** The zones that reach the broker through a proxy. */
+  readonly farZones: readonly string[];
   readonly print: (line: string) => void;
   readonly signal: AbortSignal;
   /** Called when the process starts or ends, with its pid if it runs. */
@@ -41,24 +42,35 @@ const portFileOf = (folder: DataFolder): string => join(folder.kafka, 'port');
 export const hasBroker = (folder: DataFolder): boolean => existsSync(portFileOf(folder));
 
 export class EmbeddedBroker {
+  readonly zoneListeners: readonly ZoneListener[];
   readonly #options: BrokerOptions;
   readonly #config: BrokerConfig;
   readonly #child: SupervisedChild;
 
   /** Downloads Kafka and formats its storage if necessary. Throws if this machine cannot run it. */
   static async prepare(options: BrokerOptions): Promise<EmbeddedBroker> {
-    const { folder, listeners, print, signal } = options;
+    const { folder, farZones, print, signal } = options;
     const jars = await findJars(options);
     const before = hasBroker(folder) ? Number(readFileSync(portFileOf(folder), 'utf8')) : 0;
     const port = await portOr(before);
     if (before !== 0 && port !== before) print(`port ${before} is in use: Kafka listens on port ${port}`);
-    const controllerPort = (await freePorts(2)).find((free) => free !== port)!;
-    const config = { folder: folder.kafka, jars, port, controllerPort, listeners };
+    const free = (await freePorts(2 + 2 * farZones.length)).filter((other) => other !== port);
+    const zoneListeners = farZones.map((zone) => ({
+      zone,
+      host: '127.0.0.1',
+      port: free.pop()!,
+      advertisedPort: free.pop()!,
+    }));
+    const listeners = Object.fromEntries(
+      zoneListeners.map((listener) => [listener.zone.toUpperCase(), listener]),
+    );
+    const config = { folder: folder.kafka, jars, port, controllerPort: free.pop()!, listeners };
     await prepareBroker(config, signal);
-    return new EmbeddedBroker(options, config);
+    return new EmbeddedBroker(options, config, zoneListeners);
   }
 
-  private constructor(options: BrokerOptions, config: BrokerConfig) {
+  private constructor(options: BrokerOptions, config: BrokerConfig, zoneListeners: readonly ZoneListener[]) {
+    this.zoneListeners = zoneListeners;
     this.#options = options;
     this.#config = config;
     this.#child = new SupervisedChild({

@@ -10,7 +10,9 @@ import { EmbeddedCluster } from '#embedded/cluster.pg.ts';
 import { openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
 import { runtimeRole } from '#embedded/database.pg.ts';
 import { isHeld, tryLock } from '#embedded/lock.ts';
-import { Regions } from '#embedded/regions.ts';
+import type { AskSupervisor } from '#embedded/channel.ts';
+import { Links, type ZoneListener } from '#embedded/links.ts';
+import { testServerSettings } from '#embedded/server-settings.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { retry } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -31,7 +33,14 @@ import { CommandError, usageError } from '../exit.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from './applications.ts';
 import { EmbeddedBroker, hasBroker } from './broker.ts';
-import { readClusterFile, removeClusterFile, writeClusterFile } from './cluster-file.ts';
+import { readClusterFile, removeClusterFile, writeClusterFile, type ClusterFile } from './cluster-file.ts';
+import {
+  forwardPorts,
+  removeFolder,
+  settingsForTests,
+  stopWithInput,
+  type TestOptions,
+} from './for-tests.ts';
 import { ProcessRecord } from './leftovers.ts';
 import { StatusBoard } from '#core/health/index.pg.ts';
 import { adoptOwnVersion } from '#core/cluster/versions/raise.pg.ts';
@@ -45,13 +54,17 @@ export interface UpOptions {
   readonly model?: { readonly folder: string | undefined } | undefined;
   /** Whether to run a Kafka broker. A data folder that has one runs it in any case. */
   readonly kafka?: boolean;
+  /** If set, the cluster is a throw-away one for a fixture. */
+  readonly forTests?: TestOptions | undefined;
   readonly isJson: boolean;
 }
 
 export async function up(options: UpOptions): Promise<number> {
-  const settings = readSettings();
+  const settings = options.forTests ? settingsForTests(readSettings()) : readSettings();
   if (options.nodes !== undefined && namesNodes(settings))
     throw usageError('--nodes is for embedded nodes, but the settings name your own databases');
+  if (options.forTests && namesNodes(settings))
+    throw usageError('--for-tests is for embedded nodes, but the settings name your own databases');
   if (options.kafka && namesNodes(settings))
     throw usageError('--kafka is for embedded nodes: for your own databases, set PGQUORUM_KAFKA_BROKERS');
   if (options.kafka && settings.kafkaBrokers !== undefined)
@@ -78,6 +91,7 @@ export async function up(options: UpOptions): Promise<number> {
     return await runUntilStopped(withFarElections(settings), folder, options);
   } finally {
     lock.release();
+    if (options.forTests) removeFolder(folder);
   }
 }
 
@@ -113,21 +127,35 @@ const completed = (
   ...(model?.reranker && { rerankers: [...(settings.rerankers ?? []), model.reranker] }),
 });
 
-async function openRegions(
-  settings: Settings,
+async function openLinks(
+  { roundTripMs }: Settings,
   nodes: readonly NodeAddress[],
-): Promise<Regions<NodeAddress> | undefined> {
-  if (settings.roundTripMs === undefined) return undefined;
-  const roundTrips = roundTripsOf(settings.roundTripMs);
-  // Each zone becomes one simulated region, which is named after the first node in that zone.
-  const regions = await Regions.of(nodes, ({ zone }) => nodes.find((first) => first.zone === zone)!.name);
-  for (const { between, ms } of roundTrips) regions.shape({ roundTripMs: ms }, between);
-  const pairs = roundTrips.map(({ between, ms }) => `${between.join('-')} ${ms} ms`).join(', ');
+  listeners: readonly ZoneListener[],
+): Promise<Links | undefined> {
+  if (roundTripMs === undefined) return undefined;
+  const pairs = roundTripsOf(roundTripMs)
+    .map(({ between, ms }) => `${between.join('-')} ${ms} ms`)
+    .join(', ');
   print(
     `simulated round trips: ${pairs}; each replicator is beside its node, the gateway beside ${nodes[0]!.name}`,
   );
-  return regions;
+  return Links.between(nodes, roundTripMs, listeners);
 }
+
+/** Executes the gateway's requests about the embedded nodes and the links between them. */
+const supervising =
+  (servers: EmbeddedCluster, links: Links | undefined): AskSupervisor =>
+  async (request) => {
+    if (request.kind === 'links') {
+      if (links === undefined)
+        throw new PgquorumError(
+          'invalid_request',
+          'no regions are simulated: start the cluster with PGQUORUM_ROUND_TRIP_MS, which may be 0',
+        );
+      links.change(request.change);
+    }
+    return { nodes: await servers.execute(request), links: links?.all ?? [] };
+  };
 
 const openingOf = (settings: Settings, nodes: readonly NodeAddress[], signal: AbortSignal): InitOptions => ({
   nodes,
@@ -139,7 +167,8 @@ const openingOf = (settings: Settings, nodes: readonly NodeAddress[], signal: Ab
 
 async function runUntilStopped(given: Settings, folder: DataFolder, options: UpOptions): Promise<number> {
   let settings = given;
-  const stop = stopSignal();
+  const { forTests } = options;
+  const stop = stopSignal({ withInput: forTests !== undefined });
   const record = new ProcessRecord(folder.childrenFile);
   removeClusterFile(folder.clusterFile);
   const left = await record.endLeftovers();
@@ -159,6 +188,7 @@ async function runUntilStopped(given: Settings, folder: DataFolder, options: UpO
         folder,
         ...settings,
         count: options.nodes,
+        serverSettings: forTests && testServerSettings,
         print,
         signal: stop.signal,
         onChange: (pids) => note({ servers: pids }),
@@ -166,14 +196,15 @@ async function runUntilStopped(given: Settings, folder: DataFolder, options: UpO
     : undefined;
   let broker: EmbeddedBroker | undefined;
   let applications: Applications | undefined;
-  let regions: Regions<NodeAddress> | undefined;
+  let links: Links | undefined;
   let clean = true;
   try {
     const model =
       options.model && (await prepareLocalModel({ ...options.model, print, signal: stop.signal }));
     if (servers && settings.kafkaBrokers === undefined && (options.kafka || hasBroker(folder))) {
       const onChange = (pids: readonly number[]): void => note({ brokers: pids });
-      broker = await EmbeddedBroker.prepare({ folder, print, signal: stop.signal, onChange });
+      const farZones = settings.roundTripMs === undefined ? [] : ['z2', 'z3'];
+      broker = await EmbeddedBroker.prepare({ folder, farZones, print, signal: stop.signal, onChange });
       settings = { ...settings, kafkaBrokers: broker.brokers };
       await broker.start();
     }
@@ -190,15 +221,15 @@ async function runUntilStopped(given: Settings, folder: DataFolder, options: UpO
         : { ...(await openCluster(opening)), listed: opening.nodes };
       // Start the proxies that simulate round trips only after the cluster is opened. The cluster stores the node
       // addresses that it is opened with, and must not store the addresses of the proxies.
-      regions = await openRegions(settings, listed);
+      links = await openLinks(settings, listed, broker?.zoneListeners ?? forTests?.zoneListeners ?? []);
       applications = new Applications({
         settings: completed(settings, folder, servers, model),
         model,
         folder,
         listed,
-        regions,
+        links,
         nodes: [...nodes, ...witnessesOf(topology)],
-        onRequest: servers?.execute.bind(servers),
+        onRequest: servers && supervising(servers, links),
         print,
         onChange: (pids) => note({ children: pids }),
       });
@@ -209,6 +240,7 @@ async function runUntilStopped(given: Settings, folder: DataFolder, options: UpO
         topology,
         kafka: broker?.brokers,
         stop,
+        forTests,
         isJson: options.isJson,
       });
     }
@@ -216,7 +248,7 @@ async function runUntilStopped(given: Settings, folder: DataFolder, options: UpO
     if (!stop.signal.aborted) throw cause;
   } finally {
     clean = await stopAll(applications, servers, broker);
-    await regions?.[Symbol.asyncDispose]();
+    await links?.[Symbol.asyncDispose]();
     removeClusterFile(folder.clusterFile);
     await record.close();
     stop.dispose();
@@ -234,17 +266,19 @@ async function serve(
     topology: Topology;
     kafka: readonly string[] | undefined;
     stop: StopSignal;
+    forTests: TestOptions | undefined;
     isJson: boolean;
   },
 ): Promise<void> {
-  const { settings, folder, nodes, topology, kafka, stop, isJson } = options;
+  const { settings, folder, nodes, topology, kafka, stop, forTests, isJson } = options;
+  const addressesOf = (all: readonly { readonly address: NodeAddress }[]): ClusterFile => ({
+    ...applications.addresses,
+    sql: applications.sqlUrl,
+    kafka,
+    nodes: all.map(({ address: { name, zone, url } }) => ({ name, zone, url })),
+  });
   const writeAddresses = (all: readonly { readonly address: NodeAddress }[]): void =>
-    writeClusterFile(folder.clusterFile, {
-      ...applications.addresses,
-      sql: applications.sqlUrl,
-      kafka,
-      nodes: all.map(({ address: { name, zone, url } }) => ({ name, zone, url })),
-    });
+    writeClusterFile(folder.clusterFile, addressesOf(all));
   await applications.start();
   const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
   try {
@@ -255,7 +289,6 @@ async function serve(
     await starting.close();
   }
   if (!namesNodes(settings) && !stop.signal.aborted) await replicatePublic(nodes, topology);
-  const { http, grpc } = applications.addresses;
   const watched = new Nodes(nodes, {
     poolMax: 1,
     application: 'pgquorum up',
@@ -271,16 +304,24 @@ async function serve(
   });
   try {
     writeAddresses(watched.all);
-    // Only a terminal gets the password, because other output may go to a log.
-    const sql = process.stdout.isTTY ? applications.sqlUrl : applications.sqlUrl?.replace(/:[^:/]+@/, '@');
-    const ready =
-      `pgquorum ready: console ${http}/ HTTP ${http} gRPC ${grpc}${sql ? ` SQL ${sql}` : ''}` +
-      (kafka ? ` Kafka ${kafka.join(',')}` : '');
-    process.stdout.write(`${isJson ? JSON.stringify({ ready: true, http, grpc, sql, kafka }) : ready}\n`);
+    const addresses = addressesOf(watched.all);
+    await using _forwarded = await forwardPorts(addresses, forTests?.forwardFrom);
+    const ready = forTests ? JSON.stringify({ ready: true, ...addresses }) : readyLine(addresses, isJson);
+    process.stdout.write(`${ready}\n`);
     await stop.requested;
   } finally {
     await watched.close();
   }
+}
+
+function readyLine({ http, grpc, sql: withPassword, kafka }: ClusterFile, isJson: boolean): string {
+  // Only a terminal gets the password, because other output may go to a log.
+  const sql = process.stdout.isTTY ? withPassword : withPassword?.replace(/:[^:/]+@/, '@');
+  if (isJson) return JSON.stringify({ ready: true, http, grpc, sql, kafka });
+  return (
+    `pgquorum ready: console ${http}/ HTTP ${http} gRPC ${grpc}${sql ? ` SQL ${sql}` : ''}` +
+    (kafka ? ` Kafka ${kafka.join(',')}` : '')
+  );
 }
 
 /** Switches on schema changes in a new embedded cluster. If the user has switched them off, they stay off. */
@@ -335,7 +376,7 @@ interface StopSignal {
  * each of them passes it on. So one key press arrives several times, and a repeated SIGINT cannot be used to force a
  * faster stop. A process that hangs is killed after its time limit instead.
  */
-function stopSignal(): StopSignal {
+function stopSignal({ withInput }: { readonly withInput: boolean }): StopSignal {
   const controller = new AbortController();
   const names = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
   let resolve: () => void = () => undefined;
@@ -346,6 +387,7 @@ function stopSignal(): StopSignal {
     resolve();
   };
   for (const name of names) process.on(name, listener);
+  const unwatchInput = withInput ? stopWithInput(listener) : undefined;
   // Ignores output errors: writing to a closed terminal fails, and that must not interrupt the shutdown.
   for (const stream of [process.stdout, process.stderr]) stream.on('error', () => undefined);
   return {
@@ -353,6 +395,7 @@ function stopSignal(): StopSignal {
     requested,
     dispose: () => {
       for (const name of names) process.off(name, listener);
+      unwatchInput?.();
     },
   };
 }

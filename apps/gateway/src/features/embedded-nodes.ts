@@ -8,7 +8,7 @@ import { ControlBoard } from '#core/health/index.pg.ts';
 import { whyNeeded } from '#core/health/index.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import type { AskSupervisor, EmbeddedNodeView } from '#embedded/channel.ts';
+import type { AskSupervisor, EmbeddedNodeView, EmbeddedView } from '#embedded/channel.ts';
 import { SUPERVISOR } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';
 import { ControlModule } from './control.ts';
@@ -32,7 +32,7 @@ export class EmbeddedNodesController {
   /** Leaves out nodes that were removed from the cluster, so that nobody is asked to start them. */
   @Serves(api.listEmbeddedNodes)
   async list(): Promise<Result<'listEmbeddedNodes'>> {
-    const all = (await this.supervisor?.({ kind: 'list' })) ?? [];
+    const all = (await this.supervisor?.({ kind: 'list' }))?.nodes ?? [];
     return { items: all.filter(({ name }) => this.nodes.byName(name) !== undefined) };
   }
 
@@ -45,9 +45,9 @@ export class EmbeddedNodesController {
 
   async #stop(name: string): Promise<EmbeddedNodeView> {
     const ask = this.#required();
-    const nodes = await ask({ kind: 'list' });
-    if (named(nodes, name).state === 'running') {
-      const away = nodes.filter(({ state }) => state !== 'running').map((node) => node.name);
+    const view = await ask({ kind: 'list' });
+    if (named(view, name).state === 'running') {
+      const away = view.nodes.filter(({ state }) => state !== 'running').map((node) => node.name);
       const why = whyNeeded(await this.board.read(), name, away);
       if (why !== null) throw new PgquorumError('majority_needed', why);
     }
@@ -57,6 +57,16 @@ export class EmbeddedNodesController {
   @Serves(api.startEmbeddedNode)
   async start({ node: name }: Input<'startEmbeddedNode'>): Promise<Result<'startEmbeddedNode'>> {
     return named(await this.#required()({ kind: 'start', name }), name);
+  }
+
+  @Serves(api.listEmbeddedLinks)
+  async links(): Promise<Result<'listEmbeddedLinks'>> {
+    return { items: (await this.supervisor?.({ kind: 'list' }))?.links ?? [] };
+  }
+
+  @Serves(api.changeEmbeddedLinks)
+  async changeLinks(change: Input<'changeEmbeddedLinks'>): Promise<Result<'changeEmbeddedLinks'>> {
+    return { items: (await this.#required()({ kind: 'links', change })).links };
   }
 
   @Serves(api.makeConflict)
@@ -73,7 +83,7 @@ export class EmbeddedNodesController {
   }
 }
 
-function named(nodes: readonly EmbeddedNodeView[], name: string): EmbeddedNodeView {
+function named({ nodes }: EmbeddedView, name: string): EmbeddedNodeView {
   const node = nodes.find((candidate) => candidate.name === name);
   if (node === undefined) throw new PgquorumError('node_not_found', `no embedded node is named ${name}`);
   return node;

@@ -47,7 +47,8 @@ export class StatusViews {
     const health = await this.board.health();
     if (this.supervisor === null || !health.problems.some(({ code }) => code === 'node_unreachable'))
       return health;
-    const stopped = (await this.supervisor({ kind: 'list' })).filter(({ state }) => state === 'stopped');
+    const { nodes } = await this.supervisor({ kind: 'list' });
+    const stopped = nodes.filter(({ state }) => state === 'stopped');
     const problems = health.problems.map((problem) => {
       const node = stopped.find(({ name }) => name === problem.node)?.name;
       if (node === undefined || problem.code !== 'node_unreachable') return problem;

@@ -2788,6 +2788,28 @@ class EmbeddedNodePage(TypedDict):
 
 
 @final
+class EmbeddedLink(TypedDict):
+    zones: Sequence[str]
+    """The two zones that it connects."""
+    roundTripMs: int
+    cut: bool
+
+
+@final
+class EmbeddedLinkPage(TypedDict):
+    items: Sequence[EmbeddedLink]
+
+
+@final
+class EmbeddedLinkChange(TypedDict):
+    zones: NotRequired[Sequence[str]]
+    """Two zones mean the link between them, and one zone means its links. Default: all links."""
+    cut: NotRequired[bool]
+    """A link that is cut drops all data, and reports no error."""
+    roundTripMs: NotRequired[int]
+
+
+@final
 class ConflictingWrites(TypedDict):
     collection: str
     id: str

@@ -2528,6 +2528,36 @@ class AsyncEmbeddedCalls(AsyncCalls):
         )
         return cast(api.EmbeddedNode, await self._transport.json(request))
 
+    async def links(self) -> Sequence[api.EmbeddedLink]:
+        """The simulated links between the zones. The list is empty without PGQUORUM_ROUND_TRIP_MS."""
+        request = Request(
+            "GET",
+            "/v1/embedded/links",
+            repeat="always",
+        )
+        return cast(Sequence[api.EmbeddedLink], (await self._transport.json(request))["items"])
+
+    async def change_links(
+        self,
+        *,
+        zones: Sequence[str] | None = None,
+        cut: bool | None = None,
+        round_trip_ms: int | None = None,
+    ) -> api.EmbeddedLinkPage:
+        """Cuts, heals or delays simulated links between the zones.
+
+        Args:
+            zones: Two zones mean the link between them, and one zone means its links. Default: all links.
+            cut: A link that is cut drops all data, and reports no error.
+        """
+        request = Request(
+            "POST",
+            "/v1/embedded/links",
+            body={"zones": zones, "cut": cut, "roundTripMs": round_trip_ms},
+            repeat="always",
+        )
+        return cast(api.EmbeddedLinkPage, await self._transport.json(request))
+
     async def make_conflict(
         self,
         collection: str,

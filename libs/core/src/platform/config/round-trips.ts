@@ -15,7 +15,7 @@ const pairs = [
   ['n1', 'n3'],
   ['n2', 'n3'],
 ] as const;
-const roundTripMsMax = 500;
+export const roundTripMsMax = 500;
 
 const mistake = (what: string): Parsed => ({
   kind: 'mistake',
