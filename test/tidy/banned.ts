@@ -36,7 +36,7 @@ const banned: readonly Banned[] = [
     instead: 'connect and createPool of postgres/connect.pg.ts: they set durability, names and deadlines',
     where: product,
     except:
-      /libs\/(testing\/|embedded\/database|core\/src\/(postgres\/connect|replication\/apply\/target\/session|changelog\/wal\/slot))/,
+      /libs\/(testing\/|fixtures\/|embedded\/database|core\/src\/(postgres\/connect|replication\/apply\/target\/session|changelog\/wal\/slot))/,
     broken: inProduct('const client = new pg.Client();'),
   },
   {
@@ -62,10 +62,10 @@ const banned: readonly Banned[] = [
       /\b(performance\.(now|timeOrigin)|Date\.now|new Date\(\)|hrtime|AbortSignal\.timeout|Math\.random)|(?<![.\w])(set|clear)(Timeout|Interval)\b|\brandom(UUID|Int)\b/,
     instead: 'platform/runtime.ts',
     where: product,
-    // The client and the console are not part of the server. The other exceptions deal with real processes and
+    // The client, the fixtures and the console are not part of the server. The other exceptions deal with real processes and
     // networks.
     except:
-      /^(libs\/(testing|client|embedded)|apps\/console)\/|\/(platform\/(runtime|faults\/delays)|cli\/src\/(watchdog|guarded-command))\.ts$/,
+      /^(libs\/(testing|client|embedded|fixtures)|apps\/console)\/|\/(platform\/(runtime|faults\/delays)|cli\/src\/(watchdog|guarded-command))\.ts$/,
     broken: inProduct('const deadline = performance.now() + 1000;'),
   },
   {
@@ -91,7 +91,7 @@ const banned: readonly Banned[] = [
     pattern: /query\(\s*['`](begin|rollback)['`;]|['`]begin(;| isolation| read )/,
     instead: 'the functions of postgres/transaction.pg.ts',
     where: product,
-    except: /postgres\/transaction\.pg\.ts$/,
+    except: /postgres\/transaction\.pg\.ts$|^libs\/fixtures\//,
     broken: inProduct(`await client.query('begin');`),
   },
   {
@@ -168,7 +168,7 @@ const banned: readonly Banned[] = [
     where: product,
     except:
       // These two files of postgres/ follow the variables of libpq.
-      /libs\/(testing|embedded)\/|apps\/[a-z]+\/src\/(main|process|settings)\.ts|supervisor\/applications\.ts|postgres\/(programs|passwords|dial\.pg)\.ts/,
+      /libs\/(testing|embedded|fixtures)\/|apps\/[a-z]+\/src\/(main|process|settings)\.ts|supervisor\/applications\.ts|postgres\/(programs|passwords|dial\.pg)\.ts/,
     broken: inProduct(`const level = process.env['LEVEL'];`),
   },
   {
