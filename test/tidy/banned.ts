@@ -62,8 +62,8 @@ const banned: readonly Banned[] = [
       /\b(performance\.(now|timeOrigin)|Date\.now|new Date\(\)|hrtime|AbortSignal\.timeout|Math\.random)|(?<![.\w])(set|clear)(Timeout|Interval)\b|\brandom(UUID|Int)\b/,
     instead: 'platform/runtime.ts',
     where: product,
-    // The client, the fixtures and the console are not part of the server. The other exceptions deal with real processes and
-    // networks.
+    // The client, the fixtures and the console are not part of the server. The other exceptions deal with real
+    // processes and networks.
     except:
       /^(libs\/(testing|client|embedded|fixtures)|apps\/console)\/|\/(platform\/(runtime|faults\/delays)|cli\/src\/(watchdog|guarded-command))\.ts$/,
     broken: inProduct('const deadline = performance.now() + 1000;'),
