@@ -57,7 +57,7 @@ create table pgquorum.node (
   constraint node_log check (log in ('wal', 'kafka'))
 );
 comment on table pgquorum.node is 'This node, in one row.';
-comment on column pgquorum.node.log is 'The change log that this cluster was initialized with.';
+comment on column pgquorum.node.log is 'The change log that new edges into this node read.';
 comment on column pgquorum.node.number is 'The origin of the writes that are made here.';
 comment on column pgquorum.node.spare is
   'The number that the node takes next, when it finds that it was restored, cloned or promoted. Null until it has one.';

@@ -8238,7 +8238,7 @@ COMMENT ON TABLE pgquorum.node IS 'This node, in one row.';
 -- Name: COLUMN node.log; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.node.log IS 'The change log that this cluster was initialized with.';
+COMMENT ON COLUMN pgquorum.node.log IS 'The change log that new edges into this node read.';
 
 --
 -- Name: COLUMN node.number; Type: COMMENT; Schema: pgquorum; Owner: -

@@ -85,6 +85,7 @@ export const routes = {
   removeWitness: { method: 'DELETE', path: '/v1/cluster/witness/{name}', repeatable: false },
   getVersions: { method: 'GET', path: '/v1/cluster/versions', repeatable: true },
   raiseVersion: { method: 'POST', path: '/v1/cluster/versions/raise', repeatable: true },
+  moveToKafka: { method: 'POST', path: '/v1/cluster/move-to-kafka', repeatable: true },
   listLeases: { method: 'GET', path: '/v1/leases', repeatable: true },
   getLease: { method: 'GET', path: '/v1/leases/{resource}', repeatable: true },
   acquireLease: { method: 'POST', path: '/v1/leases/{resource}', repeatable: true },
@@ -415,6 +416,11 @@ export class ClusterCalls extends Calls {
   /** Ends an upgrade: raises the cluster version, if all processes know the new one. */
   raiseVersion(options?: CallOptions): Promise<Api.Versions> {
     return this.transport.json(requestTo(routes.raiseVersion), options);
+  }
+
+  /** Decides to move from the WAL to Kafka. Replicators that are then restarted with brokers do the move. */
+  moveToKafka(options?: CallOptions): Promise<void> {
+    return this.transport.json(requestTo(routes.moveToKafka), options);
   }
 
   /** The node that is the writer. */

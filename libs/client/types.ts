@@ -2129,6 +2129,7 @@ export interface HealthProblem {
     | 'node_declared_down'
     | 'node_returning'
     | 'kafka_unavailable'
+    | 'log_moving'
     | 'edge_down'
     | 'edge_starting'
     | 'edge_lagging'

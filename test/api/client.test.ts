@@ -353,6 +353,7 @@ test('there is a method for every route', async () => {
     () => client.cluster.resumeVoters(),
     () => client.cluster.versions(),
     () => client.cluster.raiseVersion(),
+    () => client.cluster.moveToKafka(),
     () => client.cluster.waitForStable({ timeoutMs: 0 }),
     () => client.cluster.addLearner({ name: 'nobody' }),
     () => client.cluster.removeLearner('nobody'),

@@ -73,14 +73,22 @@ test('without Java, it says what to install, and the data folder gets no broker'
   expect(existsSync(paths.kafka)).toBe(false);
 });
 
-withKafka('the nodes replicate through the broker, which is restarted after a crash', async () => {
-  const line = await ready('--kafka');
-  expect(line).toContain(` Kafka ${addresses().kafka![0]}`);
+withKafka('a folder that ran on the WAL moves to the broker, which is restarted after a crash', async () => {
+  expect(await ready()).not.toContain('Kafka');
   expect(await runCli(['collections', 'create', 'docs', '--dimension', '3'], { env })).toMatchObject({
     code: 0,
   });
+  await replicates('on the WAL');
+  await up.kill('SIGTERM');
+
+  const line = await ready('--kafka');
+  expect(line).toContain(` Kafka ${addresses().kafka![0]}`);
   for (const node of addresses().nodes)
-    expect(await query(node, 'select log from pgquorum.node')).toEqual([{ log: 'kafka' }]);
+    expect(await query(node, 'select log from pgquorum.source order by log')).toEqual([
+      { log: 'capture' },
+      { log: 'kafka' },
+      { log: 'kafka' },
+    ]);
   expect((await runCli(['doctor'], { env })).stdout).not.toContain('change log');
 
   signal(brokerProcesses()[0]!.pid, 'SIGKILL');

@@ -23,7 +23,7 @@ import { status } from './commands/status.ts';
 import { transactions } from './commands/transactions.ts';
 import { down, gateway, replicator, up } from './commands/up.ts';
 import { deleteRows, get, patch, put, search, tail } from './commands/vectors.ts';
-import { versions } from './commands/versions.ts';
+import { moveToKafka, versions } from './commands/versions.ts';
 import { writer } from './commands/writer.ts';
 import type { Catalog } from './help.ts';
 
@@ -64,6 +64,7 @@ export const catalog: Catalog = {
     leader,
     resume,
     versions,
+    moveToKafka,
     throttle,
     jobs,
     events,

@@ -22,6 +22,7 @@ import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { createRegistry } from '#core/platform/observability/metrics.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
+import { movesToKafka } from '#core/cluster/topology/index.ts';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
 import { openCluster, type InitOptions, type OpenedCluster } from '#core/membership/index.pg.ts';
 import { ClusterView } from './cluster-view.ts';
@@ -127,6 +128,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   const replication: Replication = {
     settings,
     log,
+    isMoved: log === 'kafka' && movesToKafka(topology),
     nodes,
     served,
     topology,

@@ -38,7 +38,7 @@ import {
   type TopicApplied,
 } from '#core/replication/index.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { formatTopicName, topicName } from '#core/model/names.ts';
+import { formatTopicName, topicName, type LogKind } from '#core/model/names.ts';
 import type { Position } from '#core/model/changes/change.ts';
 import type { Replication } from './replication.ts';
 
@@ -147,11 +147,17 @@ function observerOf({ logger }: Replication, doing: string, source?: Source): Ka
 
 export async function openReader(
   replication: Replication,
-  from: { origin: ClusterNode; target: ClusterNode; start: EdgeStart; control: Pick<pg.Client, 'query'> },
+  from: {
+    origin: ClusterNode;
+    target: ClusterNode;
+    log: LogKind;
+    start: EdgeStart;
+    control: Pick<pg.Client, 'query'>;
+  },
 ): Promise<ChangeLogReader> {
-  const { origin, target, start, control } = from;
+  const { origin, target, log, start, control } = from;
   const limiter = replication.limiters.of(origin.number, target.number);
-  if (replication.log === 'wal') return openWal(replication, origin, start, { limiter });
+  if (log === 'wal') return openWal(replication, origin, start, { limiter });
   const reader = new KafkaLogReader({
     kafka: kafkaOf(replication),
     topic: topicName(replication.settings.cluster, origin.name),
@@ -188,15 +194,17 @@ function savingLogId(reader: KafkaLogReader, keep: (logId: string) => Promise<vo
 /** Returns a new position in the origin's change log, from which an edge can continue after its position was lost. */
 export function notePosition(
   replication: Replication,
-  edge: { origin: ClusterNode; target: ClusterNode; source: SourceState },
+  edge: { origin: ClusterNode; target: ClusterNode; log: LogKind; source: SourceState },
   wait: PinOptions,
 ): Promise<PinnedPosition> {
-  const { origin, target, source } = edge;
+  const { origin, target, log, source } = edge;
   const { cluster } = replication.settings;
-  if (replication.log === 'wal') return pinSlotPosition({ cluster, origin, target }, source, wait);
-  const end = () => topicEnd(kafkaOf(replication), topicName(cluster, origin.name));
-  return pinTopicPosition(origin, end, wait);
+  if (log === 'wal') return pinSlotPosition({ cluster, origin, target }, source, wait);
+  return pinTopicPosition(origin, () => topicEndOf(replication, origin), wait);
 }
+
+export const topicEndOf = (replication: Replication, origin: ClusterNode): ReturnType<typeof topicEnd> =>
+  topicEnd(kafkaOf(replication), topicName(replication.settings.cluster, origin.name));
 
 /** Opens a reader of the origin's Kafka topic, to publish its changes again in another format. */
 export function openTopic(

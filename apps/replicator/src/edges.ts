@@ -1,9 +1,12 @@
 /** The loops that bring changes from node to node, configured by the settings. */
 import { requireConfirmed, runWalBudget } from '#core/changelog/index.pg.ts';
+import { runMovingEdge } from '#core/membership/index.pg.ts';
+import type { LogKind } from '#core/model/names.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { drainParked, runCopier, runResyncedEdge } from '#core/replication/index.pg.ts';
-import { notePosition, openReader, readOwnTopicToEnd } from './change-log.ts';
+import { notePosition, openReader, readOwnTopicToEnd, topicEndOf } from './change-log.ts';
 import type { Replication } from './replication.ts';
 
 type EdgeLoop = (schedule: Schedule, origin: ClusterNode, target: ClusterNode) => Promise<void>;
@@ -14,10 +17,35 @@ type EdgeLoop = (schedule: Schedule, origin: ClusterNode, target: ClusterNode) =
  */
 const idleProgressMs = 900;
 
+/** Returns the log that an edge reads. Throws if that is Kafka, and this process has no brokers. */
+function logOf({ sources, log: own }: Replication, origin: ClusterNode, target: ClusterNode): LogKind {
+  const log = sources.get(target.name)?.find((source) => source.origin === origin.name)?.log ?? own;
+  if (log === 'kafka' && own === 'wal')
+    throw new PgquorumError(
+      'node_misfit',
+      `node ${target.name} has moved to Kafka: restart this replicator with PGQUORUM_KAFKA_BROKERS`,
+    );
+  return log;
+}
+
 export const applyChanges =
   (r: Replication): EdgeLoop =>
+  async (schedule, origin, target) => {
+    const log = logOf(r, origin, target);
+    const runEdge = (signal: AbortSignal) => applyLog(r, log)({ ...schedule, signal }, origin, target);
+    if (!r.isMoved) return runEdge(schedule.signal);
+    const logger = r.logger.child({ edge: `${origin.name} ${target.name}` });
+    const topicEnd = () => topicEndOf(r, origin);
+    await runMovingEdge(
+      { cluster: r.settings.cluster, origin, target, log, runEdge, topicEnd, logger },
+      schedule.signal,
+    );
+  };
+
+const applyLog =
+  (r: Replication, log: LogKind): EdgeLoop =>
   async ({ signal, healthy }, origin, target) => {
-    const { settings, log, logger, metrics } = r;
+    const { settings, logger, metrics } = r;
     const labels = { origin: origin.name, target: target.name };
     // With Kafka the origin need not be reachable: its changes come from the topic.
     for (const node of log === 'wal' ? [target, origin] : [target]) await requireConfirmed(node, signal);
@@ -27,7 +55,7 @@ export const applyChanges =
         origin,
         target,
         log,
-        openReader: (start, control) => openReader(r, { origin, target, start, control }),
+        openReader: (start, control) => openReader(r, { origin, target, log, start, control }),
         lanes: settings.applyLanes,
         batchSize: settings.batchSize,
         wholeBytesMax: settings.wholeTransactionBytesMax,
@@ -35,7 +63,7 @@ export const applyChanges =
         idleProgressMs,
         logger: logger.child({ edge: `${origin.name} ${target.name}` }),
         onHealthy: healthy,
-        pinPosition: (source, wait) => notePosition(r, { origin, target, source }, wait),
+        pinPosition: (source, wait) => notePosition(r, { origin, target, log, source }, wait),
         onResync: (resyncing) => metrics.resyncing.set(labels, resyncing ? 1 : 0),
         onSetAside: (outcome) => metrics.edge.setAside.inc({ ...labels, outcome }),
         onQueued: (changes) => metrics.edge.queued.set(labels, changes),
@@ -56,7 +84,8 @@ export const applyChanges =
 export const copyMissed =
   (r: Replication): EdgeLoop =>
   async ({ signal, healthy }, origin, target) => {
-    const { settings, log, limiters, logger, metrics } = r;
+    const { settings, limiters, logger, metrics } = r;
+    const log = logOf(r, origin, target);
     const labels = { origin: origin.name, target: target.name };
     await requireConfirmed(target, signal);
     await runCopier(
@@ -68,7 +97,7 @@ export const copyMissed =
         keysPerSecond: settings.resyncKeysPerS,
         limiters,
         logger: logger.child({ resync: `${origin.name} ${target.name}` }),
-        ...(log === 'kafka'
+        ...(r.log === 'kafka'
           ? { ownTopicApplied: (aborting: AbortSignal) => readOwnTopicToEnd(r, target, origin, aborting) }
           : {}),
         onHealthy: healthy,

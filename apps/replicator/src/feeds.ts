@@ -1,5 +1,6 @@
 /** With Kafka: feeds a node's topic from its WAL, and publishes the topic in another format for other consumers. */
 import { requireConfirmed, runRepublish } from '#core/changelog/index.pg.ts';
+import { beginFeed } from '#core/membership/index.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runResyncedFeed } from '#core/replication/index.pg.ts';
@@ -13,6 +14,7 @@ export const feedTopic =
   async ({ signal, healthy }, origin) => {
     const { settings, metrics, logger } = r;
     await requireConfirmed(origin, signal);
+    if (r.isMoved) await beginFeed(origin);
     const onLost = (lacksMore: boolean): void =>
       logger.warn(
         { node: origin.name },

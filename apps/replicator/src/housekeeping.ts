@@ -26,6 +26,8 @@ const pruneEveryMs = 60_000;
 const idleEveryMs = 20_000;
 /** How long a node keeps WAL for change streams after the last stream has ended. */
 const changesUnusedMs = 24 * 3_600_000;
+/** After a move to Kafka, only gateways with the old settings still use that WAL. */
+const changesUnusedAfterMoveMs = 300_000;
 const connection = { application: 'pgquorum housekeeping', answerWithinMs: 60_000 };
 const jobsKept = { keptMs: 7 * 86_400_000, keptMax: 10_000 };
 
@@ -63,7 +65,7 @@ export const runHousekeeping =
         await updateConflictMetrics(r, client, name);
         // Limits the WAL that is kept for change streams.
         const keptBytes = r.settings.changesKeptBytes;
-        const unusedMs = knowsTime ? changesUnusedMs : null;
+        const unusedMs = knowsTime ? (r.isMoved ? changesUnusedAfterMoveMs : changesUnusedMs) : null;
         if ((await limitAnchor(client, { keptBytes, unusedMs })) === 'dropped')
           logger.info('dropped the slot for change streams, because no stream was open for a long time');
       });

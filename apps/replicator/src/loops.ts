@@ -271,8 +271,8 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     name: 'wal-budget',
     everyMs: 2000,
     does: 'drops slots whose unread WAL exceeds the budget',
-    when: ({ log, settings }) =>
-      log === 'wal' && settings.walBudgetBytes > 0 && settings.walBudgetPolicy === 'release',
+    when: ({ log, isMoved, settings }) =>
+      (log === 'wal' || isMoved) && settings.walBudgetBytes > 0 && settings.walBudgetPolicy === 'release',
     run: releaseWal,
   },
   {
@@ -360,7 +360,7 @@ export function wantedLoops(r: Replication): Map<string, LoopOptions> {
       const origin = nodes.find(({ name }) => name === source.origin);
       const loops = origin === undefined ? [] : loopsOf(r, ofEdge, [[origin, target]]);
       return loops.map(([key, loop]): [string, LoopOptions] => [
-        `${key} ${source.since} ${source.kind}`,
+        `${key} ${source.since} ${source.kind} ${source.log}`,
         loop,
       ]);
     }),

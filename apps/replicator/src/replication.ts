@@ -17,7 +17,10 @@ export const REPLICATION = Symbol('replication');
 
 export interface Replication {
   readonly settings: Settings;
+  /** The change log of the settings. During a move to Kafka, some edges still read the WAL: see `sources`. */
   readonly log: LogKind;
+  /** Whether this process has brokers, and its cluster moves to Kafka or has done so. */
+  readonly isMoved: boolean;
   readonly logger: Logger;
   readonly metrics: ReplicationMetrics;
   readonly embedders: Embedders;

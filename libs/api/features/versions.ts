@@ -1,8 +1,8 @@
-/** The version of the cluster, and the releases of its processes. */
+/** The version of the cluster, the releases of its processes, and its move to Kafka. */
 import { z } from 'zod';
 import type { VersionsView } from '#core/health/index.pg.ts';
 import { operations } from '../operation.ts';
-import { answer, seesCluster, shows, time } from '../schemas.ts';
+import { answer, nothing, seesCluster, shows, time } from '../schemas.ts';
 
 const running = z
   .object({
@@ -47,5 +47,18 @@ export const versionOperations = operations('cluster', {
     topology: true,
     audit: { action: 'version.raise', fields: [] },
     answers: answer('The cluster has the highest version that its processes know.', versions),
+  },
+  moveToKafka: {
+    summary:
+      'Decides to move from the WAL to Kafka. Replicators that are then restarted with brokers do the move.',
+    guide: 'guides/kafka.md',
+    http: 'POST /v1/cluster/move-to-kafka',
+    rpc: 'Cluster/MoveToKafka',
+    client: 'cluster.moveToKafka',
+    repeatable: true,
+    needs: ['cluster:admin'],
+    topology: true,
+    audit: { action: 'log.move', fields: [] },
+    answers: nothing,
   },
 });

@@ -1,4 +1,4 @@
-/** The commands with which an operator monitors and finishes an upgrade of pgquorum. */
+/** The commands with which an operator monitors and finishes an upgrade of pgquorum, or moves to Kafka. */
 import { upgradeOf } from '#core/cluster/versions/versions.ts';
 import { command } from '../command.ts';
 import { agoText, upgradeText } from '../text.ts';
@@ -43,5 +43,24 @@ export const versions = command({
       ...found.unreachable.map((name) => `node ${name} cannot be reached, so processes may be missing`),
     ];
     cli.print(found, lines.join('\n'));
+  },
+});
+
+export const moveToKafka = command({
+  use: 'move-to-kafka',
+  about: 'Decide to move the change log from the WAL to Kafka, while writes go on',
+  details:
+    'Afterwards restart the replicators, and then the gateways, with PGQUORUM_KAFKA_BROKERS. There is no way back.',
+  destroys: true,
+  examples: ['pgquorum move-to-kafka'],
+  run: async (_, cli) => {
+    await cli.confirm('A cluster cannot move back from Kafka to the WAL.');
+    await cli.client.cluster.moveToKafka();
+    cli.print(
+      { log: 'kafka' },
+      'the cluster has decided to use Kafka\n' +
+        'restart the replicators that lack PGQUORUM_KAFKA_BROKERS with that setting, and then such gateways\n' +
+        'from the first restart on, pgquorum status reports the move until it has ended',
+    );
   },
 });

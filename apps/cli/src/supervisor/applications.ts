@@ -134,7 +134,10 @@ export class Applications {
     let printedAt = monotonicMs();
     const isReady = async (): Promise<boolean> => {
       const ofGateway = await this.#probe();
-      const reason = ofGateway ?? (await whyNotReplicating(board)) ?? (await whyNoModel(this.#options.model));
+      const reason =
+        ofGateway ??
+        (await whyNotReplicating(board, this.#options.settings)) ??
+        (await whyNoModel(this.#options.model));
       if (reason === undefined) return true;
       const failing = this.#children.find((child) => child.failures >= failuresMax);
       if (failing !== undefined)
@@ -278,10 +281,19 @@ function askSecurely(url: string): Promise<ReadyAnswer> {
 }
 
 /** Says why replication does not work yet. Reads the databases, because the gateway's health needs an API key. */
-async function whyNotReplicating(board: StatusBoard): Promise<string | undefined> {
+async function whyNotReplicating(
+  board: StatusBoard,
+  { kafkaBrokers }: Settings,
+): Promise<string | undefined> {
   const { reports, edges } = await board.read();
   const stuck = stuckEdges(reports, edges);
-  return stuck.length === 0 ? undefined : stuck.join('; ');
+  if (stuck.length > 0) return stuck.join('; ');
+  // An edge from a node that is down moves later.
+  const reached = reports.filter(({ facts }) => facts !== null);
+  const readsWal = reached
+    .flatMap(({ facts }) => facts!.sources)
+    .some(({ origin, log }) => log === 'wal' && reached.some(({ number }) => number === origin));
+  return kafkaBrokers !== undefined && readsWal ? 'the move from the WAL to Kafka has not ended' : undefined;
 }
 
 async function stopEach(children: readonly SupervisedChild[]): Promise<string[]> {

@@ -27,7 +27,13 @@ import {
   type Topology,
 } from '#core/cluster/topology/index.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { openCluster, openGrown, type GrownCluster, type InitOptions } from '#core/membership/index.pg.ts';
+import {
+  decideMoveToKafka,
+  openCluster,
+  openGrown,
+  type GrownCluster,
+  type InitOptions,
+} from '#core/membership/index.pg.ts';
 import { replicateSchema } from '#core/schema/index.pg.ts';
 import { CommandError, usageError } from '../exit.ts';
 import { readSettings } from '../settings.ts';
@@ -217,7 +223,7 @@ async function runUntilStopped(given: Settings, folder: DataFolder, options: UpO
         stop.signal,
       );
       const { nodes, topology, listed } = servers
-        ? await openEmbedded({ ...opening, pgBin: servers.programs?.pgBin }, folder)
+        ? await openEmbedded({ ...opening, pgBin: servers.programs?.pgBin }, folder, broker)
         : { ...(await openCluster(opening)), listed: opening.nodes };
       // Start the proxies that simulate round trips only after the cluster is opened. The cluster stores the node
       // addresses that it is opened with, and must not store the addresses of the proxies.
@@ -407,8 +413,9 @@ function stopSignal({ withInput }: { readonly withInput: boolean }): StopSignal 
 async function openEmbedded(
   opening: Parameters<typeof openGrown>[0],
   { root }: DataFolder,
+  broker: EmbeddedBroker | undefined,
 ): Promise<GrownCluster> {
-  const opened = await openOrInitAgain(opening).catch((cause: unknown) => {
+  const opened = await (broker ? openOrMove : openOrInitAgain)(opening).catch((cause: unknown) => {
     if (hasCode(cause, 'node_misfit'))
       throw new CommandError(cause.code, cause.detail, {
         hint:
@@ -428,6 +435,20 @@ async function openEmbedded(
     print(`raised the cluster version to ${await adoptOwnVersion(opened.nodes, 'pgquorum up')}`);
   return opened;
 }
+
+/** Opens the cluster with Kafka. If it has run on the WAL, this decides the move, which the replicators then do. */
+const openOrMove: typeof openGrown = async (opening) => {
+  try {
+    return await openOrInitAgain(opening);
+  } catch (cause) {
+    if (!hasCode(cause, 'node_misfit')) throw cause;
+    // If something other than the change log does not fit, this fails too.
+    const { nodes } = await openOrInitAgain({ ...opening, log: 'wal' }).catch(() => Promise.reject(cause));
+    print('moving the cluster from the WAL to Kafka');
+    await decideMoveToKafka(nodes, 'pgquorum up');
+    return openGrown(opening);
+  }
+};
 
 /**
  * Opens the cluster, or initializes a new one if pgquorum was uninstalled. Embedded nodes run only with this command,

@@ -1,14 +1,20 @@
-/** Serves the operations with which an operator monitors and finishes an upgrade. */
+/** Serves the operations with which an operator monitors and finishes an upgrade, or moves to Kafka. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { raiseVersion, readVersions } from '#core/health/index.pg.ts';
+import { decideMoveToKafka } from '#core/membership/index.pg.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import { SETTINGS } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 
 @Controller()
 class VersionsController {
-  constructor(@Inject(Nodes) private readonly nodes: Nodes) {}
+  constructor(
+    @Inject(Nodes) private readonly nodes: Nodes,
+    @Inject(SETTINGS) private readonly settings: Settings,
+  ) {}
 
   @Serves(api.getVersions)
   read(): Promise<Result<'getVersions'>> {
@@ -18,6 +24,12 @@ class VersionsController {
   @Serves(api.raiseVersion)
   raise(_: Input<'raiseVersion'>, { principal }: Call): Promise<Result<'raiseVersion'>> {
     return raiseVersion(this.nodes, principal);
+  }
+
+  @Serves(api.moveToKafka)
+  async moveToKafka(_: Input<'moveToKafka'>, { principal }: Call): Promise<void> {
+    // A gateway can start with brokers only if its cluster uses Kafka, or has decided to.
+    if (this.settings.kafkaBrokers === undefined) await decideMoveToKafka(this.nodes.all, principal);
   }
 }
 

@@ -2482,14 +2482,15 @@ class HealthProblem(TypedDict):
         Literal["no_writable_node", "node_unreachable", "node_silent", "node_read_only", "node_disk_full",
         "node_commits_hang", "node_unfit", "node_cannot_join", "clock_drift", "too_few_voters", "no_leader",
         "member_waiting", "new_era", "topology_behind", "node_suspected", "node_declared_down", "node_returning",
-        "kafka_unavailable", "edge_down", "edge_starting", "edge_lagging", "edge_resync", "changes_parked",
-        "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters", "nodes_differ",
-        "collection_paused", "collection_behind", "no_writer", "shards_without_writer", "transaction_in_doubt",
-        "sql_commits_wait", "sql_port_full", "jwks_unavailable", "login_failed", "secret_not_reloaded",
-        "certificate_expires", "node_closed", "table_changed", "table_inherited", "large_objects", "merge_unfit",
-        "schemas_differ", "rows_unversioned", "index_broken", "index_failed", "index_invalid", "sql_needs_index",
-        "search_memory_full", "codes_unreadable", "embedding_behind", "embedding_failed", "sequence_near_end",
-        "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind", "archive_broken"]
+        "kafka_unavailable", "log_moving", "edge_down", "edge_starting", "edge_lagging", "edge_resync",
+        "changes_parked", "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters",
+        "nodes_differ", "collection_paused", "collection_behind", "no_writer", "shards_without_writer",
+        "transaction_in_doubt", "sql_commits_wait", "sql_port_full", "jwks_unavailable", "login_failed",
+        "secret_not_reloaded", "certificate_expires", "node_closed", "table_changed", "table_inherited",
+        "large_objects", "merge_unfit", "schemas_differ", "rows_unversioned", "index_broken", "index_failed",
+        "index_invalid", "sql_needs_index", "search_memory_full", "codes_unreadable", "embedding_behind",
+        "embedding_failed", "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue",
+        "archive_behind", "archive_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""

@@ -10,6 +10,8 @@ export { openGrown, type GrownCluster } from './joining/grow-stopped.pg.ts';
 export { refuseAnswering } from './leaving/removable.pg.ts';
 export { removeReplicaWork, type RemoveWorkOptions } from './leaving/remove-work.pg.ts';
 
+export { beginFeed, decideMoveToKafka, runMovingEdge } from './log-move/move.pg.ts';
+
 export { cancelPgUpgrade, prepareForPgUpgrade } from './pg-upgrade/prepare.pg.ts';
 
 export { readServer } from './preflight/check-server.pg.ts';

@@ -1965,6 +1965,15 @@ class AsyncClusterCalls(AsyncCalls):
         )
         return cast(api.Versions, await self._transport.json(request))
 
+    async def move_to_kafka(self) -> None:
+        """Decides to move from the WAL to Kafka. Replicators that are then restarted with brokers do the move."""
+        request = Request(
+            "POST",
+            "/v1/cluster/move-to-kafka",
+            repeat="always",
+        )
+        await self._transport.json(request)
+
     async def writer(self) -> api.ClusterWriter:
         """The node that is the writer."""
         request = Request(

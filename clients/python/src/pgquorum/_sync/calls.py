@@ -1965,6 +1965,15 @@ class ClusterCalls(Calls):
         )
         return cast(api.Versions, self._transport.json(request))
 
+    def move_to_kafka(self) -> None:
+        """Decides to move from the WAL to Kafka. Replicators that are then restarted with brokers do the move."""
+        request = Request(
+            "POST",
+            "/v1/cluster/move-to-kafka",
+            repeat="always",
+        )
+        self._transport.json(request)
+
     def writer(self) -> api.ClusterWriter:
         """The node that is the writer."""
         request = Request(

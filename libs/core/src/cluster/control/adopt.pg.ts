@@ -23,8 +23,8 @@ export async function adoptNumber(
   peer: PeerIdentity,
   { continues = false } = {},
 ): Promise<boolean> {
-  const { rows } = await client.query<{ log: string; known: boolean; initialized: boolean }>(
-    `select n.log, exists (select from pgquorum.member m where m.number = $1 and not m.spare) as known,
+  const { rows } = await client.query<{ known: boolean; initialized: boolean }>(
+    `select exists (select from pgquorum.member m where m.number = $1 and not m.spare) as known,
       exists (select from pgquorum.member) as initialized from pgquorum.node n`,
     [peer.number],
   );
@@ -53,14 +53,18 @@ export async function adoptNumber(
       ]);
     if (continues) return;
     await client.query('update pgquorum.progress set commit_lsn = null where origin = $1', [peer.number]);
-    await beginResyncWithin(client, {
-      origin: peer.number,
-      log: here.log,
-      reason: `${peer.name} has a new number: its database was restored, cloned or promoted`,
-      phase: here.log === 'wal' ? 'noting' : 'copying',
-      synced: null,
-      again: true,
-    });
+    const sources = await client.query<{ log: string }>('select log from pgquorum.source where origin = $1', [
+      peer.number,
+    ]);
+    for (const { log } of sources.rows)
+      await beginResyncWithin(client, {
+        origin: peer.number,
+        log,
+        reason: `${peer.name} has a new number: its database was restored, cloned or promoted`,
+        phase: log === 'wal' ? 'noting' : 'copying',
+        synced: null,
+        again: true,
+      });
   });
   return true;
 }

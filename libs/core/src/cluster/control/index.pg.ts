@@ -4,7 +4,7 @@ export { ControlConnections } from './connections.pg.ts';
 export { leaseJsonSql } from './lease-tables.pg.ts';
 export { controlSettings, runControlMember, type ControlMember } from './member.pg.ts';
 export { adoptMembers, reconcileConnection, reconcilePlacement } from './reconcile.pg.ts';
-export { copyAnew, dropSlots, forgetNode } from './retire.pg.ts';
+export { copyAnew, dropSlots, dropSlotsReadBy, forgetNode } from './retire.pg.ts';
 export { putSources, reconcileSources, watchSources, type WantedSource } from './sources.pg.ts';
 export { decideOn, newestTopology, TopologyStore } from './store.pg.ts';
 export {

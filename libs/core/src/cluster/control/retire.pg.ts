@@ -114,6 +114,11 @@ export async function forgetNode(client: pg.Client, cluster: string, name: strin
     [name],
   );
   await client.query('delete from pgquorum.remembered where name = $1', [name]);
+  await dropSlotsReadBy(client, cluster, name);
+}
+
+/** Drops the slots of the edges to the node of this name, under all numbers that it has had. */
+export async function dropSlotsReadBy(client: pg.Client, cluster: string, name: string): Promise<void> {
   const { rows } = await client.query<{ number: number }>(
     'select number from pgquorum.member where name = $1',
     [name],

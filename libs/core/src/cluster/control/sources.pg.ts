@@ -4,7 +4,7 @@
  * one when it starts (replication/resync/prepare-edge.ts).
  */
 import type pg from 'pg';
-import { slotPrefix, type EdgeKind } from '../../model/names.ts';
+import { slotPrefix, type EdgeKind, type LogKind } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
@@ -31,11 +31,15 @@ const closeSql = `with closed as (
   )
   delete from pgquorum.pause u using closed c where u.origin = c.origin and u.missed`;
 
-const openSql = `insert into pgquorum.source (origin, log, state, slot, log_id, since, kind, read_kind)
+/** An open edge keeps its log. During a move to Kafka, that may differ from the log of the node. */
+const openSql = `with changed as (
+    update pgquorum.source s set kind = p.kind from (${peersSql}) p where s.origin = p.number and s.kind <> p.kind
+  )
+  insert into pgquorum.source (origin, log, state, slot, log_id, since, kind, read_kind)
   select p.number, n.log, 'creating', case n.log when 'wal' then $2 || p.number || '_' || n.number end, '',
     p.since, p.kind, p.kind
-  from (${peersSql}) p, pgquorum.node n
-  on conflict (origin, log) do update set kind = excluded.kind where source.kind <> excluded.kind`;
+  from (${peersSql}) p, pgquorum.node n where not exists (select from pgquorum.source s where s.origin = p.number)
+  on conflict (origin, log) do nothing`;
 
 /**
  * Skips a joining node that has no sources yet. That node gets its first sources together with its collections
@@ -67,10 +71,11 @@ export interface WantedSource {
   readonly origin: string;
   readonly since: number;
   readonly kind: EdgeKind;
+  readonly log: LogKind;
 }
 
-const wantedSql = `(select coalesce(json_agg(json_build_object('origin', m.name, 'since', s.since, 'kind', s.kind)
-    order by m.name), '[]')::text
+const wantedSql = `(select coalesce(json_agg(json_build_object('origin', m.name, 'since', s.since, 'kind', s.kind,
+    'log', s.log) order by m.name), '[]')::text
   from pgquorum.source s join pgquorum.member m on m.number = s.origin where s.log <> 'capture')`;
 
 /** Calls `onChange` with the sources of the node, at first and after each change. */

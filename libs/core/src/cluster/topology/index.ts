@@ -23,6 +23,7 @@ export {
   type BackupRuns,
   type BackupSchedule,
 } from './backup-schedule.ts';
+export { logMoveSetting, movesToKafka } from './log-move.ts';
 export { clusterVersion, requireUsable, withVersion } from './cluster-version.ts';
 export {
   changedCollection,

@@ -52,6 +52,28 @@ export function kafkaFindings({ nodes, limits }: Evidence): Finding[] {
   ];
 }
 
+/** Reports a move from the WAL to Kafka from the first node that feeds a topic, until no edge reads the WAL. */
+export function logMoveFindings({ nodes }: Evidence): Finding[] {
+  const reached = nodes.filter(({ facts }) => facts !== null);
+  const has = ({ facts }: ExaminedNode, log: string): boolean =>
+    facts!.sources.some((source) => source.log === log);
+  const unfed = reached.filter((node) => !has(node, 'capture')).map(({ name }) => name);
+  const onWal = reached.filter((node) => has(node, 'wal')).map(({ name }) => name);
+  if (onWal.length === 0 || unfed.length === reached.length) return [];
+  const explanation =
+    unfed.length > 0
+      ? otherwise(
+          `the replicators of ${unfed.join(', ')} have no brokers in their settings, or do not run`,
+          `restart the replicators of ${unfed.join(', ')} with PGQUORUM_KAFKA_BROKERS, and then all gateways`,
+        )
+      : otherwise(
+          `${onWal.join(', ')} must still read the WAL of a peer, until its topic works and its WAL is applied`,
+          'wait; if this lasts, start the nodes that are down, end long transactions, and check that all ' +
+            'replicators have PGQUORUM_KAFKA_BROKERS; their logs say what the move waits for',
+        );
+  return [{ code: 'log_moving', what: 'the move from the WAL to Kafka has not ended', ...explanation }];
+}
+
 export function edgeFindings({ nodes, edges, limits }: Evidence): Finding[] {
   const failing = new Set(failingEdges(nodes, edges));
   const byName = new Map(nodes.map((node) => [node.name, node]));

@@ -6,7 +6,7 @@ import { backupScheduleFindings } from './backup-schedule-problems.ts';
 import { certificateFindings } from './certificate-problems.ts';
 import { constraintFindings } from './constraint-problems.ts';
 import { controlFindings } from './control-problems.ts';
-import { edgeFindings, kafkaFindings } from './edge-problems.ts';
+import { edgeFindings, kafkaFindings, logMoveFindings } from './edge-problems.ts';
 import { keySetFindings, sqlPortFindings } from './gateway-problems.ts';
 import { newestMember, type Evidence } from './evidence.ts';
 import { indexFindings, vectorIndexesOf } from './index-problems.ts';
@@ -34,6 +34,7 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...transactionFindings(evidence, [...ofNodes, ...ofControl]),
     ...kafkaFindings(evidence),
     ...edgeFindings(evidence),
+    ...logMoveFindings(evidence),
     ...constraintFindings(evidence),
     ...dataFindings(evidence),
     ...indexFindings(evidence),

@@ -30,6 +30,7 @@ export const problemCodes = [
   'node_declared_down',
   'node_returning',
   'kafka_unavailable',
+  'log_moving',
   'edge_down',
   'edge_starting',
   'edge_lagging',

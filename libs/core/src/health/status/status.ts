@@ -235,7 +235,7 @@ function sourceOf(from: NodeReport, to: NodeReport): Source {
     (candidate) => candidate.origin === from.number && candidate.log !== 'capture',
   );
   const feed = from.facts?.sources.find((candidate) => candidate.log === 'capture');
-  if (source === undefined || feed === undefined) return source;
+  if (source === undefined || feed === undefined || source.log === 'wal') return source;
   const state = feed.state === 'ready' ? source.state : feed.state;
   return { ...source, state, slot: source.slot ?? feed.slot, problem: source.problem ?? feed.problem };
 }

@@ -125,16 +125,15 @@ export async function finishRenumbering(
 
 async function recoverHistory(client: pg.Client, adoptFromPeers: () => Promise<void>): Promise<void> {
   const { rows } = await client.query<{
-    log: string;
     problem: string | null;
     dot: string;
     numbers: number[];
   }>(
-    `select n.log, n.identity_problem as problem, d.last_value::text as dot,
+    `select n.identity_problem as problem, d.last_value::text as dot,
        array_remove(array[n.former, nullif(n.former_spare, n.number)], null) as numbers
      from pgquorum.node n, pgquorum.unconfirmed_dot d`,
   );
-  const { log, problem, dot, numbers } = rows[0]!;
+  const { problem, dot, numbers } = rows[0]!;
   for (const { table } of await listCollections(client))
     await client.query(restampSql(table), [numbers, dot]);
   // Deleting the rows that the peers have purged is safe only now: the unconfirmed writes have new dots, which no purge
@@ -146,10 +145,10 @@ async function recoverHistory(client: pg.Client, adoptFromPeers: () => Promise<v
     const fresh = await client.query<{ origin: number }>(
       `update pgquorum.source set state = 'ready' where log <> 'capture' and state = 'creating' returning origin`,
     );
-    const sources = await client.query<{ origin: number }>(
-      `select origin from pgquorum.source where log <> 'capture'`,
+    const sources = await client.query<{ origin: number; log: string }>(
+      `select origin, log from pgquorum.source where log <> 'capture'`,
     );
-    for (const { origin } of sources.rows)
+    for (const { origin, log } of sources.rows)
       await beginResyncWithin(client, {
         origin,
         log,

@@ -87,7 +87,7 @@ const untilAborted = (signal: AbortSignal): Promise<void> =>
  * node must still copy the writes of the lost node that the others have.
  */
 const copyingSql = `(n.edges_index < 0
-  or exists (select from pgquorum.source s where s.log = n.log and s.state <> 'ready')
+  or exists (select from pgquorum.source s where s.log <> 'capture' and s.state <> 'ready')
   or exists (select from pgquorum.member m where not m.spare and not m.retired and m.change = 'lost'))`;
 
 async function readPlace(client: pg.Client): Promise<'joined' | 'copying' | 'copied'> {

@@ -422,7 +422,7 @@ function identity(inspection: Reached, { cluster, log }: PreflightNeeds): Findin
         `with the change log ${initialized.log}`,
       why:
         `according to the settings it is ${inspection.name} of cluster ${cluster}, with the change log ${log}: ` +
-        'a node cannot change its name, cluster or change log',
+        'a node cannot change its name or cluster, and its change log changes only with pgquorum move-to-kafka',
     }),
   ];
 }

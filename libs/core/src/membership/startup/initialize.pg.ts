@@ -373,18 +373,19 @@ async function makeSources(
   if (options.log === 'kafka') await makeCapture(client, target, options);
   if (target.joining === true) return; // its edges begin with a full resync (membership/startup/join.pg.ts)
   await reconcileSources(client, options.topology, target.name);
-  const { rows } = await client.query<{ origin: number }>(
-    `select s.origin from pgquorum.source s where s.state = 'creating' and s.log <> 'capture'`,
+  const { rows } = await client.query<{ origin: number; log: string }>(
+    `select s.origin, s.log from pgquorum.source s where s.state = 'creating' and s.log <> 'capture'`,
   );
   for (const [index, { number, address }] of numbered.entries()) {
     const origin = clients[index]!;
-    if (!rows.some((row) => row.origin === number) || (await hasCollections(origin))) continue;
+    const log = rows.find((row) => row.origin === number)?.log;
+    if (log === undefined || (await hasCollections(origin))) continue;
     // Take the lock of the edge, which lasts until this connection closes. If a replicator holds the lock, that
     // replicator opens the edge.
-    if (!(await NodeLock.tryOn(client, `edge ${options.log} ${number}`))) continue;
+    if (!(await NodeLock.tryOn(client, `edge ${log} ${number}`))) continue;
     const slot = edgeSlot(options.cluster, number, target.number);
     const wait = { ...options, node: address };
-    if (options.log === 'wal') await makeSource({ target: client, origin, number, log: 'wal', slot, wait });
+    if (log === 'wal') await makeSource({ target: client, origin, number, log: 'wal', slot, wait });
     else await client.query(`update pgquorum.source set state = 'ready' where origin = $1`, [number]);
   }
 }
@@ -402,7 +403,7 @@ async function makeCapture(
   const slot = logSlot(options.cluster, number);
   const { rowCount } = await client.query(
     `insert into pgquorum.source as s (origin, log, state, slot, log_id)
-      select $1, 'capture', 'creating', $2, '' from pgquorum.node n where n.former is null
+      select $1, 'capture', 'creating', $2, '' from pgquorum.node n where n.former is null and n.log = 'kafka'
       on conflict (origin, log) do update set slot = s.slot where s.state = 'creating' and s.log_id = ''`,
     [number, slot],
   );

@@ -16,6 +16,7 @@ import { reconcileDumpRights } from '../../collections/dump-rights.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
 import {
   isRemovedNumber,
+  movesToKafka,
   nodeAddresses,
   nodeNamed,
   noTopology,
@@ -146,15 +147,17 @@ export function judged(entry: SurveyEntry, topology: Topology, { cluster, log }:
   const { address, identity } = entry;
   const { name } = address;
   if (entry.problem !== null) return entry;
-  if (identity !== null && identity.log !== log) {
-    const step =
-      log === 'kafka' ? 'unset PGQUORUM_KAFKA_BROKERS' : 'set PGQUORUM_KAFKA_BROKERS to its brokers';
+  if (identity?.log === 'kafka' && log === 'wal')
     throw new PgquorumError(
       'node_misfit',
-      `node ${name} was set up with change log ${identity.log}, but the settings say ${log}. A cluster keeps ` +
-        `its change log: ${step}`,
+      `node ${name} has the change log kafka, but the settings say wal: set PGQUORUM_KAFKA_BROKERS to its brokers`,
     );
-  }
+  if (identity?.log === 'wal' && log === 'kafka' && !movesToKafka(topology))
+    throw new PgquorumError(
+      'node_misfit',
+      `node ${name} has the change log wal, but the settings say kafka: unset PGQUORUM_KAFKA_BROKERS. To move ` +
+        'the cluster to Kafka, run pgquorum move-to-kafka before you set it',
+    );
   // A new database cannot replace the database of a node: nobody would send the changes that only the old database had.
   // A replacement is allowed only in a cluster without collections, where there never were any changes.
   const isReplaced =

@@ -117,7 +117,8 @@ export async function hasAppliedTopic(
   await using sessions = new Sessions(others, connection);
   await awaitAll(
     (await sessions.onAll()).map(async ({ name, client }) => {
-      const isReadSql = `select from pgquorum.source s where s.origin = $1 and s.state <> 'creating'`;
+      const isReadSql = `select from pgquorum.source s
+        where s.origin = $1 and s.log = 'kafka' and s.state <> 'creating'`;
       if ((await client.query(isReadSql, [node.number])).rowCount === 0) return;
       let isReported = false;
       const stands = { at: beforeAll, polls: 0 };

@@ -26,8 +26,10 @@ export async function runResyncedFeed(
   const source = await sourceOf(options);
   const synced = source?.synced ?? null;
   // If the node has a new node number, replace its slot: the older changes in it must not be written to the topic.
-  if (source?.state === 'creating')
-    await recreateFeed(options, { synced, reason: 'the node has a new number' }, signal);
+  if (source?.state === 'creating') {
+    const reason = source.slot === null ? 'the cluster moves to Kafka' : 'the node has a new number';
+    await recreateFeed(options, { synced, reason }, signal);
+  }
   try {
     await runFeed(options, signal);
   } catch (cause) {
@@ -69,9 +71,9 @@ async function recreateFeed(
       ]);
       await client.query('delete from pgquorum.sent');
       await client.query(
-        `update pgquorum.source set state = 'ready', publication = $3, log_id = $4, gap = $4,
+        `update pgquorum.source set state = 'ready', publication = $3, log_id = $4, gap = $4, slot = $5,
         synced = synced + 1, problem = null, problem_since = null where origin = $1 and log = $2`,
-        [id.origin, id.log, made.publication, made.lsn],
+        [id.origin, id.log, made.publication, made.lsn, slot],
       );
       await emitResyncEvent(client, { origin: id.origin, happened: 'slot remade', reason: lost.reason });
     });

@@ -67,7 +67,7 @@ const laggingMs = 120_000;
  * counts as lag too: a clock was set back, so that time proves nothing.
  */
 const laggingSql = `exists (select from pgquorum.pause)
-  or exists (select from pgquorum.source s where s.log = $1 and (s.state <> 'ready' or not exists (
+  or exists (select from pgquorum.source s where s.log <> 'capture' and (s.state <> 'ready' or not exists (
     select from pgquorum.progress p where p.origin = s.origin and p.log = s.log
       and p.commit_time > clock_timestamp() - interval '${laggingMs} milliseconds'
       and p.commit_time < clock_timestamp() + interval '${laggingMs} milliseconds')))`;
@@ -80,9 +80,9 @@ const rowLost = 'the change has left out unchanged values, and no node has its w
 const bothRows = ': the row with key ';
 const anyWorkSql = `(exists (select from pgquorum.parked) or exists (select from pgquorum.pause)
   or exists (select from pgquorum.dead_letter w where ${wantsStateSql}))`;
-/** Returns a row if this node has not yet applied the log of origin $1 up to the commit LSN $3. */
-const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log = $2
-  and ${reachedSql('p')} < $3::bigint`;
+/** Returns a row if this node has not yet applied the log of origin $1 up to the commit LSN $2. */
+const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log <> 'capture'
+  and ${reachedSql('p')} < $2::bigint`;
 
 /** Runs until the signal aborts or something breaks. The caller starts it again. */
 export async function drainParked(options: ParkedDrainOptions, signal: AbortSignal): Promise<void> {
@@ -200,9 +200,7 @@ class ParkedDrain {
   }
 
   private async beginRound(flows: readonly Flow[]): Promise<void> {
-    const { rows } = await this.session!.run<{ isLagging: boolean; last: number }>('late', factsSql, [
-      this.options.log,
-    ]);
+    const { rows } = await this.session!.run<{ isLagging: boolean; last: number }>('late', factsSql, []);
     this.flows = flows;
     this.idle.beginRound({ ...rows[0]!, firstLoose: flows[0]!.firstLoose ?? Infinity });
   }
@@ -227,7 +225,7 @@ class ParkedDrain {
 
   /** Whether everything that the origin wrote before the change has been applied, or is parked here. */
   private async hasEarlierChanges(flow: Flow, parked: ParkedChange): Promise<boolean> {
-    const values = [flow.origin, this.options.log, String(parked.commit.commitLsn)];
+    const values = [flow.origin, String(parked.commit.commitLsn)];
     return (await this.session!.run('behind', behindSql, values)).rows.length === 0;
   }
 
