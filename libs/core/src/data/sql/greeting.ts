@@ -2,7 +2,7 @@
  * The beginning of a client's connection: TLS, what it asks for, and its password. Nothing here talks to a node.
  *
  * SCRAM with channel binding cannot pass a relay. So the port asks for the password itself, and logs in with it
- * (login.pg.ts). It asks only under TLS or on loopback.
+ * (login.pg.ts). It asks only under TLS or on loopback, unless the operator has made TLS optional.
  */
 import type { Socket } from 'node:net';
 import { createServer, TLSSocket, type TlsOptions } from 'node:tls';
@@ -18,6 +18,7 @@ export interface Admission {
   /** The names under which clients may ask for the database of the cluster. */
   readonly databases: () => readonly string[];
   readonly tls: TlsOptions | null;
+  readonly isTlsOptional: boolean;
 }
 
 export interface Login {
@@ -102,11 +103,11 @@ export class Greeting {
   }
 
   #admit(parameters: ReadonlyMap<string, string>): void {
-    const { roles, databases, tls } = this.#admission;
+    const { roles, databases, tls, isTlsOptional } = this.#admission;
     const { socket } = this;
     const refusal = (message: string, hint: string): SessionError =>
       new SessionError({ condition: 'invalid_authorization_specification', message, hint });
-    if (!(socket instanceof TLSSocket) && !loopback.test(socket.remoteAddress ?? ''))
+    if (!isTlsOptional && !(socket instanceof TLSSocket) && !loopback.test(socket.remoteAddress ?? ''))
       throw refusal(
         'the SQL port takes passwords only under TLS, or on loopback',
         tls === null

@@ -108,8 +108,9 @@ export class SqlPort {
     const { sqlRoles: roles, sqlPort, host } = settings;
     if (roles === undefined) return undefined;
     const databases = (): string[] => nodes.all.map(({ address }) => loginOf(address).database);
+    const admission = { roles, databases, isTlsOptional: settings.sqlTls === 'optional' };
     this.#server.on('connection', (socket) =>
-      this.#serving.add(this.#serve(ignoringErrors(socket), { roles, databases, tls: tls() }, onFailedLogin)),
+      this.#serving.add(this.#serve(ignoringErrors(socket), { ...admission, tls: tls() }, onFailedLogin)),
     );
     await once(this.#server.listen(sqlPort, host), 'listening').catch((cause: unknown) => {
       const detail = `PGQUORUM_SQL_PORT: cannot listen on port ${sqlPort} (${connectionProblem(cause)})`;

@@ -619,6 +619,13 @@ export const settingsTable = {
     6432,
     'SQL port of the gateway; 0 = any free port.',
   ),
+  sqlTls: setting(
+    'PGQUORUM_SQL_TLS',
+    z.enum(['required', 'optional']),
+    'required',
+    'Whether clients of the SQL port need TLS, except on loopback. With `optional`, passwords may cross the network ' +
+      "unencrypted. Choose it only for a private network, such as a container's.",
+  ),
   sqlSessionsMax: setting(
     'PGQUORUM_SQL_SESSIONS_MAX',
     integer(1, 100_000),
