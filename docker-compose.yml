@@ -1,15 +1,18 @@
-# Three nodes, Kafka, a replicator for each node, and the gateway:
+# A whole cluster on one machine: four nodes, Kafka, a replicator for each node, and a gateway with the console and the
+# SQL port. docs/start/compose.md shows how to use it.
 #
-#   for name in PGQUORUM_API_KEYS POSTGRES_PASSWORD ROLE_PASSWORD; do echo "$name=$(openssl rand -hex 24)"; done > .env
-#   docker compose up --build --wait
+#   docker compose up --wait
+#   docker compose run --rm secrets show
+#
+# The second command prints the API key and the passwords, which the first start generates. `--profile monitoring` adds
+# Prometheus and Grafana. All ports are published only on this machine's loopback.
 #
 # A healthy container means that its own process can serve. For the health of the cluster:
 #   docker compose exec gateway pgquorum status
-#
-# Only the gateway is published, on this machine's loopback. For SQL on a node:
+# For SQL on one node:
 #   docker compose exec n1 psql --username=pgquorum pgquorum
-# Images and passwords are variables, from the environment or from `.env`. ROLE_PASSWORD becomes part of URLs, so it may
-# have only letters and digits.
+#
+# Each variable below is optional, and comes from the environment or from `.env`.
 
 x-node: &node
   image: ${POSTGRES_IMAGE:-pgvector/pgvector:pg18}
@@ -33,12 +36,13 @@ x-node: &node
     - max_slot_wal_keep_size=16GB
   environment:
     POSTGRES_USER: postgres
-    POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set it to a long random text}
+    POSTGRES_PASSWORD_FILE: /secrets/postgres-password
     POSTGRES_DB: postgres
     # Below the volume, whatever the image: those of Postgres 17 and older keep their data elsewhere, and it would go
     # with the container.
     PGDATA: /var/lib/postgresql/18/docker
-    ROLE_PASSWORD: ${ROLE_PASSWORD:?set it to a long random text}
+  depends_on:
+    secrets: { condition: service_completed_successfully }
   healthcheck:
     # Over TCP: during the first start a temporary server answers on the socket only.
     test: [CMD, pg_isready, --host=127.0.0.1, --username=pgquorum, --dbname=pgquorum]
@@ -51,34 +55,38 @@ x-node: &node
   stop_grace_period: 1m
   restart: unless-stopped
 
+x-nodes: &nodes >-
+  [{"name": "n1", "zone": "z1", "url": "postgres://pgquorum@n1:5432/pgquorum"},
+   {"name": "n2", "zone": "z2", "url": "postgres://pgquorum@n2:5432/pgquorum"},
+   {"name": "n3", "zone": "z3", "url": "postgres://pgquorum@n3:5432/pgquorum"},
+   {"name": "n4", "zone": "z4", "url": "postgres://pgquorum@n4:5432/pgquorum"}]
+
 x-settings: &settings
-  PGQUORUM_NODES: >-
-    [{"name": "n1", "zone": "z1", "url": "postgres://pgquorum:${ROLE_PASSWORD}@n1:5432/pgquorum"},
-     {"name": "n2", "zone": "z2", "url": "postgres://pgquorum:${ROLE_PASSWORD}@n2:5432/pgquorum"},
-     {"name": "n3", "zone": "z3", "url": "postgres://pgquorum:${ROLE_PASSWORD}@n3:5432/pgquorum"}]
+  PGQUORUM_NODES: *nodes
+  PGQUORUM_SECRETS_DIR: /secrets
   PGQUORUM_KAFKA_BROKERS: kafka:9092
+  # Each shard of a new collection is on three of the four nodes. So the shards differ in their nodes, and each keeps a
+  # majority if one node fails. With an empty value, every node holds every shard.
+  PGQUORUM_REPLICATION_FACTOR: ${PGQUORUM_REPLICATION_FACTOR-3}
+  # Every address of the container.
+  PGQUORUM_HOST: 0.0.0.0
   PGQUORUM_BACKUP_TARGET: /var/backups/pgquorum
   PGQUORUM_LOG_LEVEL: ${PGQUORUM_LOG_LEVEL:-info}
 
-# All have the same image, but each under its own name: builds that run at the same time must not share a name.
-x-application: &application
+x-image: &image
   image: ${APP_IMAGE:-pgquorum:latest}
-  build:
-    context: .
-    args:
-      NODE_IMAGE: ${NODE_IMAGE:-node:24-bookworm-slim}
-      POSTGRES_IMAGE: ${POSTGRES_IMAGE:-pgvector/pgvector:pg18}
-  # Any replicator may make a backup, and the gateway lists them.
-  volumes:
-    - backups:/var/backups/pgquorum
-  depends_on:
-    n1: { condition: service_healthy }
-    n2: { condition: service_healthy }
-    n3: { condition: service_healthy }
-    kafka: { condition: service_healthy }
   init: true
   cap_drop: [ALL]
   security_opt: ['no-new-privileges:true']
+
+x-application: &application
+  <<: *image
+  # The service `secrets` builds or pulls the image for all.
+  pull_policy: never
+  volumes:
+    - pgquorum-secrets:/secrets:ro
+    # Any replicator may make a backup, and the gateway lists them.
+    - backups:/var/backups/pgquorum
   # A replicator hands on and confirms what it holds before it ends.
   stop_grace_period: 30s
   restart: unless-stopped
@@ -86,6 +94,12 @@ x-application: &application
 x-replicator: &replicator
   <<: *application
   command: [replicator]
+  depends_on:
+    n1: { condition: service_healthy }
+    n2: { condition: service_healthy }
+    n3: { condition: service_healthy }
+    n4: { condition: service_healthy }
+    kafka: { condition: service_healthy }
   healthcheck:
     # A Node for each look would take a tenth of a processor for as long as the services run.
     test:
@@ -99,22 +113,61 @@ x-replicator: &replicator
     start_period: 5m
 
 services:
+  secrets:
+    <<: *image
+    build:
+      context: .
+      args:
+        NODE_IMAGE: ${NODE_IMAGE:-node:24-bookworm-slim}
+        POSTGRES_IMAGE: ${POSTGRES_IMAGE:-pgvector/pgvector:pg18}
+    entrypoint: [node, /app/docker/setup.ts]
+    command: [secrets]
+    # New volumes belong to root.
+    user: root
+    network_mode: none
+    environment:
+      PGQUORUM_NODES: *nodes
+      # This key replaces the generated one. The keys of the list are accepted as well.
+      PGQUORUM_API_KEY: ${PGQUORUM_API_KEY:-}
+      PGQUORUM_API_KEYS: ${PGQUORUM_API_KEYS:-}
+      # These count only at the first start: for the role pgquorum, for the superuser, and for Grafana's user admin.
+      ROLE_PASSWORD: ${ROLE_PASSWORD:-}
+      POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-}
+      GRAFANA_PASSWORD: ${GRAFANA_PASSWORD:-}
+      HTTP_PORT: ${PGQUORUM_HTTP_PORT:-8080}
+      SQL_PORT: ${PGQUORUM_SQL_PORT:-6432}
+    volumes:
+      - ./docker/setup.ts:/app/docker/setup.ts:ro
+      - pgquorum-secrets:/secrets/pgquorum
+      - node-secrets:/secrets/nodes
+      - monitoring-secrets:/secrets/monitoring
+
   n1:
     <<: *node
     volumes:
       - n1:/var/lib/postgresql
+      - node-secrets:/secrets:ro
       - ./docker/bootstrap.sql:/docker-entrypoint-initdb.d/bootstrap.sql:ro
 
   n2:
     <<: *node
     volumes:
       - n2:/var/lib/postgresql
+      - node-secrets:/secrets:ro
       - ./docker/bootstrap.sql:/docker-entrypoint-initdb.d/bootstrap.sql:ro
 
   n3:
     <<: *node
     volumes:
       - n3:/var/lib/postgresql
+      - node-secrets:/secrets:ro
+      - ./docker/bootstrap.sql:/docker-entrypoint-initdb.d/bootstrap.sql:ro
+
+  n4:
+    <<: *node
+    volumes:
+      - n4:/var/lib/postgresql
+      - node-secrets:/secrets:ro
       - ./docker/bootstrap.sql:/docker-entrypoint-initdb.d/bootstrap.sql:ro
 
   kafka:
@@ -124,10 +177,12 @@ services:
       KAFKA_NODE_ID: 1
       KAFKA_PROCESS_ROLES: broker,controller
       KAFKA_CONTROLLER_QUORUM_VOTERS: 1@kafka:9093
-      KAFKA_LISTENERS: PLAINTEXT://:9092,CONTROLLER://:9093
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka:9092
+      # A broker tells its clients where to connect. So clients on this machine need a listener of their own.
+      KAFKA_LISTENERS: PLAINTEXT://:9092,CONTROLLER://:9093,HOST://:9094
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka:9092,HOST://127.0.0.1:${KAFKA_PORT:-9092}
+      KAFKA_INTER_BROKER_LISTENER_NAME: PLAINTEXT
       KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
-      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
+      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,HOST:PLAINTEXT
       KAFKA_LOG_DIRS: /var/lib/kafka/data
       # pgquorum makes its topics itself, with the settings they need.
       KAFKA_AUTO_CREATE_TOPICS_ENABLE: 'false'
@@ -135,6 +190,8 @@ services:
       KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: 1
       KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: 1
       KAFKA_HEAP_OPTS: -Xmx512m
+    ports:
+      - 127.0.0.1:${KAFKA_PORT:-9092}:9094
     volumes:
       - kafka:/var/lib/kafka/data
     healthcheck:
@@ -149,7 +206,6 @@ services:
 
   replicator-n1:
     <<: *replicator
-    image: ${APP_IMAGE:-pgquorum-replicator-n1:latest}
     environment:
       <<: *settings
       PGQUORUM_ZONE: z1
@@ -158,7 +214,6 @@ services:
 
   replicator-n2:
     <<: *replicator
-    image: ${APP_IMAGE:-pgquorum-replicator-n2:latest}
     environment:
       <<: *settings
       PGQUORUM_ZONE: z2
@@ -167,27 +222,54 @@ services:
 
   replicator-n3:
     <<: *replicator
-    image: ${APP_IMAGE:-pgquorum-replicator-n3:latest}
     environment:
       <<: *settings
       PGQUORUM_ZONE: z3
       PGQUORUM_REPLICATOR_NODES: n3
       PGQUORUM_METRICS_PORT: 9464
 
+  replicator-n4:
+    <<: *replicator
+    environment:
+      <<: *settings
+      PGQUORUM_ZONE: z4
+      PGQUORUM_REPLICATOR_NODES: n4
+      PGQUORUM_METRICS_PORT: 9464
+
+  # Makes `create table` in the schema public work on all nodes.
+  schema:
+    <<: *image
+    pull_policy: never
+    entrypoint: [node, /app/docker/setup.ts]
+    command: [schema]
+    environment: *settings
+    volumes:
+      - ./docker/setup.ts:/app/docker/setup.ts:ro
+      - pgquorum-secrets:/secrets:ro
+    depends_on:
+      replicator-n1: { condition: service_healthy }
+      replicator-n2: { condition: service_healthy }
+      replicator-n3: { condition: service_healthy }
+      replicator-n4: { condition: service_healthy }
+
+  # It has no zone, so it sends each write to the primary of its shard.
   gateway:
     <<: *application
     command: [gateway]
     environment:
       <<: *settings
-      PGQUORUM_ZONE: z1
-      # Every address of the container; without keys the gateway would refuse to.
-      PGQUORUM_HOST: 0.0.0.0
       PGQUORUM_HTTP_PORT: 8080
       PGQUORUM_GRPC_PORT: 50051
-      PGQUORUM_API_KEYS: ${PGQUORUM_API_KEYS:?set it to a comma list of long random keys}
+      PGQUORUM_SQL_PORT: 6432
+      PGQUORUM_SQL_ROLES: pgquorum
+      # The clients are on this machine, but reach the container from another address than loopback.
+      PGQUORUM_SQL_TLS: optional
     ports:
       - 127.0.0.1:${PGQUORUM_HTTP_PORT:-8080}:8080
       - 127.0.0.1:${PGQUORUM_GRPC_PORT:-50051}:50051
+      - 127.0.0.1:${PGQUORUM_SQL_PORT:-6432}:6432
+    depends_on:
+      schema: { condition: service_completed_successfully }
     healthcheck:
       test:
         - CMD
@@ -201,9 +283,47 @@ services:
       retries: 12
       start_period: 5m
 
+  prometheus:
+    profiles: [monitoring]
+    image: ${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
+    ports:
+      - 127.0.0.1:${PROMETHEUS_PORT:-9090}:9090
+    volumes:
+      - prometheus:/prometheus
+      - monitoring-secrets:/secrets:ro
+      - ./docker/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ./deploy/helm/monitoring/alerts.yaml:/etc/prometheus/alerts.yaml:ro
+    depends_on:
+      secrets: { condition: service_completed_successfully }
+    restart: unless-stopped
+
+  grafana:
+    profiles: [monitoring]
+    image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.1}
+    environment:
+      GF_SECURITY_ADMIN_PASSWORD__FILE: /secrets/grafana-password
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/dashboards/pgquorum.json
+    ports:
+      - 127.0.0.1:${GRAFANA_PORT:-3000}:3000
+    volumes:
+      - grafana:/var/lib/grafana
+      - monitoring-secrets:/secrets:ro
+      - ./docker/grafana/datasources:/etc/grafana/provisioning/datasources:ro
+      - ./docker/grafana/dashboards:/etc/grafana/provisioning/dashboards:ro
+      - ./deploy/helm/monitoring/dashboard.json:/etc/dashboards/pgquorum.json:ro
+    depends_on:
+      secrets: { condition: service_completed_successfully }
+    restart: unless-stopped
+
 volumes:
   n1:
   n2:
   n3:
+  n4:
   kafka:
   backups:
+  pgquorum-secrets:
+  node-secrets:
+  monitoring-secrets:
+  prometheus:
+  grafana:

@@ -1,35 +1,53 @@
-/** Runs everything in docker-compose.yml: the project's own image, three nodes, and Kafka between them. */
+/** Runs docker-compose.yml as docs/start/compose.md describes it, without a variable for any secret. */
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import pg from 'pg';
+import { parse } from 'yaml';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run } from '#embedded/process.ts';
 import { eventually, longWait } from '#testing/wait.ts';
+import { Following } from '../kafka/following.ts';
 import { ComposeCluster, containersSkipped } from './compose-cluster.ts';
+import type { Variables } from './compose-program.ts';
 
 const skipped = await containersSkipped();
 if (skipped !== undefined) process.stderr.write(`skipped: the cluster in containers (${skipped})\n`);
 
-const servers = ['n1', 'n2', 'n3'];
+const servers = ['n1', 'n2', 'n3', 'n4'];
+const applications = ['gateway', ...servers.map((name) => `replicator-${name}`)];
 /** Long enough to notice a broken connection and to resume a stream. */
 const agreeMsMax = 300_000;
 
 (skipped === undefined ? describe : describe.skip)('the services of docker-compose.yml', () => {
   let cluster: ComposeCluster;
+  let secrets: Variables;
+  let url: string;
 
   beforeAll(async () => {
-    cluster = await ComposeCluster.start();
-    await call('PUT', '/v1/collections/items', { dimension: 3 });
+    // With APP_IMAGE, that image is tested and none is built.
+    cluster = await ComposeCluster.prepare(process.env['APP_IMAGE']);
+    await cluster.up();
+    secrets = await cluster.secrets();
+    url = secrets['PGQUORUM_URL']!;
+    // All nodes hold this collection in full, so that they can be compared.
+    await soon(() => call('PUT', '/v1/collections/items', { dimension: 3, replicationFactor: 4 }));
   });
   afterAll(() => cluster?.[Symbol.asyncDispose]());
 
   async function call(method: string, path: string, body?: unknown): Promise<unknown> {
-    const headers = { authorization: `Bearer ${cluster.apiKey}`, 'content-type': 'application/json' };
-    const answer = await fetch(`${cluster.url}${path}`, {
+    const headers = {
+      authorization: `Bearer ${secrets['PGQUORUM_API_KEY']}`,
+      'content-type': 'application/json',
+    };
+    const answer = await fetch(`${url}${path}`, {
       method,
       headers,
       ...(body === undefined ? {} : { body: JSON.stringify(body) }),
     });
     const text = await answer.text();
-    if (!answer.ok) throw new Error(`${method} ${path}: ${answer.status} ${text}\n${cluster.logs()}`);
+    if (!answer.ok) throw new Error(`${method} ${path}: ${answer.status} ${text}`);
     return JSON.parse(text);
   }
 
@@ -75,7 +93,7 @@ const agreeMsMax = 300_000;
    * Waits until the condition holds. After the time limit, fails with the condition's error and the last log lines of
    * every service.
    */
-  async function soon(condition: () => Promise<void>): Promise<void> {
+  async function soon<T>(condition: () => Promise<T>): Promise<T> {
     const deadline = Date.now() + agreeMsMax;
     // Each check starts programs in containers, which takes processor time from the services.
     for (let pauseMs = 200; ; pauseMs = Math.min(2 * pauseMs, 1500)) {
@@ -83,16 +101,106 @@ const agreeMsMax = 300_000;
         return await condition();
       } catch (cause) {
         if (Date.now() > deadline)
-          throw new Error(`${(cause as Error).message}\n${cluster.logs()}`, { cause });
+          throw new Error(`${(cause as Error).message}\n${await cluster.logs()}`, { cause });
       }
       await delay(pauseMs);
     }
   }
 
   test('answer nobody without a key', async () => {
-    const path = `${cluster.url}/v1/cluster/nodes`;
+    const path = `${url}/v1/cluster/nodes`;
     expect((await fetch(path)).status).toBe(401);
-    expect((await fetch(`${cluster.url}/healthz`)).status).toBe(200);
+    expect((await fetch(`${url}/healthz`)).status).toBe(200);
+  });
+
+  test('serve the console', async () => {
+    expect(await (await fetch(url)).text()).toContain('<title>pgquorum</title>');
+  });
+
+  test('generate secrets that differ, and write none of them to a log', async () => {
+    const generated = [
+      new URL(secrets['DATABASE_URL']!).password,
+      ...['PGQUORUM_API_KEY', 'POSTGRES_PASSWORD', 'GRAFANA_PASSWORD'].map((name) => secrets[name]!),
+    ];
+    expect([...new Set(generated)]).toEqual(generated.map(() => expect.stringMatching(/^[\da-f]{48}$/)));
+    const logs = await cluster.compose('logs');
+    expect(generated.filter((secret) => logs.includes(secret))).toEqual([]);
+    const superuser = `postgres://postgres:${secrets['POSTGRES_PASSWORD']}@n1/postgres`;
+    expect(await cluster.exec('n2', 'psql', '-At', '-c', 'select current_user', superuser)).toBe('postgres');
+  });
+
+  test('have a role that owns its database, may replicate and is no superuser', async () => {
+    const facts = `select rolsuper or rolcreaterole or rolcreatedb as "isMighty", rolreplication,
+        (select pg_get_userbyid(datdba) from pg_database where datname = current_database()) as owner
+      from pg_roles where rolname = current_user`;
+    expect(await cluster.sql('n1', facts)).toEqual([
+      { isMighty: false, rolreplication: true, owner: 'pgquorum' },
+    ]);
+  });
+
+  test('shard a new collection, spread its writes, and publish them to a consumer on this machine', async () => {
+    await soon(() => call('PUT', '/v1/collections/docs', { dimension: 3 }));
+    const vectors = Array.from({ length: 60 }, (_, at) => ({ id: `d${at}`, embedding: [1, at, 0] }));
+    await soon(async () => {
+      const { results } = (await call('POST', '/v1/collections/docs/vectors', { vectors })) as {
+        results: { coordinator: string }[];
+      };
+      expect(new Set(results.map(({ coordinator }) => coordinator)).size).toBeGreaterThan(1);
+    });
+    await soon(async () => {
+      const held = await Promise.all(servers.map((server) => cluster.sql(server, 'select id from docs')));
+      expect(held.flat()).toHaveLength(3 * vectors.length);
+      for (const rows of held) expect(rows.length).toBeLessThan(vectors.length);
+    });
+    await using consumer = new Following(
+      { brokers: [cluster.broker], cluster: 'default' },
+      { collections: ['docs'] },
+    );
+    await soon(async () => expect(new Set(consumer.keys)).toEqual(new Set(vectors.map(({ id }) => id))));
+  });
+
+  /** Connects from this machine, as an application does. */
+  async function throughSqlPort(statement: string): Promise<unknown[]> {
+    const client = new pg.Client(secrets['DATABASE_URL']);
+    // The query fails too, and reports the error.
+    client.on('error', () => undefined);
+    await client.connect();
+    try {
+      return (await client.query(statement)).rows;
+    } finally {
+      await client.end();
+    }
+  }
+
+  test('replicate a table that is created through the SQL port', async () => {
+    // A starved machine may move the writer, which ends the session.
+    await soon(() => throughSqlPort('create table if not exists notes (id int primary key, body text)'));
+    await soon(() => throughSqlPort(`insert into notes values (1, 'hello') on conflict do nothing`));
+    await soon(async () => {
+      for (const server of servers)
+        expect(await cluster.sql(server, 'table notes')).toEqual([{ id: 1, body: 'hello' }]);
+    });
+  });
+
+  test('give metrics to the targets and the key of Prometheus, and nothing else to that key', async () => {
+    const { scrape_configs: jobs } = parse(
+      readFileSync(join(projectRoot, 'docker/prometheus.yml'), 'utf8'),
+    ) as { scrape_configs: { static_configs: [{ targets: string[] }] }[] };
+    const targets = jobs.flatMap((job) => job.static_configs[0].targets);
+    expect(targets.map((target) => target.split(':')[0])).toEqual(applications);
+    const read = ['run', '--rm', '--entrypoint=cat', 'secrets', '/secrets/monitoring/metrics-key'];
+    const key = await cluster.compose(...read);
+    // From the container of a node, because a process could listen only on its own loopback.
+    const scrape = `exec 3<>"/dev/tcp/\${1/://}"
+      printf 'GET /metrics HTTP/1.0\\r\\nauthorization: Bearer %s\\r\\n\\r\\n' "$2" >&3; cat <&3`;
+    for (const target of targets)
+      await soon(async () =>
+        expect(await cluster.exec('n1', 'bash', '-c', scrape, 'scrape', target, key)).toMatch(
+          /^pgquorum_health\{/m,
+        ),
+      );
+    const row = await fetch(`${url}/v1/collections/docs/vectors/d1`, { headers: { 'x-api-key': key } });
+    expect(row.status).toBe(403);
   });
 
   test('carry a write at the gateway to all nodes', async () => {
@@ -101,8 +209,9 @@ const agreeMsMax = 300_000;
   });
 
   test('answer a command that runs in their image', async () => {
-    const { stdout } = await cluster.runCommand('status', '--json');
-    expect(stdout).toContain('"totalNodes":3');
+    await soon(async () =>
+      expect(await cluster.exec('gateway', 'pgquorum', 'status', '--json')).toContain('"totalNodes":4'),
+    );
   });
 
   /**
@@ -137,7 +246,9 @@ const agreeMsMax = 300_000;
     await soon(async () =>
       expect(await call('GET', `/v1/jobs/${job.id}`)).toMatchObject({
         state: 'done',
-        result: { collections: [{ name: 'items', rows: 1 }] },
+        result: {
+          collections: expect.arrayContaining([expect.objectContaining({ name: 'docs', rows: 60 })]),
+        },
       }),
     );
   });
@@ -162,7 +273,7 @@ const agreeMsMax = 300_000;
     const writeOn = async () => {
       const id = `during-cut-${ids.push(`during-cut-${ids.length}`) - 1}`;
       expect(await write(id, [1, 1, 1])).toMatchObject({
-        results: [{ id, coordinator: expect.stringMatching(/^n[12]$/) }],
+        results: [{ id, coordinator: expect.stringMatching(/^n[124]$/) }],
       });
     };
     // The interruption must be long enough to be more than a short delay. It must be reported correctly: a node that is
@@ -189,7 +300,7 @@ const agreeMsMax = 300_000;
     await agree([...ids, 'on-the-island', 'contended']);
     await soon(async () => {
       expect(await nodeStatus('n3')).toBe('alive');
-      for (const name of ['gateway', ...cluster.names('replicator-')])
+      for (const name of applications)
         expect({ name, healthy: await cluster.isHealthy(name) }).toEqual({ name, healthy: true });
     });
     const conflicts = await Promise.all(
@@ -201,17 +312,35 @@ const agreeMsMax = 300_000;
       ),
     );
     expect(conflicts[0]).toHaveLength(1);
-    expect(conflicts[1]).toEqual(conflicts[0]);
-    expect(conflicts[2]).toEqual(conflicts[0]);
+    for (const other of conflicts) expect(other).toEqual(conflicts[0]);
   });
 
-  test('stop in order when they are asked to, and go on where they were', async () => {
-    const names = ['gateway', ...cluster.names('replicator-')];
-    expect(await Promise.all(names.map((name) => cluster.stop(name)))).toEqual(names.map(() => 0));
+  test('stop in order, and keep their data, secrets and choices through down and up', async () => {
+    await soon(() => cluster.exec('gateway', 'pgquorum', 'schema-changes', 'off', '--yes'));
+    await cluster.compose('stop', ...applications);
+    for (const name of applications)
+      expect([name, await cluster.inspect(name, '.State.ExitCode')]).toEqual([name, '0']);
     await cluster.execute('n2', `delete from public.items where id = 'by-gateway'`);
-    await Promise.all(cluster.names('replicator-').map((name) => cluster.startAgain(name)));
+    await cluster.compose('down');
+    // The nodes have their password already, so this one must not lock pgquorum out.
+    await cluster.with({ ROLE_PASSWORD: 'late', PGQUORUM_API_KEYS: 'further' }).up();
+    expect(await cluster.compose('logs', 'secrets')).toContain('ROLE_PASSWORD is ignored');
+    expect(await cluster.secrets()).toEqual(secrets);
+    const further = await fetch(`${url}/v1/cluster/nodes`, { headers: { 'x-api-key': 'further' } });
+    expect(further.status).toBe(200);
     await agree(['by-gateway']);
     for (const server of servers)
       expect(await cluster.sql(server, `select id from public.items where id = 'by-gateway'`)).toEqual([]);
+    expect(await soon(() => throughSqlPort('select body from notes'))).toEqual([{ body: 'hello' }]);
+    expect(await soon(() => cluster.exec('gateway', 'pgquorum', 'schema-changes'))).toContain(
+      'Schema changes are not replicated',
+    );
+  });
+
+  test('take the first secrets from variables, if these are set', async () => {
+    await using other = await ComposeCluster.prepare(cluster.image);
+    const own = { PGQUORUM_API_KEY: 'key', POSTGRES_PASSWORD: 'super', GRAFANA_PASSWORD: 'graphs' };
+    await other.with({ ...own, ROLE_PASSWORD: 'a@b' }).compose('run', '--rm', 'secrets');
+    expect(await other.secrets()).toMatchObject({ ...own, DATABASE_URL: expect.stringContaining(':a%40b@') });
   });
 });

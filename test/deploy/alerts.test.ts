@@ -15,6 +15,11 @@ const unitTests = join(projectRoot, 'test/deploy/alerts.yaml');
     expect(said).toContain('SUCCESS');
   });
 
+  test('accepts the configuration for docker-compose.yml', async () => {
+    const file = join(projectRoot, 'docker/prometheus.yml');
+    expect(await outputOf('promtool', ['check', 'config', '--syntax-only', file])).toContain('SUCCESS');
+  });
+
   test('passes their unit tests', async () => {
     expect(await outputOf('promtool', ['test', 'rules', unitTests])).toContain('SUCCESS');
   });

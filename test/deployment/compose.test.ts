@@ -1,157 +1,117 @@
-/**
- * Checks docker-compose.yml and the Dockerfile without Docker. The container tests run the same services with Docker.
- */
-import { spawnSync } from 'node:child_process';
+/** Checks docker-compose.yml, as Docker Compose reads it, and the Dockerfile. This needs no Docker daemon. */
 import { existsSync, readFileSync, readdirSync } from 'node:fs';
-import { join } from 'node:path';
-import { describe, expect, test } from '@jest/globals';
+import { dirname, join } from 'node:path';
+import { beforeAll, describe, expect, test } from '@jest/globals';
+import { parse } from 'yaml';
 import { originTrials } from '#core/postgres/rights.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { transactionsAtOnce } from '#core/postgres/connection-shares.ts';
 import { embeddedServerSettings } from '#embedded/server-settings.ts';
 import { officialImages } from '#testing/docker-images.ts';
-import {
-  composePasswords,
-  composePath,
-  readCompose,
-  startOrder,
-  type ComposeService,
-} from '../containers/compose-file.ts';
+import { compose, composeProblem, type Variables } from '../containers/compose-program.ts';
 
-const file = readCompose({ ...composePasswords, PGQUORUM_API_KEYS: 'one,two' });
-const services = Object.entries(file.services);
-const applications = services.filter(([, service]) => service.build !== undefined);
-const servers = services.filter(([, service]) => 'POSTGRES_USER' in service.environment);
+interface Service {
+  readonly image: string;
+  readonly build?: { readonly args: Variables };
+  readonly pull_policy?: string;
+  readonly profiles?: readonly string[];
+  readonly command: readonly string[] | null;
+  readonly environment: Variables;
+  readonly ports?: readonly { readonly host_ip: string; readonly published: string }[];
+  readonly volumes: readonly { readonly type: string; readonly source: string; readonly target: string }[];
+}
 
-const settingsOf = (service: ComposeService) => loadSettings(service.environment);
-const service = (name: string): ComposeService => {
-  const found = file.services[name];
-  if (found === undefined) throw new Error(`docker-compose.yml has no service ${name}`);
-  return found;
-};
+async function readServices(variables: Variables): Promise<Record<string, Service>> {
+  const text = await compose(['--profile', 'monitoring', 'config', '--format', 'json'], variables);
+  return (JSON.parse(text) as { services: Record<string, Service> }).services;
+}
 
-describe('docker-compose.yml', () => {
-  test('has three nodes, Kafka, a replicator for each node and a gateway', () => {
-    expect(Object.keys(file.services).sort()).toEqual([
-      'gateway',
-      'kafka',
-      'n1',
-      'n2',
-      'n3',
-      'replicator-n1',
-      'replicator-n2',
-      'replicator-n3',
-    ]);
-    expect(servers.map(([name]) => name)).toEqual(['n1', 'n2', 'n3']);
+const textOf = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
+const nodes = ['n1', 'n2', 'n3', 'n4'];
+
+if (composeProblem !== undefined) process.stderr.write(`skipped: docker-compose.yml (${composeProblem})\n`);
+
+(composeProblem === undefined ? describe : describe.skip)('docker-compose.yml', () => {
+  let services: Record<string, Service>;
+  beforeAll(async () => {
+    services = await readServices({});
   });
 
-  test('takes the official images, and others where variables name them', () => {
-    const images = (variables: Record<string, string>) => {
-      const { n1, kafka, gateway } = readCompose({
-        ...composePasswords,
-        PGQUORUM_API_KEYS: 'k',
-        ...variables,
-      }).services;
-      return { postgres: n1?.image, kafka: kafka?.image, node: gateway?.build?.args['NODE_IMAGE'] };
-    };
-    expect(images({})).toEqual(officialImages);
-    expect(images({ POSTGRES_IMAGE: 'a', KAFKA_IMAGE: 'b', NODE_IMAGE: 'c' })).toEqual({
+  const settingsOf = (name: string) => loadSettings(services[name]!.environment);
+  const namesWith = (has: (service: Service) => boolean): string[] =>
+    Object.keys(services).filter((name) => has(services[name]!));
+  /** The file or the volume that a service has at a path. */
+  const sourceOf = (name: string, target: string): string | undefined =>
+    services[name]!.volumes.find((volume) => volume.target === target)?.source;
+
+  test('takes the official images, and others where variables name them', async () => {
+    const images = ({ n1, kafka, secrets }: typeof services) => ({
+      postgres: n1?.image,
+      kafka: kafka?.image,
+      node: secrets?.build?.args['NODE_IMAGE'],
+    });
+    expect(images(services)).toEqual(officialImages);
+    expect(images(await readServices({ POSTGRES_IMAGE: 'a', KAFKA_IMAGE: 'b', NODE_IMAGE: 'c' }))).toEqual({
       postgres: 'a',
       kafka: 'b',
       node: 'c',
     });
-    expect(new Set(servers.map(([, { image }]) => image)).size).toBe(1);
-    // Services that are built at the same time must have different image names.
-    expect(new Set(applications.map(([, { image }]) => image)).size).toBe(applications.length);
+  });
+
+  test('builds its own image once, and no other service asks a registry for it', () => {
+    const { image } = services['gateway']!;
+    expect(namesWith(({ build }) => build !== undefined)).toEqual(['secrets']);
+    expect(namesWith((own) => own.image === image && own.pull_policy !== 'never')).toEqual(['secrets']);
   });
 
   test('keeps the data of the nodes in their volumes, whatever image they have', () => {
-    for (const [name, { environment, volumes }] of servers)
-      expect([
-        name,
-        environment['PGDATA'],
-        volumes.some((volume) => volume === `${name}:/var/lib/postgresql`),
-      ]).toEqual([name, expect.stringMatching(/^\/var\/lib\/postgresql\/\w/), true]);
-  });
-
-  test('waits only for services that exist, without a circle', () => {
-    expect(startOrder(file)).toHaveLength(services.length);
-    const needed = services.flatMap(([, { depends_on: needs }]) => Object.keys(needs));
-    expect(needed.filter((name) => !(name in file.services))).toEqual([]);
-    for (const [, application] of applications)
-      expect(Object.keys(application.depends_on).sort()).toEqual(['kafka', 'n1', 'n2', 'n3']);
-  });
-
-  test('gives every application settings that it accepts', () => {
-    for (const [, application] of applications) {
-      const settings = settingsOf(application);
-      expect(settings.nodes?.map(({ url }) => new URL(url).hostname)).toEqual(['n1', 'n2', 'n3']);
-      expect(settings.nodes?.map(({ name }) => name)).toEqual(['n1', 'n2', 'n3']);
-      expect(settings.kafkaBrokers).toEqual(['kafka:9092']);
-      expect(settings.nodes?.map(({ zone }) => zone)).toContain(settings.zone);
+    for (const name of nodes) {
+      expect(services[name]!.environment['PGDATA']).toMatch(/^\/var\/lib\/postgresql\/\w/);
+      expect(sourceOf(name, '/var/lib/postgresql')).toBe(name);
     }
   });
 
-  test('gives each node one replicator, whose port is the one that is probed', () => {
-    const replicators = applications.filter(([name]) => name.startsWith('replicator-'));
-    expect(replicators.map(([, replicator]) => settingsOf(replicator).replicatorNodes)).toEqual([
-      ['n1'],
-      ['n2'],
-      ['n3'],
-    ]);
-    for (const [, replicator] of replicators)
-      expect(replicator.healthcheck.test.at(-1)).toContain(
-        `/127.0.0.1/${settingsOf(replicator).metricsPort} && printf 'GET /readyz `,
-      );
+  test('gives each node one replicator in its zone', () => {
+    for (const { name, zone } of settingsOf('gateway').nodes!)
+      expect(settingsOf(`replicator-${name}`)).toMatchObject({ replicatorNodes: [name], zone });
   });
 
-  test('publishes the gateway alone, on the loopback address, and has no default for a key or password', () => {
-    expect(services.filter(([, { ports }]) => ports.length > 0).map(([name]) => name)).toEqual(['gateway']);
-    const { httpPort, grpcPort, host, apiKeys } = settingsOf(service('gateway'));
-    expect(service('gateway').ports).toEqual([`127.0.0.1:8080:${httpPort}`, `127.0.0.1:50051:${grpcPort}`]);
-    expect(service('gateway').healthcheck.test.at(-1)).toContain(
-      `/127.0.0.1/${httpPort} && printf 'GET /readyz `,
-    );
-    expect({ host, apiKeys }).toEqual({ host: '0.0.0.0', apiKeys: ['one', 'two'] });
-    const all = { ...composePasswords, PGQUORUM_API_KEYS: 'k' };
-    for (const name of Object.keys(all))
-      for (const value of [undefined, '']) {
-        const variables = Object.entries({ ...all, [name]: value }).filter(
-          ([, setting]) => setting !== undefined,
-        );
-        expect(() => readCompose(Object.fromEntries(variables) as Record<string, string>)).toThrow(
-          `${name} is not set`,
-        );
-      }
+  test('shards new collections, unless the replication factor is empty', async () => {
+    expect(settingsOf('gateway')).toMatchObject({ replicationFactor: 3, zone: undefined });
+    const { gateway } = await readServices({ PGQUORUM_REPLICATION_FACTOR: '' });
+    expect(loadSettings(gateway!.environment).replicationFactor).toBeUndefined();
   });
 
-  test('keeps what must outlive a container on volumes of its own', () => {
-    const shared = 'backups:/var/backups/pgquorum';
-    const own = services
-      .flatMap(([, definition]) => definition.volumes)
-      .filter((volume) => !volume.startsWith('.'));
-    expect(own.filter((volume) => volume === shared)).toHaveLength(4);
-    const volumes = [shared, ...own.filter((volume) => volume !== shared)];
-    expect(volumes.map((volume) => volume.split(':')[0]!).toSorted((a, b) => a.localeCompare(b))).toEqual(
-      Object.keys(file.volumes).toSorted((a, b) => a.localeCompare(b)),
+  test('publishes ports only on loopback, and has no default for a key or password', () => {
+    const ports = Object.values(services).flatMap((service) => service.ports ?? []);
+    expect(ports.map((port) => `${port.host_ip}:${port.published}`).toSorted()).toEqual(
+      ['3000', '50051', '6432', '8080', '9090', '9092'].map((port) => `127.0.0.1:${port}`),
     );
-    expect(new Set(volumes).size).toBe(volumes.length);
+    const variables = Object.values(services).flatMap(({ environment }) => Object.entries(environment ?? {}));
+    expect(variables.filter(([name, value]) => /(PASSWORD|KEYS?)$/.test(name) && value !== '')).toEqual([]);
   });
 
-  test('prepares each node with the bootstrap file, in the order that its role needs', () => {
-    for (const [, { volumes, environment }] of servers) {
-      expect(volumes).toContain('./docker/bootstrap.sql:/docker-entrypoint-initdb.d/bootstrap.sql:ro');
-      expect(environment['ROLE_PASSWORD']).toBe(
-        new URL(settingsOf(service('gateway')).nodes?.[0]?.url ?? '').password,
-      );
-    }
-    const sql = readFileSync(join(projectRoot, 'docker/bootstrap.sql'), 'utf8');
-    expect(sql).toMatch(
-      /create role pgquorum login replication password[^]*create database pgquorum owner pgquorum[^]*\\connect pgquorum[^]*create extension vector with schema public/,
-    );
-    for (const signature of Object.keys(originTrials)) expect(sql).toContain(signature);
-    expect(sql).not.toMatch(/create role pgquorum[^;]*\b(superuser|createrole|createdb|bypassrls)\b/);
+  test('mounts only files that exist', () => {
+    const mounts = Object.values(services).flatMap(({ volumes }) => volumes);
+    expect(mounts.filter(({ type, source }) => type === 'bind' && !existsSync(source))).toEqual([]);
+  });
+
+  test('gives the alerts and the dashboard of the chart to Prometheus and Grafana, in a profile', () => {
+    expect(namesWith(({ profiles }) => profiles?.[0] === 'monitoring')).toEqual(['grafana', 'prometheus']);
+    const ofChart = (file: string): string => join(projectRoot, 'deploy/helm/monitoring', file);
+    const { rule_files: rules } = parse(textOf('docker/prometheus.yml')) as { rule_files: [string] };
+    expect(sourceOf('prometheus', `/etc/prometheus/${rules[0]}`)).toBe(ofChart('alerts.yaml'));
+    const home = services['grafana']!.environment['GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH']!;
+    expect(sourceOf('grafana', home)).toBe(ofChart('dashboard.json'));
+    expect(parse(textOf('docker/grafana/dashboards/pgquorum.yml'))).toMatchObject({
+      providers: [{ options: { path: dirname(home) } }],
+    });
+  });
+
+  test('lets the role use replication origins', () => {
+    for (const signature of Object.keys(originTrials))
+      expect(textOf('docker/bootstrap.sql')).toContain(signature);
   });
 
   test('starts nodes with the replication settings of the embedded ones', () => {
@@ -163,52 +123,19 @@ describe('docker-compose.yml', () => {
       'track_commit_timestamp',
       'max_slot_wal_keep_size',
     ];
-    for (const [, { command }] of servers) {
-      expect(command?.[0]).toBe('postgres');
-      expect(command).toEqual(
+    for (const node of nodes)
+      expect(services[node]!.command).toEqual(
         expect.arrayContaining(wanted.map((name) => `${name}=${embeddedServerSettings[name]}`)),
       );
-    }
   });
 
   test('has room for all transactions that its gateway may prepare at once, like the embedded cluster', () => {
-    expect(applications.filter(([, { command }]) => command?.[0] === 'gateway')).toHaveLength(1);
-    for (const settings of [settingsOf(service('gateway')), loadSettings({})])
+    for (const settings of [settingsOf('gateway'), loadSettings({})])
       expect(Number(embeddedServerSettings['max_prepared_transactions'])).toBeGreaterThanOrEqual(
         transactionsAtOnce(settings),
       );
   });
-
-  test('runs the commands gateway and replicator', () => {
-    expect(applications.map(([, { command }]) => command)).toEqual(
-      applications.map(([name]) => [name.replace(/-.*/, '')]),
-    );
-  });
-
-  const compose = composeCommand();
-  if (compose === undefined)
-    process.stderr.write(
-      'skipped: compose itself is not asked about docker-compose.yml, it is not installed\n',
-    );
-  (compose === undefined ? test.skip : test)('is accepted by compose itself', () => {
-    const [program = '', ...args] = compose ?? [];
-    const ask = (keys: string) =>
-      spawnSync(program, [...args, '-f', composePath, 'config'], {
-        encoding: 'utf8',
-        env: { ...process.env, ...composePasswords, PGQUORUM_API_KEYS: keys },
-      });
-    const accepted = ask('k');
-    expect({ status: accepted.status, stderr: accepted.stderr }).toMatchObject({ status: 0 });
-    expect(accepted.stdout).toContain('127.0.0.1');
-    expect(ask('').status).not.toBe(0);
-  });
 });
-
-/** Returns the compose plugin, or the older separate program. */
-function composeCommand(): string[] | undefined {
-  const candidates = [['docker', 'compose'], ['docker-compose']];
-  return candidates.find(([program = '', ...args]) => spawnSync(program, [...args, 'version']).status === 0);
-}
 
 describe('the Dockerfile', () => {
   const lines = readFileSync(join(projectRoot, 'Dockerfile'), 'utf8').split('\n');

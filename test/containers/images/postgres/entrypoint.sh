@@ -4,6 +4,12 @@
 # client can connect.
 set -euo pipefail
 
+if [ -n "${POSTGRES_PASSWORD_FILE:-}" ]; then
+  POSTGRES_PASSWORD=$(< "$POSTGRES_PASSWORD_FILE")
+  export POSTGRES_PASSWORD
+  unset POSTGRES_PASSWORD_FILE
+fi
+
 if [ "${1:-}" = postgres ] && [ "$(id -u)" = 0 ]; then
   install --directory --owner postgres --group postgres --mode 0700 "$PGDATA"
   chown -R postgres:postgres "$PGDATA"
