@@ -50,8 +50,11 @@ export const groups = {
   /** With random pauses before each statement. These jobs mostly wait, so they run beside `others`. */
   delayed: { atOnce: 2 },
   timed: { atOnce: 1 },
-  /** Each container changes the network interfaces, and Chromium then aborts its requests. */
-  containers: { atOnce: 3 },
+  /**
+   * Each container changes the network interfaces, and Chromium then aborts its requests. The kernel shares the
+   * processors among containers, so a cluster in one container would starve beside Compose's ten.
+   */
+  containers: { atOnce: 1 },
   chaos: { atOnce: 1 },
 };
 
