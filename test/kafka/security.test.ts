@@ -13,7 +13,7 @@ import { readSettings, secretsOf } from '#core/platform/secrets/secrets.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { consumeChanges } from '../../libs/kafka/index.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
@@ -186,6 +186,12 @@ describeWithKafka('with a broker that asks for it', () => {
         connection.destroy();
         await eventually(`the request has ended after ${afterMs} ms`, () => isSettled, { withinMs: 5000 });
       }
+    // The broker still computes the handshakes of these connections. Those of the next tests would time out meanwhile.
+    await eventually(
+      'the broker serves again',
+      async () => (await roundTrip(ports.both, { ...tls(), ...bob }), true),
+      longWait,
+    );
   });
 
   test('consumeChanges ends if its password is wrong, instead of trying again', async () => {
