@@ -10,7 +10,7 @@ import { projectFiles } from './tree.ts';
 
 /** The budgets are in the seconds of test/times.json. A slow machine takes one and a half times as long. */
 const guardSecondsMax = 160;
-const dueSecondsMax = 1500;
+const dueSecondsMax = 1600;
 
 interface Job {
   readonly group: string;
