@@ -4,6 +4,7 @@
  */
 import { isPgquorumError, type PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
+import { inLanes } from '../../postgres/await-all.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { attempt } from '../search/batch.ts';
 import { candidatesOfRerank, type SearchRequest } from '../search/request.ts';
@@ -31,21 +32,16 @@ export async function searchAndRerank(
       return { ...request, ...candidatesOfRerank(request) };
     }),
   );
-  // The workers share this iterator, so each search is reranked once.
-  const queue = reranked.values();
-  const workers = reranked.slice(0, callsMax).map(async () => {
-    for (const { at, request, reranker } of queue) {
-      const found = outcomes[at]!;
-      if (isPgquorumError(found)) continue;
-      try {
-        outcomes[at] = await rerank(request, found, (passages) => reranker(passages, parts.deadline));
-      } catch (cause) {
-        if (!isPgquorumError(cause)) throw cause;
-        outcomes[at] = cause;
-      }
+  await inLanes(reranked, Math.min(reranked.length, callsMax), async ({ at, request, reranker }) => {
+    const found = outcomes[at]!;
+    if (isPgquorumError(found)) return;
+    try {
+      outcomes[at] = await rerank(request, found, (passages) => reranker(passages, parts.deadline));
+    } catch (cause) {
+      if (!isPgquorumError(cause)) throw cause;
+      outcomes[at] = cause;
     }
   });
-  await Promise.all(workers);
   return outcomes;
 }
 

@@ -7,6 +7,7 @@
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { inLanes } from '../../postgres/await-all.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import type { Reader } from '../reads/reader.ts';
 import type { ReadResult } from '../reads/stored-vector.ts';
@@ -94,15 +95,10 @@ export class Searcher {
         const { searches, refusals } = await this.#prepareSearches(collection, group, deadline);
         for (const [request, error] of refusals) outcomes.set(request, error);
         const parts = partsOf(searches);
-        // The workers share this iterator, so each part runs once.
-        const queue = parts.values();
-        const workers = Array.from({ length: Math.min(parts.length, connectionsMax) }, async () => {
-          for (const part of queue) {
-            const results = await this.#searchPart(collection, part, deadline);
-            part.forEach(({ request }, at) => outcomes.set(request, results[at]!));
-          }
+        await inLanes(parts, Math.min(parts.length, connectionsMax), async (part) => {
+          const results = await this.#searchPart(collection, part, deadline);
+          part.forEach(({ request }, at) => outcomes.set(request, results[at]!));
         });
-        await Promise.all(workers);
       }),
     );
     return requests.map((request) => outcomes.get(request)!);
