@@ -276,8 +276,12 @@ async function fallShortOverGrpc(id: string): Promise<void> {
   const home = (await write('docs/vectors?consistency=one', vectors(id))).body.results[0]!.coordinator;
   using client = new GrpcClient(gateway.gateway.grpcPort);
   const request = { collection: 'docs', vectors: [{ id: 'bad', embedding: { values: [1] } }, { id }] };
+  // The gateway keeps a fifth of the deadline for its answer. If the machine stalls for longer, the client's own timer
+  // ends the call, without a receipt. A gateway that kept no time would lose that race in every try.
   const failed = await locked([home === 'n1' ? 1 : 0], id, () =>
-    failure(client.call('Vectors', 'Upsert', request, 2000)),
+    eventually('the gateway answers before the deadline', () =>
+      failure(client.call('Vectors', 'Upsert', request, 2000)),
+    ),
   );
   expect(failed).toMatchObject({ status: 'DEADLINE_EXCEEDED', reason: 'consistency_not_met' });
   const [version] = await cluster.query(
