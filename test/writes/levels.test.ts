@@ -68,6 +68,17 @@ async function write(
   return { status: answer.status, body: answer.body as WriteBody & Result };
 }
 
+const isUncommitted = (code: string | undefined): boolean =>
+  code === 'timeout' || code === 'write_outcome_unknown';
+
+/** Repeats a write with a short time limit until its coordinator has committed it in that time. */
+const committed: typeof write = (...args) =>
+  eventually('the coordinator commits in time', async () => {
+    const answer = await write(...args);
+    const codes = [answer.body.code, ...(answer.body.results ?? []).map(({ error }) => error?.code)];
+    return !codes.some(isUncommitted) && answer;
+  });
+
 const vectors = (...ids: string[]) => ({
   vectors: ids.map((id) => ({ id, embedding: [1, 2, 3], metadata: { of: id } })),
 });
@@ -185,8 +196,8 @@ test('too few in time: a receipt, and the same request again is safe', async () 
   // The lock must last until both requests have ended. A request that still waits when the lock is released would
   // succeed.
   const [failed, degraded] = await locked(others, 'f', async () => [
-    await write('docs/vectors?timeoutMs=700', vectors('f'), { key }),
-    await write('docs/vectors?timeoutMs=700&onTimeout=degrade', vectors('f'), { key }),
+    await committed('docs/vectors?timeoutMs=700', vectors('f'), { key }),
+    await committed('docs/vectors?timeoutMs=700&onTimeout=degrade', vectors('f'), { key }),
   ]);
   expect(failed).toMatchObject({
     status: 504,
@@ -218,7 +229,9 @@ test('a batch says of each item who has it, and a locked row holds up those that
   const ids = Array.from({ length: 20 }, (_, at) => `g${at}`);
   const home = (await write('docs/vectors?consistency=all', vectors(...ids))).body.results[0]!.coordinator;
   const others = [0, 1, 2].filter((place) => names[place] !== home);
-  const { body } = await locked(others, 'g0', () => write('docs/vectors?timeoutMs=1500', vectors(...ids)));
+  const { body } = await locked(others, 'g0', () =>
+    committed('docs/vectors?timeoutMs=1500', vectors(...ids)),
+  );
   const error = { code: 'consistency_not_met', receipt: { acks: [home], required: 2 } };
   expect(body.results).toMatchObject(ids.map((id) => ({ id, error })));
 });
@@ -279,9 +292,10 @@ async function fallShortOverGrpc(id: string): Promise<void> {
   // The gateway keeps a fifth of the deadline for its answer. If the machine stalls for longer, the client's own timer
   // ends the call, without a receipt. A gateway that kept no time would lose that race in every try.
   const failed = await locked([home === 'n1' ? 1 : 0], id, () =>
-    eventually('the gateway answers before the deadline', () =>
-      failure(client.call('Vectors', 'Upsert', request, 2000)),
-    ),
+    eventually('the gateway commits, and answers before the deadline', async () => {
+      const found = await failure(client.call('Vectors', 'Upsert', request, 2000));
+      return !isUncommitted(found.reason) && found;
+    }),
   );
   expect(failed).toMatchObject({ status: 'DEADLINE_EXCEEDED', reason: 'consistency_not_met' });
   const [version] = await cluster.query(
