@@ -2,7 +2,7 @@
  * Reads a document as the Markdown or text that the gateway splits into passages. The readers of HTML and PDF are
  * loaded only when needed, because they are large.
  */
-import { FileError, type DataFile } from './table.ts';
+import { FileError, isObject, type DataFile } from './table.ts';
 
 export interface DocumentText {
   /** A form feed begins a new page. */
@@ -28,6 +28,22 @@ const titleLengthMax = 300;
 /** Returns undefined if the name is not that of a document. */
 export const documentKindOf = (name: string): DocumentKind | undefined =>
   endings.find(([, ending]) => ending.test(name))?.[0];
+
+export interface PassagePlace {
+  /** The source, with the page or the line. */
+  readonly label: string;
+  readonly headings: readonly string[];
+}
+
+/** Reads from a row's metadata where it stands in its document. Undefined if the row is not a passage. */
+export function placeOf(metadata: unknown): PassagePlace | undefined {
+  if (!isObject(metadata)) return undefined;
+  const { source, headings, position, page, line } = metadata;
+  if (typeof source !== 'string' || typeof position !== 'number' || !Array.isArray(headings))
+    return undefined;
+  const at = typeof page === 'number' ? `, page ${page}` : typeof line === 'number' ? `, line ${line}` : '';
+  return { label: source + at, headings: headings.map(String) };
+}
 
 /** Throws a `FileError`. Its message does not name the file. */
 export async function readDocument(file: DataFile, signal?: AbortSignal): Promise<DocumentText> {

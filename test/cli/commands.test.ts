@@ -311,6 +311,7 @@ test('a refused attach prints every reason, with options and statements that wor
   expect(statements.map(([, node]) => node)).toEqual(['1', '2']);
   for (const [, node, statement] of statements) await cluster.query(Number(node) - 1, statement!);
   await text('attach users --allow-unique-constraints');
+  expect(await text('collections show users')).toMatch(/^vectors +no vectors$/m);
   await withoutReplicator(async () => {
     await cluster.query(0, `insert into users (email) values ('a')`);
     expect((await run('detach users --wait 100ms')).stderr).toContain('; or add --force, which');

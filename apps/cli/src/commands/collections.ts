@@ -10,6 +10,7 @@ import type {
   PgquorumError,
   VectorIndexState,
 } from '../../../../libs/client/index.ts';
+import { typeText } from '../../../../libs/files/embedding.ts';
 import { attachSchemas } from '../attach-schemas.ts';
 import type { Cli } from '../cli.ts';
 import { command, group } from '../command.ts';
@@ -92,8 +93,8 @@ function changeOf(args: Given<typeof changeable>): Partial<CollectionRequest> {
   };
 }
 
-const vectorsText = ({ definition }: Collection): string =>
-  `${definition.vectorType}(${definition.dimension})`;
+const metricOf = ({ definition }: Collection): string | undefined =>
+  definition.attached?.embedding === null ? undefined : definition.metric;
 
 function partsText({ type, strategy: kind, ...more }: Readonly<Record<string, unknown>>): string {
   const parts = Object.entries(more).map(([name, value]) => `${name} ${JSON.stringify(value)}`);
@@ -112,8 +113,8 @@ const list = command({
         NAME: (collection) => collection.name,
         ROWS: (collection) => collection.size?.rows,
         SIZE: (collection) => collection.size && bytesText(collection.size.bytes),
-        VECTORS: vectorsText,
-        METRIC: (collection) => collection.definition.metric,
+        VECTORS: ({ definition }) => typeText(definition),
+        METRIC: metricOf,
         INDEX: ({ definition }) => [definition.index.type, definition.quantization ?? []].flat().join(', '),
         SHARDS: (collection) => collection.shards,
         REPLICAS: (collection) => String(collection.definition.replicationFactor ?? 'all'),
@@ -145,7 +146,7 @@ const show = command({
       name: found.name,
       rows: found.rows,
       size: bytesText(found.bytes),
-      vectors: `${vectorsText(found)}, ${definition.metric}`,
+      vectors: [typeText(definition), metricOf(found) ?? []].flat().join(', '),
       index: partsText(definition.index),
       quantization:
         definition.quantization ?? (definition.index.type === 'async' ? 'each node chooses' : undefined),
@@ -207,7 +208,10 @@ const create = command({
       replicationFactor: args.replicationFactor ?? rest.replicationFactor,
       tenant: args.tenantField === undefined ? rest.tenant : { field: args.tenantField },
     });
-    cli.print(made, `collection ${made.name} is ready: ${vectorsText(made)}, ${made.definition.metric}`);
+    cli.print(
+      made,
+      `collection ${made.name} is ready: ${typeText(made.definition)}, ${made.definition.metric}`,
+    );
   },
 });
 

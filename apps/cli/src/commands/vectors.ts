@@ -10,6 +10,7 @@ import type {
   VectorPatch,
   WrittenItem,
 } from '../../../../libs/client/index.ts';
+import { placeOf } from '../../../../libs/files/document.ts';
 import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';
 import { CommandError, exitCodes, usageError } from '../exit.ts';
@@ -146,16 +147,14 @@ export const deleteRows = command({
 function passagesText(matches: readonly Match[]): string | undefined {
   const width = Math.min(widthOfStream(process.stdout), 120) - 2;
   const blocks = matches.map(({ metadata: fieldsOfRow, score }) => {
-    const { source, headings, line, page, text: passage } = (fieldsOfRow ?? {}) as Record<string, unknown>;
-    if (typeof source !== 'string' || typeof passage !== 'string' || !Array.isArray(headings))
-      return undefined;
-    const place =
-      typeof page === 'number' ? `, page ${page}` : typeof line === 'number' ? `, line ${line}` : '';
+    const place = placeOf(fieldsOfRow);
+    const { text: passage } = (fieldsOfRow ?? {}) as Record<string, unknown>;
+    if (place === undefined || typeof passage !== 'string') return undefined;
     const lines = passage
       .replaceAll('\t', '  ')
       .split(/\n+/)
       .flatMap((part) => (part.length <= width ? [part] : folded(part, width)));
-    const head = `${bold(oneLine(source))}${place}  ${dim(`score ${score.toFixed(3)}`)}`;
+    const head = `${bold(oneLine(place.label))}  ${dim(`score ${score.toFixed(3)}`)}`;
     return [head, ...lines.map((part) => `  ${oneLine(part)}`)].join('\n');
   });
   return blocks.length === 0 || blocks.includes(undefined) ? undefined : blocks.join('\n\n');

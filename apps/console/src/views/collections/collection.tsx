@@ -2,6 +2,7 @@
 import { Compass, Link2, Upload } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { SizedCollection } from '#client/index.ts';
+import { typeText } from '../../../../../libs/files/embedding.ts';
 import { Button, Tabs } from '../../parts/controls.tsx';
 import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
 import { bytesText, countText, plural } from '../../parts/format.ts';
@@ -15,7 +16,7 @@ import { DropArea, ImportDialog } from './import.tsx';
 import { RowDialog } from './row.tsx';
 import { Rows } from './rows.tsx';
 import { Search } from './search.tsx';
-import { rowsText, typeText } from './values.ts';
+import { rowsText } from './values.ts';
 
 export function CollectionPage({ name, all }: { name: string; all: Load<readonly SizedCollection[]> }) {
   const [files, setFiles] = useState<readonly File[]>();

@@ -2,6 +2,7 @@
 import { Database, Link2, Plus, Upload } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { SizedCollection } from '#client/index.ts';
+import { typeText } from '../../../../../libs/files/embedding.ts';
 import { Button, Field } from '../../parts/controls.tsx';
 import { Empty, Loaded } from '../../parts/feedback.tsx';
 import { bytesText, plural } from '../../parts/format.ts';
@@ -15,7 +16,7 @@ import { AttachDialog } from './attach.tsx';
 import { CollectionPage } from './collection.tsx';
 import { CreateDialog } from './definition.tsx';
 import { DropArea, ImportDialog } from './import.tsx';
-import { indexesOf, rowsText, typeText } from './values.ts';
+import { indexesOf, rowsText } from './values.ts';
 import './collections.css';
 
 export function CollectionsView() {

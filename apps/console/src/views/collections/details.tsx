@@ -2,6 +2,7 @@
 import { Settings2, Trash2, Unlink } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { Collection, Shard, VectorIndexState } from '#client/index.ts';
+import { typeText } from '../../../../../libs/files/embedding.ts';
 import { Button } from '../../parts/controls.tsx';
 import { confirm } from '../../parts/dialog.tsx';
 import { Loaded, Notice } from '../../parts/feedback.tsx';
@@ -21,7 +22,7 @@ import {
   groupsText,
   mergeLabels,
 } from './definition.tsx';
-import { indexesOf, typeText } from './values.ts';
+import { indexesOf } from './values.ts';
 import { Embedder } from './embedder.tsx';
 
 const drop = (name: string): void =>

@@ -10,6 +10,7 @@ import type {
   SearchAnswer,
   SearchRequest,
 } from '#client/index.ts';
+import { placeOf } from '../../../../../libs/files/document.ts';
 import { Command } from '../../parts/code.tsx';
 import { Button, Tabs } from '../../parts/controls.tsx';
 import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
@@ -19,7 +20,7 @@ import { Table, type Column } from '../../parts/table.tsx';
 import { useLoad } from '../../state/load.ts';
 import { href, setQuery, useRoute } from '../../state/route.ts';
 import { client, gatewayUrl, hasKey } from '../../state/session.ts';
-import { markedPieces, placeOf, withoutHeadings } from './passage.ts';
+import { markedPieces, withoutHeadings } from './passage.ts';
 import { Picture } from './picture.tsx';
 import { requestCode, type Sent } from './request-code.ts';
 import { captionOf, passageOf } from './values.ts';

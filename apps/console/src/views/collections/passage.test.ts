@@ -1,5 +1,6 @@
 import { expect, test } from '@jest/globals';
-import { markedPieces, placeOf, withoutHeadings } from './passage.ts';
+import { placeOf } from '../../../../../libs/files/document.ts';
+import { markedPieces, withoutHeadings } from './passage.ts';
 
 const marksOf = (...args: Parameters<typeof markedPieces>): string[] =>
   markedPieces(...args).filter((_, at) => at % 2 === 1);

@@ -1,20 +1,4 @@
-/** Prepares a match for display: finds its source, takes an excerpt, and marks the words of the question. Pure. */
-import { fieldsOf } from './values.ts';
-
-interface Place {
-  /** The source, with the page or the line. */
-  readonly label: string;
-  readonly headings: readonly string[];
-}
-
-/** Undefined if the row is not a passage of a document. */
-export function placeOf(metadata: unknown): Place | undefined {
-  const { source, headings, position, page, line } = fieldsOf(metadata);
-  if (typeof source !== 'string' || typeof position !== 'number' || !Array.isArray(headings))
-    return undefined;
-  const at = typeof page === 'number' ? `, page ${page}` : typeof line === 'number' ? `, line ${line}` : '';
-  return { label: source + at, headings: headings.map(String) };
-}
+/** Prepares a match for display: takes an excerpt, and marks the words of the question. Pure. */
 
 /** The stored text of a passage begins with its headings, so that a search finds it by them too. */
 export function withoutHeadings(text: string, headings: readonly string[]): string {

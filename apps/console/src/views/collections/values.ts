@@ -13,9 +13,6 @@ import { countText } from '../../parts/format.ts';
 export const rowsText = (size: CollectionSize | undefined): string =>
   `${size?.estimated ? '≈ ' : ''}${countText(size?.rows)}`;
 
-export const typeText = ({ vectorType, dimension, attached }: CollectionDefinition): string =>
-  attached?.embedding === null ? 'no vectors' : dimension === 0 ? vectorType : `${vectorType}(${dimension})`;
-
 export const hasMetadata = ({ attached }: CollectionDefinition): boolean => attached?.metadata !== null;
 
 export const textNamesOf = (text: NonNullable<CollectionDefinition['textSearch']>): readonly string[] =>
