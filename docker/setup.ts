@@ -79,31 +79,24 @@ GRAFANA_PASSWORD=${read(files.grafanaPassword)}`);
 }
 
 /** If the user has switched schema changes off, they stay off. */
-async function replicatePublic(): Promise<void> {
+async function switchOnSchemaChanges(): Promise<void> {
   const { schemaChangesRevision } = await import('#core/cluster/topology/index.ts');
   const { openCluster } = await import('#core/membership/index.pg.ts');
-  const { hasCode } = await import('#core/platform/errors/error.ts');
-  const { retry } = await import('#core/platform/loops.ts');
   const { readSettings } = await import('#core/platform/secrets/secrets.ts');
-  const { replicateSchema } = await import('#core/schema/index.pg.ts');
+  const { replicatePublic } = await import('#core/schema/index.pg.ts');
 
   const { nodes = [], cluster } = readSettings(env);
   const opened = await openCluster({ nodes, cluster, log: 'kafka', onWaiting: warn });
   if (schemaChangesRevision(opened.topology) > 0) return;
   const addresses = opened.nodes.map(({ address }) => address);
-  await retry(() => replicateSchema(addresses, { schemas: ['public'], by: 'docker compose' }), {
-    // The new cluster may have no leader yet.
-    on: (cause) => hasCode(cause, 'replicas_unavailable', 'node_unreachable', 'not_ready'),
-    everyMs: 1000,
-    attempts: 60,
-  });
+  await replicatePublic(addresses, { by: 'docker compose', attempts: 60 });
   print(`Tables that role ${role} creates in schema public are replicated.`);
 }
 
 const step = new Map([
   ['secrets', generate],
   ['show', show],
-  ['schema', replicatePublic],
+  ['schema', switchOnSchemaChanges],
 ]).get(process.argv[2] ?? '');
 if (step === undefined) throw new Error('name one of the steps secrets, show and schema');
 await step();

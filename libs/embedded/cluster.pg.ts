@@ -11,7 +11,8 @@ import type { Origin } from './installation.ts';
 import { EmbeddedNode, majorOfData } from './node.pg.ts';
 import type { ServerSettings } from './server-settings.ts';
 
-const zones = 3;
+/** The gateway is in the first zone. */
+export const zones: readonly string[] = ['z1', 'z2', 'z3'];
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };
 
 /**
@@ -19,7 +20,7 @@ const restartBackoff = { firstMs: 200, maxMs: 10_000 };
  * before, because they may hold shards.
  */
 function placesIn(nodesFolder: string, count: number | undefined): { name: string; zone: string }[] {
-  let known = zones;
+  let known = zones.length;
   while (majorOfData(nodesFolder, `n${known + 1}`) !== undefined) known += 1;
   if (count !== undefined && count < known)
     throw new PgquorumError(
@@ -28,7 +29,7 @@ function placesIn(nodesFolder: string, count: number | undefined): { name: strin
     );
   return Array.from({ length: count ?? known }, (_, at) => ({
     name: `n${at + 1}`,
-    zone: `z${(at % zones) + 1}`,
+    zone: zones[at % zones.length]!,
   }));
 }
 

@@ -1,6 +1,6 @@
 /**
- * What `pgquorum up --for-tests` adds. The fixtures for users' tests run that command, in TypeScript and in Python,
- * with and without Docker. They read its one line of JSON, and do everything else through the API and SQL.
+ * The option `--for-tests` of `pgquorum up`. The fixtures for users' tests run that command, in TypeScript and in
+ * Python, with and without Docker. They read its one line of JSON, and do everything else through the API and SQL.
  */
 import { fstatSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

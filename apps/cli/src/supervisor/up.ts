@@ -6,7 +6,7 @@
 import { roundTripsOf } from '#core/platform/config/round-trips.ts';
 import { settingsTable, type NodeAddress, type Settings } from '#core/platform/config/settings.ts';
 import { serverAccount } from '#embedded/account.ts';
-import { EmbeddedCluster } from '#embedded/cluster.pg.ts';
+import { EmbeddedCluster, zones } from '#embedded/cluster.pg.ts';
 import { openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
 import { runtimeRole } from '#embedded/database.pg.ts';
 import { isHeld, tryLock } from '#embedded/lock.ts';
@@ -14,7 +14,6 @@ import type { AskSupervisor } from '#embedded/channel.ts';
 import { Links, type ZoneListener } from '#embedded/links.ts';
 import { testServerSettings } from '#embedded/server-settings.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
-import { retry } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { clearUninstallFlag } from '#core/postgres/uninstalled.pg.ts';
@@ -34,7 +33,7 @@ import {
   type GrownCluster,
   type InitOptions,
 } from '#core/membership/index.pg.ts';
-import { replicateSchema } from '#core/schema/index.pg.ts';
+import { replicatePublic } from '#core/schema/index.pg.ts';
 import { CommandError, usageError } from '../exit.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from './applications.ts';
@@ -209,7 +208,7 @@ async function runUntilStopped(given: Settings, folder: DataFolder, options: UpO
       options.model && (await prepareLocalModel({ ...options.model, print, signal: stop.signal }));
     if (servers && settings.kafkaBrokers === undefined && (options.kafka || hasBroker(folder))) {
       const onChange = (pids: readonly number[]): void => note({ brokers: pids });
-      const farZones = settings.roundTripMs === undefined ? [] : ['z2', 'z3'];
+      const farZones = settings.roundTripMs === undefined ? [] : zones.slice(1);
       broker = await EmbeddedBroker.prepare({ folder, farZones, print, signal: stop.signal, onChange });
       settings = { ...settings, kafkaBrokers: broker.brokers };
       await broker.start();
@@ -294,7 +293,7 @@ async function serve(
   } finally {
     await starting.close();
   }
-  if (!namesNodes(settings) && !stop.signal.aborted) await replicatePublic(nodes, topology);
+  if (!namesNodes(settings) && !stop.signal.aborted) await switchOnSchemaChanges(nodes, topology);
   const watched = new Nodes(nodes, {
     poolMax: 1,
     application: 'pgquorum up',
@@ -331,16 +330,12 @@ function readyLine({ http, grpc, sql: withPassword, kafka }: ClusterFile, isJson
 }
 
 /** Switches on schema changes in a new embedded cluster. If the user has switched them off, they stay off. */
-async function replicatePublic(nodes: readonly ClusterNode[], topology: Topology): Promise<void> {
+async function switchOnSchemaChanges(nodes: readonly ClusterNode[], topology: Topology): Promise<void> {
   const addresses = nodes.map(({ address }) => address);
   try {
     const changes =
       schemaChangesRevision(topology) === 0
-        ? await retry(() => replicateSchema(addresses, { schemas: ['public'], by: 'pgquorum up' }), {
-            // The new cluster may have no leader yet.
-            on: (cause) => hasCode(cause, 'replicas_unavailable', 'node_unreachable', 'not_ready'),
-            attempts: 3,
-          })
+        ? await replicatePublic(addresses, { by: 'pgquorum up', attempts: 3 })
         : schemaChangesOf(topology);
     if (changes?.schemas.includes('public') === true)
       print(

@@ -19,6 +19,7 @@ export { settleSchemaNode } from './changes/role.pg.ts';
 export { whileQuiesced, type QuiesceOptions } from './changes/quiesce.pg.ts';
 export {
   readSchemaChanges,
+  replicatePublic,
   replicateSchema,
   stopSchemaChanges,
   type SchemaChangesView,

@@ -2,7 +2,8 @@
 import type pg from 'pg';
 import { schemaChangesOf } from '../../cluster/topology/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { retry } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
@@ -69,6 +70,17 @@ export async function replicateSchema(
   await cluster.reconcile();
   return await viewOf(cluster);
 }
+
+/** For a cluster that was just initialized, and may have no leader yet. Replicates the schema `public`. */
+export const replicatePublic = (
+  nodes: readonly NodeAddress[],
+  { by, attempts }: { readonly by: string; readonly attempts: number },
+): Promise<SchemaChangesView> =>
+  retry(() => replicateSchema(nodes, { schemas: ['public'], by }), {
+    on: (cause) => hasCode(cause, 'replicas_unavailable', 'node_unreachable', 'not_ready'),
+    everyMs: 1000,
+    attempts,
+  });
 
 /** Stops replicating schema changes. The tables stay collections. Earlier schema changes still reach all nodes. */
 export async function stopSchemaChanges(nodes: readonly NodeAddress[], by?: string): Promise<void> {
