@@ -1,6 +1,7 @@
 /** A running cluster moves from the WAL to Kafka. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
+import { prepareForPgUpgrade } from '#core/membership/pg-upgrade/prepare.pg.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually, longWait } from '#testing/wait.ts';
@@ -37,6 +38,7 @@ withKafka(
     const brokers = { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') };
     await using cluster = await startCluster({
       servers: true,
+      spare: 1,
       replicators: 'each',
       children: 'replicators',
       collections: { docs: { conflicts: { strategy: 'crdt', crdt: { stock: 'pn-counter' } } } },
@@ -75,6 +77,11 @@ withKafka(
         await restart(0);
         await reads(0, 'capture wal wal');
         await expect(cluster.startGateway()).rejects.toThrow('set PGQUORUM_KAFKA_BROKERS to its brokers');
+        const upgrade = { nodes: cluster.addresses(), cluster: cluster.name, node: 'n2', waitMs: 30_000 };
+        await expect(prepareForPgUpgrade(upgrade)).rejects.toThrow('Kafka has not ended');
+        const { name, url, zone } = cluster.address(3);
+        const { job } = await cluster.client().replication.addReplica({ name, url, zone });
+        expect((await cluster.finished(job.id)).error?.detail).toContain('Kafka has not ended');
       }
       await followAdvice(cluster.gateway, { code: 'log_moving' }, async ({ says }) => {
         says(/restart the replicators of n2, n3 with PGQUORUM_KAFKA_BROKERS/);

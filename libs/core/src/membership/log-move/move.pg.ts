@@ -21,6 +21,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pause } from '../../platform/runtime.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
@@ -42,6 +43,18 @@ export async function decideMoveToKafka(
   await using store = new TopologyStore(nodes);
   if (!movesToKafka(await store.read())) await store.set(logMoveSetting, () => 'kafka', by);
 }
+
+/** Whether some of these nodes feed a topic, while some edge still reads the WAL. */
+export async function isLogMoving(nodes: readonly { readonly client: Querying }[]): Promise<boolean> {
+  const found = await awaitAll(
+    nodes.map(({ client }) => client.query<{ log: string }>('select log from pgquorum.source')),
+  );
+  const logs = new Set(found.flatMap(({ rows }) => rows.map(({ log }) => log)));
+  return logs.has('capture') && logs.has('wal');
+}
+
+export const logIsMoving =
+  'the move from the WAL to Kafka has not ended: pgquorum status says what it waits for';
 
 /**
  * The feed finds this source without a slot, creates one, and begins the topic with a gap, as after a lost slot. The

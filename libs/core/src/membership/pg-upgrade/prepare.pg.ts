@@ -26,6 +26,7 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { logsOf, waitForRunningTransactions } from '../../replication/index.pg.ts';
 import { readIdentity } from '../startup/survey.pg.ts';
 import { unconfirmed } from '../identity/identity.ts';
+import { isLogMoving, logIsMoving } from '../log-move/move.pg.ts';
 import { serverSql, writesSql, type Drained, type Preparation } from '../identity/upgraded.pg.ts';
 
 export interface PrepareOptions {
@@ -64,6 +65,7 @@ export async function prepareForPgUpgrade(options: PrepareOptions): Promise<Prep
     if ((await readPreparation(client)) !== null)
       throw refused(`node ${node.name} is prepared already: upgrade one node at a time`);
   const before = await readPreparation(own.client);
+  if (before === null && (await isLogMoving(all))) throw refused(logIsMoving);
   const { rows } = await own.client.query<{ server: string }>(`select ${serverSql} as server`);
   const { server } = rows[0]!;
   if (before !== null && (before.isCancelled === true || before.server !== server))
