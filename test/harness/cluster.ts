@@ -22,6 +22,7 @@ import { peersOf } from '#core/cluster/topology/edges.ts';
 import type { Topology } from '#core/cluster/topology/topology.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
+import { decideMoveToKafka } from '#core/membership/log-move/move.pg.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
@@ -63,7 +64,7 @@ export interface ClusterOptions extends FreshNodesOptions {
   /** The library of `findFakeClock`. Each server then shares a clock with the child processes beside it. */
   readonly clockLibrary?: string | undefined;
   readonly weights?: readonly number[];
-  /** Default: `wal`, unless `brokers` is set. */
+  /** Default: `wal`, unless `brokers` is set. With `wal`, programs get the brokers only after `decideMoveToKafka`. */
   readonly log?: LogName;
   /** Default: `shared`. */
   readonly brokers?: BrokerChoice;
@@ -195,10 +196,12 @@ export class Cluster implements AsyncDisposable {
   readonly #parts: Parts;
   readonly #programs: Program[] = [];
   #users = new AsyncDisposableStack();
+  #knowsBrokers: boolean;
 
   constructor(options: ClusterOptions, parts: Parts) {
     this.#options = options;
     this.#parts = parts;
+    this.#knowsBrokers = options.log !== 'wal';
     this.name = options.name ?? parts.name;
     this.nodes = parts.nodes;
     logFolders?.push(this.folder);
@@ -282,6 +285,12 @@ export class Cluster implements AsyncDisposable {
     this.numbered = await initCluster({ nodes: this.addresses(), cluster: this.name, log });
   }
 
+  /** Each program has the brokers from its next start on. */
+  async decideMoveToKafka(): Promise<void> {
+    await decideMoveToKafka(this.numbered, 'a test');
+    this.#knowsBrokers = true;
+  }
+
   regionOf(place: number): string {
     return this.#parts.endpoints?.[place]!.region ?? missing('regions');
   }
@@ -321,7 +330,7 @@ export class Cluster implements AsyncDisposable {
       PGQUORUM_GRPC_PORT: '0',
       // Many tests make conflicts on purpose, and expect a healthy cluster afterwards.
       PGQUORUM_LOST_WRITES_MAX: '1000000000',
-      ...(brokers.length > 0 && { PGQUORUM_KAFKA_BROKERS: brokers.join(',') }),
+      ...(this.#knowsBrokers && brokers.length > 0 && { PGQUORUM_KAFKA_BROKERS: brokers.join(',') }),
       ...(isRegional && { PGQUORUM_ZONE: this.address(beside).zone }),
       ...this.#options.env,
     };

@@ -22,10 +22,17 @@ export const writerNames = ['sql', 'reinserts', 'upserts', 'patches', 'transacti
 
 /**
  * A delay between the zones, a schedule of backups, a node that is busy when the embedders are switched on, the
- * workload `searches`, and schema changes from all nodes during each fault. Conditions are drawn last, so a new one at
- * the end changes nothing else that a seed draws.
+ * workload `searches`, schema changes from all nodes during each fault, and a move from the WAL to Kafka that the first
+ * faults meet half done. Conditions are drawn last, so a new one at the end changes nothing else that a seed draws.
  */
-export const conditionNames = ['distance', 'backups', 'late embedder', 'searches', 'schema changes'] as const;
+export const conditionNames = [
+  'distance',
+  'backups',
+  'late embedder',
+  'searches',
+  'schema changes',
+  'log moves',
+] as const;
 
 /** The weight of each fault. The fixed acts of the chaos run also play those with the weight 1. */
 const faultWeights = {

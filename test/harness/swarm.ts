@@ -6,6 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { awaitAll } from '#core/postgres/await-all.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { askedDraw, askedLog, askedRuns, skipped } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { clockFaults, faults as commonFaults, startChaosCluster } from './chaos.ts';
@@ -21,6 +22,7 @@ import type { Configuration, FaultName } from './draw.ts';
 import {
   columnAdded,
   embedderComesLate,
+  logMoves,
   portGoesOn,
   snapshotRestored,
   uniqueValuesClash,
@@ -49,6 +51,10 @@ const shrinkMs = 600_000;
 export const configurationTimeoutMs = 3_600_000;
 
 const isClockFault = (name: FaultName): boolean => name.startsWith('clock');
+
+const hasKafka = (await kafkaAvailable()).kind === 'available';
+const movesLog = ({ conditions }: Configuration): boolean =>
+  conditions.includes('log moves') && hasKafka && askedLog !== 'kafka';
 
 interface Stage {
   readonly configuration: Configuration;
@@ -103,8 +109,8 @@ async function play(seed: number, configuration: Configuration): Promise<void> {
   const busyMoments = [];
   if (configuration.conditions.includes('late embedder'))
     await run.require('embedders', () => startEmbeddersLate(stage));
-  for (const act of actsOf(configuration.faults))
-    busyMoments.push(...(await run.require('faults', () => playAct(stage, act))));
+  for (const [at, act] of actsOf(configuration.faults).entries())
+    busyMoments.push(...(await run.require('faults', () => playAct(stage, act, at === 0))));
   await stage.changers.ended();
   await checkUnderLoad(stage);
 
@@ -134,7 +140,7 @@ async function startStage(
   const cluster = stack.use(
     await startChaosCluster({
       spare,
-      log: askedLog,
+      ...(movesLog(configuration) ? { log: 'wal', brokers: 'shared' } : { log: askedLog }),
       shape: (regions) =>
         regions.shape({ roundTripMs: configuration.conditions.includes('distance') ? 60 : 0 }),
       children: changesSchema || hasFault(/^(clock|replicator)/) ? 'replicators' : undefined,
@@ -216,7 +222,7 @@ async function victimOf({ run, writers }: Stage, act: readonly FaultName[]): Pro
 }
 
 /** Returns moments to restore: the last one of the faults, and the first exact one after a step of a clock. */
-async function playAct(stage: Stage, act: readonly FaultName[]): Promise<BusyMoment[]> {
+async function playAct(stage: Stage, act: readonly FaultName[], isFirst: boolean): Promise<BusyMoment[]> {
   const { configuration, run, writers, faults } = stage;
   const hasSql = configuration.writers.some((name) => name === 'sql' || name === 'reinserts');
   const hasPort = configuration.writers.includes('port');
@@ -227,7 +233,10 @@ async function playAct(stage: Stage, act: readonly FaultName[]): Promise<BusyMom
   run.say(`${run.cluster.nodes[place]!.name}: ${act.join(', ') || 'no fault'}`);
   const beganMs = Date.now();
   let lastMs = 0;
-  await run.under([...Object.values(run.faults), ...act.map((name) => faults[name]!)], place, async () => {
+  const drawn = act.map((name) => faults[name]!);
+  // No node may be added during a move, but a move may begin while a node joins.
+  if (isFirst && movesLog(configuration)) drawn[act.includes('resize') ? 'push' : 'unshift'](logMoves);
+  await run.under([...Object.values(run.faults), ...drawn], place, async () => {
     const wanted = writers.acknowledged + (hasSql ? faultLength.withSql : faultLength.withoutSql);
     await Promise.all([
       sleep(faultLength.minMs),

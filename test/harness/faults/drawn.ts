@@ -66,6 +66,25 @@ export const snapshotRestored =
     };
   };
 
+/** Begins the move from the WAL to Kafka. One replicator gets its brokers only when the fault ends. */
+export const logMoves: Fault = async ({ run, cluster, choice }) => {
+  const last = choice.fork('log moves').of(cluster.places);
+  const restart = async (at: number): Promise<void> => {
+    await cluster.replicators[at]!.stop();
+    await cluster.replicators[at]!.start();
+  };
+  run.say(`the log moves to Kafka, and ${cluster.nodes[last]!.name} comes last`);
+  await cluster.decideMoveToKafka();
+  for (const at of cluster.places) if (at !== last) await restart(at);
+  return async () => {
+    await restart(last);
+    const onWal = async () =>
+      (await cluster.everywhere(`select from pgquorum.source where log = 'wal'`)).flat();
+    await eventually('all edges read Kafka', async () => (await onWal()).length === 0, longWait);
+    run.say('the log has moved');
+  };
+};
+
 /** Adds a column on one node, whose writers use it at once. The other nodes get it when the fault ends. */
 export const columnAdded =
   (tables: readonly Table[]): Fault =>
