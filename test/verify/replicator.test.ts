@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 
@@ -67,3 +67,34 @@ async function run(log: LogName): Promise<void> {
   });
   expect(job.result).toMatchObject({ shards: 8, keys: left!.n, differences: 0, inFlight: 0, behind: [] });
 }
+
+test('tombstones go also if they have seen writes of a node that was removed before any purge', async () => {
+  await using cluster = await startCluster({
+    collections: ['docs'],
+    env: { PGQUORUM_TOMBSTONE_GRACE_MS: '0' },
+    replicatorEnv: { PGQUORUM_VERIFY_ROWS_PER_S: '0' },
+    tuning: { verifyIntervalMs: 500 },
+  });
+  await cluster.query(2, `insert into docs (id) values ('kept'), ('deleted there'), ('deleted later')`);
+  await cluster.query(2, `delete from docs where id = 'deleted there'`);
+  const { job } = await cluster.client().replication.removeReplica('n3');
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
+  cluster.places = [0, 1];
+  await cluster.query(0, `delete from docs where id = 'deleted later'`);
+  await cluster.replicator.stop();
+  await cluster.replicator.start({ PGQUORUM_VERIFY_ROWS_PER_S: '1000' });
+  await eventually('only the live row has a version', async () => {
+    expect(await cluster.everywhere('select id from pgquorum.version_docs')).toEqual([
+      [{ id: 'kept' }],
+      [{ id: 'kept' }],
+    ]);
+    return true;
+  });
+  await cluster.query(1, `insert into docs (id) values ('deleted there')`);
+  await cluster.converged('docs');
+  expect(await cluster.query(0, 'select id from docs order by id')).toEqual([
+    { id: 'deleted there' },
+    { id: 'kept' },
+  ]);
+  expect(await cluster.everywhere('select from pgquorum.conflict')).toEqual([[], []]);
+});

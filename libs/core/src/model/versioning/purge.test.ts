@@ -341,6 +341,17 @@ describe('a horizon is raised', () => {
     expect(nextRound(second, holders({ 1: 9, 2: 9 }, [8, 9]), { nowMs: 9, graceMs: 10 })).toEqual(waits);
   });
 
+  test('to the counters of retired numbers only after they have passed both rounds', () => {
+    const idle = holders({ 1: 6, 2: 7 }, [6, 7]);
+    const noticed = nextRound(second, idle, time, { 3: 4 });
+    const waited = nextRound(noticed.rounds, idle, time, { 3: 4 });
+    expect([noticed.raiseTo, waited.raiseTo, nextRound(waited.rounds, idle, time).raiseTo]).toEqual([
+      { 1: 5, 2: 7 },
+      { 1: 6, 2: 7 },
+      { 1: 6, 2: 7, 3: 4 },
+    ]);
+  });
+
   test('from the beginning when the holders change', () => {
     const { rounds, raiseTo } = nextRound(second, holders({ 1: 9, 2: 9, 3: 9 }, [8, 9, 9]), time);
     expect({ done: rounds!.done, raiseTo }).toEqual({ done: null, raiseTo: null });

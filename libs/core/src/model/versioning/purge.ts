@@ -26,7 +26,7 @@
  * adopts the horizon of the other nodes only when it has all their data. States that are copied to such a node are
  * merged without `admit`.
  */
-import { covers, includes, join, type Clock } from '../clocks/clock.ts';
+import { covers, emptyClock, includes, join, type Clock } from '../clocks/clock.ts';
 import { versionsOf, type KeyState, type Stamped } from './merge.ts';
 import type { HlcValue, NodeNumber } from '../clocks/dot.ts';
 
@@ -86,6 +86,8 @@ export interface PurgeRounds {
    */
   readonly asked: Clock;
   readonly askedAtMs: number;
+  /** The counters of retired node numbers that tombstones had seen when `asked` was read. Missing if there were none. */
+  readonly retired?: Clock;
   /** The write counters of the previous round, up to which all holders have merged. Null in the first round. */
   readonly done: Clock | null;
 }
@@ -98,25 +100,34 @@ export interface PurgeRounds {
  *
  * `reports` contains every holder, with undefined for one that did not answer. If the set of holders has changed, the
  * rounds start again. A round takes at least `graceMs`, so tombstones are kept for at least that time.
+ *
+ * Nobody reports a counter for the number of a removed node, or for the former number of a restored one. A tombstone
+ * that has seen a write of such a number would stay for ever. So the counters in `retired` pass through the same
+ * rounds. Those numbers write no more, and the caller has found that all holders have all their surviving writes.
  */
 export function nextRound(
   rounds: PurgeRounds | null,
   reports: ReadonlyMap<NodeNumber, HolderReport | undefined>,
   time: { readonly nowMs: number; readonly graceMs: number },
+  retired: Clock = emptyClock,
 ): { readonly rounds: PurgeRounds | null; readonly raiseTo: Clock | null } {
   const counters: Record<string, number> = {};
   for (const [holder, report] of reports) {
     if (report === undefined) return { rounds, raiseTo: null };
     counters[holder as number] = report.counter;
   }
-  const asks = { asked: counters, askedAtMs: time.nowMs };
+  const asks = {
+    asked: counters,
+    askedAtMs: time.nowMs,
+    ...(Object.keys(retired).length > 0 && { retired }),
+  };
   if (rounds === null || !sameHolders(rounds.asked, counters))
     return { rounds: { ...asks, done: null }, raiseTo: null };
   const over =
     Math.abs(time.nowMs - rounds.askedAtMs) >= time.graceMs &&
     [...reports.values()].every((report) => includes(report!.merged, rounds.asked));
   if (!over) return { rounds, raiseTo: null };
-  return { rounds: { ...asks, done: rounds.asked }, raiseTo: rounds.done };
+  return { rounds: { ...asks, done: { ...rounds.retired, ...rounds.asked } }, raiseTo: rounds.done };
 }
 
 const sameHolders = (a: Clock, b: Clock): boolean =>

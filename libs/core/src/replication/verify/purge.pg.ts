@@ -15,7 +15,13 @@ import { readCollection } from '../../collections/catalog.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { drain, type Lag } from '../drain/drain.ts';
 import { logsOf } from '../drain/log-replica.pg.ts';
-import { readCommittedCounter, deleteTombstones, raiseHorizon, readHorizon } from '../purging/horizon.pg.ts';
+import {
+  readCommittedCounter,
+  deleteTombstones,
+  raiseHorizon,
+  readHorizon,
+  readRetiredCounters,
+} from '../purging/horizon.pg.ts';
 import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
 import { nextRound, type HolderReport, type PurgeRounds } from '../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -133,10 +139,14 @@ export class Purger {
    * Continues the purge rounds of a shard (`nextRound`). If they yield a clock, raises the horizon to it on every node.
    */
   async #round(shard: ShardNumber, reports: ReadonlyMap<NodeNumber, HolderReport>): Promise<Raised | null> {
-    const { collection, home, graceMs } = this.#options;
+    const { collection, home, nodes, graceMs } = this.#options;
     const place = { collection, shard: shard as number };
     const before = await readRounds(home.client, place);
-    const { rounds, raiseTo } = nextRound(before, reports, { nowMs: wallClockMs(), graceMs });
+    const ofNodes = await awaitAll(
+      nodes.map(({ client, table }) => readRetiredCounters(client, { table, shard })),
+    );
+    const retired = ofNodes.reduce(join, emptyClock);
+    const { rounds, raiseTo } = nextRound(before, reports, { nowMs: wallClockMs(), graceMs }, retired);
     if (raiseTo !== null) return { shard, rounds, clock: await this.#raise(shard, raiseTo) };
     if (rounds !== before) await saveRounds(home.client, place, rounds);
     return null;
@@ -144,9 +154,8 @@ export class Purger {
 
   async #raise(shard: ShardNumber, raiseTo: Clock): Promise<Clock> {
     const { nodes } = this.#options;
-    // `raiseTo` has entries only for current members. An existing horizon may also have entries for node numbers that
-    // are no longer in use. Keep these entries: otherwise a tombstone that has seen a write of such a number would
-    // never be purged. That is safe, because all nodes had merged these writes when the horizon was raised.
+    // An existing horizon may have entries that `raiseTo` lacks, for node numbers that are no longer in use. New keys
+    // have copied these entries, so keep them. All nodes had merged these writes when the horizon was raised.
     let clock = raiseTo;
     for (const { client, table } of nodes)
       clock = join(clock, (await readHorizon(client, { table, shard }))?.clock ?? emptyClock);
