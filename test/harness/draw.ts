@@ -22,8 +22,9 @@ export const writerNames = ['sql', 'reinserts', 'upserts', 'patches', 'transacti
 
 /**
  * A delay between the zones, a schedule of backups, a node that is busy when the embedders are switched on, the
- * workload `searches`, schema changes from all nodes during each fault, and a move from the WAL to Kafka that the first
- * faults meet half done. Conditions are drawn last, so a new one at the end changes nothing else that a seed draws.
+ * workload `searches`, schema changes from all nodes during each fault, and a move from the WAL to Kafka, which is half
+ * done during the first faults. Conditions are drawn last, so a new one at the end changes nothing else that a seed
+ * draws.
  */
 export const conditionNames = [
   'distance',

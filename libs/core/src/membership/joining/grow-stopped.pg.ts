@@ -7,6 +7,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { readSchemaNumber } from '../../replication/index.pg.ts';
+import { isLogMoving, logIsMoving } from '../log-move/move.pg.ts';
 import type { InitOptions } from '../startup/initialize.pg.ts';
 import { openCluster, type OpenedCluster } from '../startup/open-cluster.pg.ts';
 import { survey } from '../startup/survey.pg.ts';
@@ -44,6 +45,7 @@ export async function openGrown(
 
 async function whyNotNow({ topology, nodes, unreachable }: OpenedCluster): Promise<string[] | null> {
   if (unreachable.length > 0) return unreachable.map(({ name }) => `node ${name} is down`);
+  if (await isLogMoving(nodes)) return [logIsMoving];
   const numbers = await awaitAll(
     nodes
       .filter(({ joining }) => joining !== true)

@@ -83,11 +83,11 @@ async function databaseProblems(options: JoinableOptions, isServerFit: boolean):
   if (client === null) return [];
   const other = await otherNode(client, options);
   if (other !== null) return [other];
-  await using sessions = new Sessions(options.nodes, connection);
-  const members = await sessions.onAll();
-  if (options.isRegistered !== true && (await isLogMoving(members))) return [logIsMoving];
+  if (options.isRegistered !== true && (await isLogMoving(options.nodes))) return [logIsMoving];
   const lacking = await createAttachedSchemas(options, isServerFit);
   if (lacking !== null) return lacking;
+  await using sessions = new Sessions(options.nodes, connection);
+  const members = await sessions.onAll();
   const here = { name: options.joiner.name, client };
   const found: string[] = [];
   const replicates = schemaChangesOf(await readTopology(members[0]!.client))?.schemas ?? [];

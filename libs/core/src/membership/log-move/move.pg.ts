@@ -45,10 +45,9 @@ export async function decideMoveToKafka(
 }
 
 /** Whether some of these nodes feed a topic, while some edge still reads the WAL. */
-export async function isLogMoving(nodes: readonly { readonly client: Querying }[]): Promise<boolean> {
-  const found = await awaitAll(
-    nodes.map(({ client }) => client.query<{ log: string }>('select log from pgquorum.source')),
-  );
+export async function isLogMoving(nodes: readonly ClusterNode[]): Promise<boolean> {
+  const readLogs = (client: Querying) => client.query<{ log: string }>('select log from pgquorum.source');
+  const found = await awaitAll(nodes.map(({ address }) => withConnection(address, connection, readLogs)));
   const logs = new Set(found.flatMap(({ rows }) => rows.map(({ log }) => log)));
   return logs.has('capture') && logs.has('wal');
 }

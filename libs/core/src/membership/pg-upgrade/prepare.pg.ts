@@ -65,7 +65,7 @@ export async function prepareForPgUpgrade(options: PrepareOptions): Promise<Prep
     if ((await readPreparation(client)) !== null)
       throw refused(`node ${node.name} is prepared already: upgrade one node at a time`);
   const before = await readPreparation(own.client);
-  if (before === null && (await isLogMoving(all))) throw refused(logIsMoving);
+  if (before === null && (await isLogMoving(all.map(({ node }) => node)))) throw refused(logIsMoving);
   const { rows } = await own.client.query<{ server: string }>(`select ${serverSql} as server`);
   const { server } = rows[0]!;
   if (before !== null && (before.isCancelled === true || before.server !== server))
