@@ -341,7 +341,7 @@ export async function decideCreation(
 
 /**
  * Raises the purge horizons so that they cover all writes under the node numbers of the old cluster (the cluster that
- * made the backup). Purging tracks only the writes of present nodes, so it would otherwise never remove a tombstone
+ * made the backup). Purging tracks only the numbers of this cluster, so it would otherwise never remove a tombstone
  * that has seen a write of the old cluster. Raising the horizons is safe when every node has the restored states,
  * because no more writes under the old numbers can arrive.
  */

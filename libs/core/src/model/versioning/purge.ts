@@ -103,7 +103,9 @@ export interface PurgeRounds {
  *
  * Nobody reports a counter for the number of a removed node, or for the former number of a restored one. A tombstone
  * that has seen a write of such a number would stay for ever. So the counters in `retired` pass through the same
- * rounds. Those numbers write no more, and the caller has found that all holders have all their surviving writes.
+ * rounds. Those numbers write no more. Each round compares the holders, so all of them have every write of those
+ * numbers that was not lost with its node. A lost write below such a counter counts as purged, even if the old disk of
+ * its node is restored later.
  */
 export function nextRound(
   rounds: PurgeRounds | null,
