@@ -252,6 +252,7 @@ async function playAct(stage: Stage, act: readonly FaultName[], isFirst: boolean
   });
   run.say('  the faults have ended');
   await run.cluster.ready();
+  if (act.some(isClockFault)) await stage.changers.cancelSleepers(place);
   if (hasMisdatedCommits) await archiveKnowsTime(run.cluster);
   const recoveredMs = Date.now();
   await run.goesOn();

@@ -13,8 +13,8 @@ import { isExplained, surely, type Client, type Fault, type Run, type Workload }
 
 type Row = Record<string, number | null>;
 
-/** After these errors, a statement must have changed nothing: lock timeout, serialization, deadlock, a join. */
-const refusals = ['55P03', '40001', '40P01', 'PQ063'];
+/** After these errors, a statement must have changed nothing: lock timeout, serialization, deadlock, join, cancel. */
+const refusals = ['55P03', '40001', '40P01', 'PQ063', '57014'];
 /** Postgres stores this text out of line, so the WAL omits it from an update. */
 const largeText = randomBytes(2400).toString('base64');
 
@@ -88,6 +88,15 @@ export class SchemaChangers {
     return { [Symbol.dispose]: () => void this.#avoided.delete(place) };
   }
 
+  /** Follows the manual after a clock has jumped back. Cancelled statements are repeated. */
+  async cancelSleepers(place: number): Promise<void> {
+    await this.#cluster.asSuper(
+      place,
+      `select pg_cancel_backend(pid) from pg_stat_activity
+        where usename = '${migrationRole}' and wait_event = 'PgSleep'`,
+    );
+  }
+
   async #on(place: number, sql: string): Promise<Row[]> {
     this.#busy.push(place);
     try {
@@ -117,6 +126,7 @@ export class SchemaChangers {
       this.#rows[table].push(...(await this.#on(place, statements[table])));
       return true;
     } catch (cause) {
+      if (sqlStateOf(cause) === '57014') return false;
       if (table !== 'reborn' || sqlStateOf(cause) !== '42P01') throw cause;
       // A resync commits each missed statement by itself, because the next one may need copied rows.
       await eventually('a resync has dropped the table', () =>
