@@ -36,7 +36,7 @@ import { createPortRole, sqlPortEnv } from './sql-port.ts';
 import { archiveHas } from './workloads/backups.ts';
 import { hasLateEmbedder, makeTables, type Table } from './workloads/drawn-tables.ts';
 import { hasty, Writers } from './workloads/drawn.ts';
-import { SchemaChangers } from './workloads/schema-changes.ts';
+import { SchemaChangers, sleepersCancelled } from './workloads/schema-changes.ts';
 import { searches } from './workloads/searches.ts';
 
 const places = [0, 1, 2];
@@ -177,6 +177,7 @@ async function startStage(
   if (configuration.conditions.includes('searches'))
     workloads.push((run) => searches(run, { hasRestores: configuration.faults.includes('node restored') }));
   if (changesSchema) workloads.push(changers.workload);
+  if (changesSchema && hasFault(/^clock/)) workloads.push(sleepersCancelled);
   const faults: Partial<Record<FaultName, Fault>> = {
     'gateway loses a link': ({ place }) => partition([linksTo[place]!]),
     'node restored': snapshotRestored([changers, writers]),
@@ -252,7 +253,6 @@ async function playAct(stage: Stage, act: readonly FaultName[], isFirst: boolean
   });
   run.say('  the faults have ended');
   await run.cluster.ready();
-  if (act.some(isClockFault)) await stage.changers.cancelSleepers(place);
   if (hasMisdatedCommits) await archiveKnowsTime(run.cluster);
   const recoveredMs = Date.now();
   await run.goesOn();

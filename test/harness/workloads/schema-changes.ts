@@ -6,6 +6,7 @@
 import { randomBytes } from 'node:crypto';
 import { expect } from '@jest/globals';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
+import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { asApp, migrationRole, prepareForMigrations } from '../../schemas/application.ts';
 import type { Cluster } from '../cluster.ts';
@@ -39,6 +40,22 @@ const objectsSql = `select r.relname, pgquorum.table_fingerprint(r.oid), pg_get_
   from pg_class r left join pg_index i on i.indexrelid = r.oid where r.relnamespace = 'live'::regnamespace order by 1`;
 const closedSql = `select state from pgquorum.quiesce
   union all select 'closed to writes' where pg_sequence_last_value('pgquorum.closed') > 0`;
+
+const oversleptSql = `select pg_cancel_backend(pid) from pg_stat_activity
+  where usename = '${migrationRole}' and wait_event = 'PgSleep' and query_start > clock_timestamp()`;
+
+/** An operator who follows the manual, and cancels the statements that oversleep a jump of the clock. */
+export const sleepersCancelled: Workload = ({ cluster, initialNodes }) => {
+  const cancel = async ({ id }: Client): Promise<boolean> => {
+    await query({ url: cluster.nodes[id % initialNodes.length]!.superUrl }, oversleptSql);
+    return true;
+  };
+  return Promise.resolve({
+    steps: { 'cancels of sleepers': cancel },
+    clients: initialNodes.length,
+    pauseMs: 2000,
+  });
+};
 
 export class SchemaChangers {
   readonly #cluster: Cluster;
@@ -86,15 +103,6 @@ export class SchemaChangers {
     this.#avoided.add(place);
     await eventually('the schema changes have left the node', () => !this.#busy.includes(place), longWait);
     return { [Symbol.dispose]: () => void this.#avoided.delete(place) };
-  }
-
-  /** Follows the manual after a clock has jumped back. Cancelled statements are repeated. */
-  async cancelSleepers(place: number): Promise<void> {
-    await this.#cluster.asSuper(
-      place,
-      `select pg_cancel_backend(pid) from pg_stat_activity
-        where usename = '${migrationRole}' and wait_event = 'PgSleep'`,
-    );
   }
 
   async #on(place: number, sql: string): Promise<Row[]> {
@@ -220,14 +228,16 @@ export class SchemaChangers {
     const history = await this.#agreed<{ node: string; query: string; ordinal: number }>(
       'select number, node, query, ordinal, signature from pgquorum.schema_change order by number',
     );
-    const attempts = history.filter(({ query, ordinal }) => query.includes('/* attempt') && ordinal === 1);
+    const attempts = history.filter(
+      ({ query: text, ordinal }) => text.includes('/* attempt') && ordinal === 1,
+    );
     for (const [place, committed] of this.#committed.entries()) {
       const own = attempts.filter(({ node }) => node === cluster.nodes[place]!.name);
-      expect(own.map(({ query }) => query)).toEqual(committed);
+      expect(own.map((row) => row.query)).toEqual(committed);
     }
     const objects = await this.#agreed<{ relname: string; indisvalid: boolean | null }>(objectsSql);
     const usable = objects.filter(({ indisvalid }) => indisvalid !== false).map(({ relname }) => relname);
-    const statements = attempts.map(({ query }) => query).join();
+    const statements = attempts.map((row) => row.query).join();
     expect(usable).toEqual(expect.arrayContaining(statements.match(/(made|index)_\d+/g)!));
 
     const kept = new Map(
