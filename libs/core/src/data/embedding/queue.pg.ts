@@ -32,10 +32,14 @@ export const queueConnection = { application: 'pgquorum embedder', answerWithinM
 /**
  * Marks all updates of the session as derived writes (model/versioning/derived.ts). Like replication, the session skips
  * users' triggers if its role may do so.
+ *
+ * Postgres 18 crashes if a statement has locked a row that was just updated, and prunes partitions after that lock's
+ * part of the plan has ended (docs/internals/decisions.md). Statements of this file would do that.
  */
 export async function prepareSession(client: pg.Client): Promise<void> {
   await client.query(
-    `set lock_timeout = ${lockWithinMs}; set pgquorum.derives = on; set pgquorum.scope = node`,
+    `set lock_timeout = ${lockWithinMs}; set pgquorum.derives = on; set pgquorum.scope = node;
+     set enable_partition_pruning = off`,
   );
   await becomeReplica(client, 'session');
 }

@@ -94,6 +94,7 @@ async function removeUnwatched(client: pg.Client, name: string): Promise<void> {
   const table = (await readCollection(client, name))?.table;
   if (rows[0] === undefined || table?.embedded === undefined) return;
   await client.query('set local pgquorum.derives = on; set local pgquorum.scope = node');
+  await client.query('set local enable_partition_pruning = off'); // else Postgres 18 may crash after the row locks
   await becomeReplica(client, 'local');
   const { rows: columns } = await client.query<TableColumn>(columnsSql, [table.schema, table.table]);
   for (const { name: column } of table.embedded.columns)

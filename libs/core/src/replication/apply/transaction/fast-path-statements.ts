@@ -185,7 +185,8 @@ export function lockStatement(table: TargetTable, locks: FastPathLocks): FastPat
   return {
     shape: `${rowed.length === 0 ? 'shards' : strong ? 'rows to delete' : 'rows'};${copied !== null}`,
     values: parameters.values,
-    // The server evaluates the branches of `case` in order.
+    // The server evaluates the branches of `case` in order. The limit keeps the locking of the roles from ending, after
+    // which Postgres 18 may crash in a partitioned table (docs/internals/decisions.md).
     text: () => `select case
       when set_config('lock_timeout', ${timeout()}, true) || set_config('synchronous_commit', ${flush()}, true)
         || set_config('pgquorum.apply', 'on', true) is null then null
@@ -193,7 +194,7 @@ export function lockStatement(table: TargetTable, locks: FastPathLocks): FastPat
         where r.collection = ${quoteText(table.collection)} and r.shard = any(${shards()})
         and (r.role = 'none') = (r.shard = any(${skipped()}))
         and pg_try_advisory_xact_lock_shared(pgquorum.shard_lock_key(r.collection, r.shard))
-        order by r.shard for share) held) <> cardinality(${shards()})
+        order by r.shard limit cardinality(${shards()}) for share) held) <> cardinality(${shards()})
         then ${refuse(table, 'the role of a shard has changed, or is being changed')}
       ${copied === null ? '' : refuseKnown(table, copied())}
       else ${rowed.length === 0 ? '0' : `(select count(*) from (${lockRows(table)}) locked)`} end::integer as keys`,
