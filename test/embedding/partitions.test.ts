@@ -7,7 +7,8 @@ import { startCluster } from '../harness/cluster.ts';
 import { embedded } from './rows.ts';
 
 /** The trigger holds the embedder's statement up after it has taken its snapshot, and before it locks the rows. */
-const tableSql = `create table papers (id text primary key, body text, n int, embedding vector(4)) partition by hash (id);
+const tableSql = `create table papers (id text primary key, body text, n int, embedding vector(4))
+    partition by hash (id);
   create table papers_0 partition of papers for values with (modulus 2, remainder 0);
   create table papers_1 partition of papers for values with (modulus 2, remainder 1);
   create function hold_up() returns trigger language plpgsql set lock_timeout = 0 as $$ begin

@@ -86,7 +86,7 @@ export interface PurgeRounds {
    */
   readonly asked: Clock;
   readonly askedAtMs: number;
-  /** The counters of retired node numbers that tombstones had seen when `asked` was read. Missing if there were none. */
+  /** The counters of retired node numbers that tombstones had seen when `asked` was read, if any. */
   readonly retired?: Clock;
   /** The write counters of the previous round, up to which all holders have merged. Null in the first round. */
   readonly done: Clock | null;
