@@ -59,7 +59,10 @@ withKafka(
         },
         longWait,
       );
+    // The third node must not get the archive: it goes down later, and a new backup would then replace this one.
+    await cluster.replicators[2]!.stop();
     const backup = await scheduleOn(cluster);
+    await cluster.replicators[2]!.start();
     await cluster.query(0, `insert into docs values ('counter', '[1,2,3]')`);
     await cluster.converged('docs');
     const from = await cluster.client().position('docs');
