@@ -185,8 +185,8 @@ export function lockStatement(table: TargetTable, locks: FastPathLocks): FastPat
   return {
     shape: `${rowed.length === 0 ? 'shards' : strong ? 'rows to delete' : 'rows'};${copied !== null}`,
     values: parameters.values,
-    // The server evaluates the branches of `case` in order. The limit keeps the locking of the roles from ending, after
-    // which Postgres 18 may crash in a partitioned table (docs/internals/decisions.md).
+    // The server evaluates the branches of `case` in order. With the limit, the step that locks the roles never reaches
+    // its end. After that end, Postgres 18 may crash in a partitioned table (docs/internals/decisions.md).
     text: () => `select case
       when set_config('lock_timeout', ${timeout()}, true) || set_config('synchronous_commit', ${flush()}, true)
         || set_config('pgquorum.apply', 'on', true) is null then null
