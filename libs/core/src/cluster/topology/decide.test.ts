@@ -149,6 +149,12 @@ describe('nodes', () => {
     expect(presentNodes(after(both, remove('c'), remove('b'))).map(({ name }) => name)).toEqual(['a']);
   });
 
+  test('one that leaves stays if all others are lost meanwhile', () => {
+    const lost = ['a', 'c'].flatMap((name) => [removal(name, { lost: true }), remove(name)]);
+    const alone = after(initialized, removal('b'), ...lost);
+    expect(refusalOf(alone, remove('b'))).toBe('last_node');
+  });
+
   test('one that holds a shard does not leave, and one that leaves gets none', () => {
     expect(refusalOf(used, removal('a'))).toBe('stale_shard_map');
     expect(refusalOf(after(used, removal('b')), move(1, ['b']))).toBe('membership_busy');

@@ -115,6 +115,9 @@ export function changedNodes(topology: Topology, command: NodeCommand): Topology
     case 'remove-node':
       checkRemovedBy(node, command.job);
       if (node.change !== 'lost') refuseBeforeLost(topology);
+      // All other nodes may have been lost since the removal began.
+      if (presentNodes(topology).every((other) => other === node || other.role === 'witness'))
+        throw new PgquorumError('last_node', `node ${name}`);
       return [{ ...node, removed: true }];
     default:
       return unreachable(command);
