@@ -2,6 +2,9 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import type { Report } from '#core/replication/verify/report.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { eventually } from '#testing/wait.ts';
+import { countedRowByRow } from '../apply/whole.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { pretendCaughtUp, runVerify } from './run-verify.ts';
 
@@ -218,4 +221,28 @@ test('while users write everywhere, nothing that is merely on its way is reporte
   await cluster.edges.caughtUp();
   expect(await runVerify(cluster, { deep: true })).toMatchObject({ differences: 0, inFlight: 0 });
   await expectAlike(cluster);
+});
+
+test('a repair does not copy a busy key ahead of its transaction', async () => {
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  // The log is slower than a copy.
+  const far = cluster.numbered[1]!;
+  const link = cluster.outlasting(await FaultProxy.beforeUrl(far.address.url));
+  link.toServer.delayMs = 150;
+  cluster.edges.start(0, 1, {
+    target: { ...far, address: { ...far.address, url: link.through(far.address.url) } },
+  });
+  cluster.edges.start(1, 0);
+  await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
+  await cluster.edges.caughtUp();
+  const counted = countedRowByRow();
+  const user = await cluster.session(0);
+  let isWriting = true;
+  const writing = (async () => {
+    for (let n = 0; isWriting; n += 1) await user.query('update docs set metadata = $1', [{ n }]);
+  })();
+  const isUndecided = async () => (await runVerify(cluster, { repair: 'merge' })).inFlight > 0;
+  await eventually('the key differs in each check', isUndecided).finally(() => (isWriting = false));
+  await writing;
+  expect(counted()).toEqual({});
 });

@@ -158,8 +158,8 @@ async function shareRecords({ nodes, signal }: HandOverOptions): Promise<void> {
 
 /**
  * Compares all collections and merges differences, as whole states in both directions. Throws `not_ready` if a node
- * cannot be asked, or does not accept what it lacks. Keys that are written all the time are merged in their current
- * state, and their last changes arrive through the logs.
+ * cannot be asked, or does not accept what it lacks. The last changes of keys that are written all the time arrive
+ * through the logs.
  */
 export async function compareAll(options: HandOverOptions): Promise<void> {
   const collections = await withConnection(options.nodes[0]!.address, connection, collectionNames);

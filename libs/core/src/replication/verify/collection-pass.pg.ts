@@ -18,6 +18,7 @@ import { heardWithin, logsOf } from '../drain/log-replica.pg.ts';
 import {
   differenceOf,
   differingBuckets,
+  differsOnlyInVersions,
   bypassedTriggers,
   lackingOrigins,
   verdictOf,
@@ -50,7 +51,7 @@ export interface PassOptions {
   readonly pageKeys?: number;
   /** The name of a node that is compared even for shards in which its role is still `joining`. */
   readonly joining?: string;
-  /** With a repair: also merge keys that may differ only because their changes are still on their way. */
+  /** With a repair: also merge keys whose changes have not arrived in time, and may still be on their way. */
   readonly mergeOpen?: boolean;
   /**
    * With a repair: the writes of an unreachable origin are copied only after it has been silent for this long. Default:
@@ -67,6 +68,11 @@ export interface RefusedRow extends RefusedState {
 interface Confirmed extends FoundDifference {
   /** The origins whose writes some node lacks. */
   readonly lacking: readonly number[];
+}
+
+interface Undecided extends FoundDifference {
+  /** All nodes have the earlier writes of the key, and differ only in later ones. */
+  readonly isFlowing?: boolean;
 }
 
 const lacksOnly = ({ lacking }: Confirmed, origins: ReadonlySet<number>): boolean =>
@@ -387,9 +393,11 @@ export class CollectionPass implements AsyncDisposable {
     this.#report.inFlight += open.length + late.length;
     if (repair.kind !== 'none')
       await repairKeys({ ...options, repair: { kind: 'merge' } }, await this.#overdue(late));
-    // Also merge the keys that are still undecided. Merging does no harm, and their missing changes may never arrive.
-    if (repair.kind !== 'none' && this.#options.mergeOpen !== false && open.length > 0)
-      await repairKeys({ ...options, repair: { kind: 'merge' } }, open);
+    // Also merge the undecided keys whose missing changes may never arrive. A copy of the others would only show them
+    // ahead of their transactions.
+    const doubtful = open.filter(({ isFlowing }) => !isFlowing);
+    if (repair.kind !== 'none' && this.#options.mergeOpen !== false)
+      await repairKeys({ ...options, repair: { kind: 'merge' } }, doubtful);
   }
 
   /**
@@ -413,9 +421,9 @@ export class CollectionPass implements AsyncDisposable {
     holders: readonly VerifyNode[],
     keys: readonly KeyTexts[],
     horizon: Clock,
-  ): Promise<{ found: Confirmed[]; open: FoundDifference[] }> {
+  ): Promise<{ found: Confirmed[]; open: Undecided[] }> {
     const found: Confirmed[] = [];
-    let then = differingOf(keys, await readViews(holders, keys));
+    let then: Undecided[] = differingOf(keys, await readViews(holders, keys));
     let isCaughtUp = true;
     const { checksMax = checksMaxDefault } = this.#options;
     for (let round = 0; round < checksMax && then.length > 0 && isCaughtUp; round += 1) {
@@ -424,7 +432,7 @@ export class CollectionPass implements AsyncDisposable {
         holders,
         then.map((difference) => difference.key),
       );
-      const moving: FoundDifference[] = [];
+      const moving: Undecided[] = [];
       for (const difference of then) {
         const views = now.get(keyText(difference.key))!;
         const verdict = verdictOf(difference.views, views, horizon);
@@ -436,7 +444,10 @@ export class CollectionPass implements AsyncDisposable {
             views,
             lacking: lackingOrigins(difference.views, views),
           });
-        else moving.push({ key: difference.key, kind: differenceOf(views)!, views });
+        else {
+          const isFlowing = verdict.kind === 'moving' && differsOnlyInVersions(views);
+          moving.push({ key: difference.key, kind: differenceOf(views)!, views, isFlowing });
+        }
       }
       then = moving;
     }

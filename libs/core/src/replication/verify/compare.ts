@@ -74,6 +74,12 @@ export function differenceOf(views: KeyViews): DifferenceKind | null {
   return all.some((view) => view.rowHash !== first.rowHash) ? 'row' : null;
 }
 
+/** Whether the nodes have the same open conflicts, and a version for each row. */
+export function differsOnlyInVersions(views: KeyViews): boolean {
+  const losers = new Set(views.values().map((view) => view.losers));
+  return losers.size === 1 && differenceOf(views) !== 'unversioned-row';
+}
+
 /**
  * These differences arise only if rows are written without firing the triggers. Merging cannot decide which row is
  * right.
