@@ -82,6 +82,23 @@ describe('on three nodes', () => {
     expect([await isOpen(cluster, 0), await isOpen(cluster, 2)]).toEqual([false, true]);
   });
 
+  test('the copy of the last writes begins again with a node that returns, whose log keeps them whole', async () => {
+    await moveTo(cluster, 0);
+    await cutLog(0, 1);
+    await commit(cluster, 0, 'returns');
+    // A comparison waits half a minute for this log.
+    const resume = await cutLog(2, 1);
+    const { replicator } = cluster;
+    const before = replicator.log.length;
+    const merges = (nodes: string[]) => () => replicator.log.includes(JSON.stringify(nodes), before);
+    await kill(0);
+    await eventually('n3 merges without n1', merges(['n3', 'n2']));
+    await cluster.servers[0]!.start();
+    await eventually('n3 merges with n1', merges(['n3', 'n1', 'n2']));
+    resume();
+    await bringBack();
+  });
+
   test('a leased collection opens with a row that is in no log position, and does not delay other tables', async () => {
     await moveTo(cluster, 0);
     await cutLog(0, 2);

@@ -100,9 +100,9 @@ export const failsOverAtEnd: Fault<'server'> = async ({ server }) => {
 
 /**
  * Freezes the WAL sender from one node to another. Both nodes must still have their initial node numbers, because the
- * slot is found by these.
+ * slot is found by these. Returns a function that lets it continue.
  */
-export async function stopLog(from: TestServer, to: TestServer): Promise<void> {
+export async function stopLog(from: TestServer, to: TestServer): Promise<() => void> {
   const edge = [from, to].map(({ name }) => name.slice(1)).join('_');
   const { pid } = await eventually('the change log is read', async () => {
     const sql = `select active_pid as pid from pg_replication_slots where active and slot_name ~ '_${edge}$'`;
@@ -117,4 +117,5 @@ export async function stopLog(from: TestServer, to: TestServer): Promise<void> {
     process.kill(pid, 'SIGCONT');
     return false;
   });
+  return () => process.kill(pid, 'SIGCONT');
 }

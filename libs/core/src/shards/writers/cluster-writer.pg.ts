@@ -340,7 +340,13 @@ export class ClusterWriter {
     const failed = downNodes(this.#now.topology).filter((name) => !this.#isUp(name));
     const number = failed.length > 0 ? await readSchemaNumber(this.#client) : 0;
     const task = 'copy the last writes';
-    if (tenure.tasks.has(task)) return;
+    const running = tenure.tasks.get(task);
+    if (running !== undefined) {
+      // Without the node that has returned, a comparison would copy its new writes ahead of their transactions.
+      if (this.#options.nodes.some(({ name }) => this.#isUp(name) && !running.needs.includes(name)))
+        running.stop.abort();
+      return;
+    }
     const state = [number, ...failed, ...this.#options.nodes.map(({ name }) => this.#isUp(name))].join();
     if (state !== tenure.spread?.state) {
       tenure.spread = { state, isDone: number === 0 && tenure.mustSpread !== true };

@@ -153,6 +153,10 @@ async function compareEach(
 ): Promise<void> {
   const tables = wholeTables(topology).filter(({ collection }) => only?.includes(collection) ?? true);
   if (tables.length === 0 || nodes.length < 2) return;
+  // Readers may see transactions in parts between these two messages. The chaos run looks for them.
+  logger.info({ nodes: nodes.map(({ name }) => name) }, 'the writer begins to merge rows');
+  using stack = new DisposableStack();
+  stack.defer(() => logger.info('the writer has stopped merging rows'));
   const small = await compareSmall({ me: null, nodes, logger }, tables, signal);
   const left = tables.filter(
     ({ collection }) => small.nodes.length < nodes.length || !small.equal.has(collection),
