@@ -7,9 +7,31 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { withUserSession } from '../checkers/states.ts';
+import type { Cluster } from '../cluster.ts';
 import { surely, type Client, type Workload } from '../run.ts';
 import { attach } from './contended.ts';
 import * as schema from './shop-schema.ts';
+
+/**
+ * A new writer copies the last writes of a failed one row by row. Returns a function that says whether a writer does so
+ * now, or has done so since the last call. The logs are long, so it reads them only every five seconds, or if asked to.
+ */
+function writerMerges(cluster: Cluster): (mustRead: boolean) => boolean {
+  const last = { messages: 0, atMs: 0 };
+  return (mustRead) => {
+    if (!mustRead && performance.now() < last.atMs + 5000) return false;
+    let messages = 0;
+    let running = 0;
+    for (const { log, process } of Object.values(cluster.replicators))
+      for (const [, pid, verb] of log.matchAll(/"pid":(\d+).*"the writer (begins to|has stopped) merg/g)) {
+        messages += 1;
+        if (Number(pid) === process.pid && !process.hasEnded) running += verb === 'begins to' ? 1 : -1;
+      }
+    const isNew = messages > last.messages;
+    Object.assign(last, { messages, atMs: performance.now() });
+    return isNew || running > 0;
+  };
+}
 
 export const shop: Workload = async (run) => {
   const { cluster, initialNodes: homes } = run;
@@ -30,12 +52,13 @@ export const shop: Workload = async (run) => {
 
   const acknowledged = new Map<number, number>();
   /**
-   * A barrier after a resync. Each node commits one transfer under a new writer id (`writers`). `passed` has the nodes
+   * A barrier after a copy. Each node commits one transfer under a new writer id (`writers`). `passed` has the nodes
    * that have applied all these transfers, so that their snapshots are consistent again.
    */
   let barrier: { readonly writers: Promise<number[]>; readonly passed: Set<number> } | null = null;
   let nextWriter = 1_000_000;
   let wasCopied = false;
+  const isWriterMerging = writerMerges(cluster);
 
   async function transfer(home: number, writer: number, { choice }: Client): Promise<number> {
     const own = Array.from({ length: schema.accountsPerNode }, (_, at) => home * schema.accountsPerNode + at);
@@ -57,17 +80,16 @@ export const shop: Workload = async (run) => {
     return true;
   }
 
-  /**
-   * Reads and checks a snapshot. Returns null while a resync may have copied rows that are ahead of the change logs.
-   */
+  /** Reads and checks a snapshot. Returns null while copied rows may be ahead of the change logs. */
   async function read(place: number, client: Client): Promise<schema.Snapshot | null> {
+    const passedBefore = barrier?.passed.has(place) === true ? barrier : null;
     const snapshot = (await query<schema.Snapshot>(nodes[place]!, schema.readSnapshot))[0]!;
-    if (run.isCopying) {
+    if (isWriterMerging(snapshot.faults.length > 0) || run.isCopying) {
       wasCopied = true;
       barrier = null;
       return null;
     }
-    if (wasCopied && barrier?.passed.has(place) !== true) {
+    if (wasCopied && (barrier === null || barrier !== passedBefore)) {
       const mark = (home: number) => surely('a transfer commits', () => transfer(home, nextWriter++, client));
       const { writers, passed } = (barrier ??= { writers: Promise.all(homes.map(mark)), passed: new Set() });
       if (snapshot.parked > 0 || (await writers).some((writer) => !(writer in snapshot.transfers)))
