@@ -1,9 +1,10 @@
 /** Faults of the links between programs and nodes. */
+import { setTimeout as sleep } from 'node:timers/promises';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Choice } from '../choice.ts';
 import type { Cluster } from '../cluster.ts';
-import type { Fault, Heal } from '../run.ts';
+import type { Fault, Heal, Run } from '../run.ts';
 import { freeze } from './processes.ts';
 
 /**
@@ -47,16 +48,23 @@ export function partition(links: readonly FaultProxy[]): Heal {
   };
 }
 
+/** Gateways and brokers are in the order of their regions. */
+const regionIndex = (cluster: Cluster, place: number): number =>
+  [...new Set(cluster.places.map((other) => cluster.regionOf(other)))].indexOf(cluster.regionOf(place));
+
+/** Takes the gateway of the node's region out of the load balancer. */
+function avoidGateway(run: Run, place: number): Heal {
+  const gateway = run.cluster.gateways[regionIndex(run.cluster, place)];
+  if (gateway !== undefined) run.avoided.add(gateway);
+  return () => run.avoided.delete(gateway!);
+}
+
 export const regionCutOff: Fault = ({ run, cluster, place }) => {
-  const region = cluster.regionOf(place);
-  const at = [...new Set(cluster.places.map((otherPlace) => cluster.regionOf(otherPlace)))].indexOf(region);
-  const heals = [partition(cluster.regions.linksOf(region))];
+  const heals = [partition(cluster.regions.linksOf(cluster.regionOf(place))), avoidGateway(run, place)];
   // Brokers connect to each other without proxies. So freeze the broker of this region: to the other brokers, that
   // looks like a partition.
-  if (cluster.ownBrokers.length > 1) heals.push(freeze(cluster.ownBrokers[at]!));
-  const gateway = cluster.gateways[at];
-  if (gateway !== undefined) run.avoided.add(gateway);
-  return () => [heals.map((heal) => heal()), run.avoided.delete(gateway!)];
+  if (cluster.ownBrokers.length > 1) heals.push(freeze(cluster.ownBrokers[regionIndex(cluster, place)]!));
+  return () => heals.map((heal) => heal());
 };
 
 /** Each region goes on alone. */
@@ -121,5 +129,10 @@ export function afflict(links: readonly FaultProxy[], choice: Choice): Heal {
   };
 }
 
-export const linksAfflicted: Fault<'cluster' | 'place' | 'choice'> = ({ cluster, place, choice }) =>
-  afflict(cluster.regions.linksOf(cluster.regionOf(place)), choice.fork('links'));
+/** The gateway of the region seldom reaches a majority. So after a few failures, only its loyal clients stay. */
+export const linksAfflicted: Fault = async ({ run, cluster, place, choice }) => {
+  const heal = afflict(cluster.regions.linksOf(cluster.regionOf(place)), choice.fork('links'));
+  await sleep(afflictions.length * 1000);
+  const useAgain = avoidGateway(run, place);
+  return async () => [await heal(), useAgain()];
+};
