@@ -36,7 +36,7 @@ import { createPortRole, sqlPortEnv } from './sql-port.ts';
 import { archiveHas } from './workloads/backups.ts';
 import { hasLateEmbedder, makeTables, type Table } from './workloads/drawn-tables.ts';
 import { hasty, Writers } from './workloads/drawn.ts';
-import { SchemaChangers, sleepersCancelled } from './workloads/schema-changes.ts';
+import { SchemaChangers } from './workloads/schema-changes.ts';
 import { searches } from './workloads/searches.ts';
 
 const places = [0, 1, 2];
@@ -177,7 +177,7 @@ async function startStage(
   if (configuration.conditions.includes('searches'))
     workloads.push((run) => searches(run, { hasRestores: configuration.faults.includes('node restored') }));
   if (changesSchema) workloads.push(changers.workload);
-  if (changesSchema && hasFault(/^clock/)) workloads.push(sleepersCancelled);
+  if (changesSchema && hasFault(/^clock/)) workloads.push(changers.sleepersCancelled);
   const faults: Partial<Record<FaultName, Fault>> = {
     'gateway loses a link': ({ place }) => partition([linksTo[place]!]),
     'node restored': snapshotRestored([changers, writers]),
@@ -236,7 +236,8 @@ async function playAct(stage: Stage, act: readonly FaultName[], isFirst: boolean
   let lastMs = 0;
   const drawn = act.map((name) => faults[name]!);
   // No node may be added during a move, but a move may begin while a node joins.
-  if (isFirst && movesLog(configuration)) drawn[act.includes('resize') ? 'push' : 'unshift'](logMoves);
+  if (isFirst && movesLog(configuration))
+    drawn.splice(act.includes('resize') ? drawn.length : 0, 0, logMoves);
   await run.under([...Object.values(run.faults), ...drawn], place, async () => {
     const wanted = writers.acknowledged + (hasSql ? faultLength.withSql : faultLength.withoutSql);
     await Promise.all([

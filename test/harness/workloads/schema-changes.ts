@@ -14,8 +14,8 @@ import { isExplained, surely, type Client, type Fault, type Run, type Workload }
 
 type Row = Record<string, number | null>;
 
-/** After these errors, a statement must have changed nothing: lock timeout, serialization, deadlock, join, cancel. */
-const refusals = ['55P03', '40001', '40P01', 'PQ063', '57014'];
+/** After these errors, a statement must have changed nothing: lock timeout, serialization, deadlock, join. */
+const refusals = ['55P03', '40001', '40P01', 'PQ063'];
 /** Postgres stores this text out of line, so the WAL omits it from an update. */
 const largeText = randomBytes(2400).toString('base64');
 
@@ -44,19 +44,6 @@ const closedSql = `select state from pgquorum.quiesce
 const oversleptSql = `select pg_cancel_backend(pid) from pg_stat_activity
   where usename = '${migrationRole}' and wait_event = 'PgSleep' and query_start > clock_timestamp()`;
 
-/** An operator who follows the manual, and cancels the statements that oversleep a jump of the clock. */
-export const sleepersCancelled: Workload = ({ cluster, initialNodes }) => {
-  const cancel = async ({ id }: Client): Promise<boolean> => {
-    await query({ url: cluster.nodes[id % initialNodes.length]!.superUrl }, oversleptSql);
-    return true;
-  };
-  return Promise.resolve({
-    steps: { 'cancels of sleepers': cancel },
-    clients: initialNodes.length,
-    pauseMs: 2000,
-  });
-};
-
 export class SchemaChangers {
   readonly #cluster: Cluster;
   /** For each node, the statements that it has committed. A comment makes the text of each attempt unique. */
@@ -70,6 +57,8 @@ export class SchemaChangers {
   #highestNumber = 2;
   #ids = 0;
   #hasKilled = false;
+  /** Has the SQLSTATE of a cancelled statement, if an operator cancels statements in this run. */
+  #cancels: readonly string[] = [];
 
   constructor(cluster: Cluster) {
     this.#cluster = cluster;
@@ -97,6 +86,20 @@ export class SchemaChangers {
       faults: { 'schema changes': this.#fault },
       check: () => this.#check(),
     });
+
+  /** An operator who follows the manual, and cancels the statements that oversleep a jump of the clock. */
+  readonly sleepersCancelled: Workload = ({ cluster, initialNodes }) => {
+    this.#cancels = ['57014'];
+    const cancel = async ({ id }: Client): Promise<boolean> => {
+      await query({ url: cluster.nodes[id % initialNodes.length]!.superUrl }, oversleptSql);
+      return true;
+    };
+    return Promise.resolve({
+      steps: { 'cancels of sleepers': cancel },
+      clients: initialNodes.length,
+      pauseMs: 2000,
+    });
+  };
 
   /** Keeps all statements away from a node, until the result is disposed. */
   async keptFrom(place: number): Promise<Disposable> {
@@ -134,7 +137,7 @@ export class SchemaChangers {
       this.#rows[table].push(...(await this.#on(place, statements[table])));
       return true;
     } catch (cause) {
-      if (sqlStateOf(cause) === '57014') return false;
+      if (this.#cancels.includes(sqlStateOf(cause) ?? '')) return false;
       if (table !== 'reborn' || sqlStateOf(cause) !== '42P01') throw cause;
       // A resync commits each missed statement by itself, because the next one may need copied rows.
       await eventually('a resync has dropped the table', () =>
@@ -185,6 +188,7 @@ export class SchemaChangers {
     const { name } = this.#cluster.nodes[place]!;
     this.#highestNumber = Math.max(this.#highestNumber, number);
     const failures = new Set<string>();
+    const harmless = [...refusals, ...this.#cancels];
     const attempt = async (): Promise<string> => {
       await eventually(`${name} may be used`, () => !this.#avoided.has(place), longWait);
       const sql = `${statement} /* attempt ${(this.#ids += 1)} */`;
@@ -195,12 +199,12 @@ export class SchemaChangers {
       } catch (cause) {
         if (!failures.has(String(cause))) run.say(`  ${name}: ${String(cause)}`);
         failures.add(String(cause));
-        const isInDoubt = isExplained(cause) && !refusals.includes(sqlStateOf(cause) ?? '');
+        const isInDoubt = isExplained(cause) && !harmless.includes(sqlStateOf(cause) ?? '');
         if (!isInDoubt || !(await this.#hasCommitted(place, sql))) throw cause;
       }
       return sql;
     };
-    committed.push(await surely(`${name} changes the schema`, attempt, ...refusals));
+    committed.push(await surely(`${name} changes the schema`, attempt, ...harmless));
     run.say(`  ${name}: ${statement.slice(0, 60)}`);
   }
 
