@@ -4,6 +4,7 @@
  * dropped and created again, and each of its rows names the generation of the table into which it was written.
  */
 import { randomBytes } from 'node:crypto';
+import { inspect } from 'node:util';
 import { expect } from '@jest/globals';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
@@ -140,7 +141,7 @@ export class SchemaChangers {
       if (this.#cancels.includes(sqlStateOf(cause) ?? '')) return false;
       if (table !== 'reborn' || sqlStateOf(cause) !== '42P01') throw cause;
       // A resync commits each missed statement by itself, because the next one may need copied rows.
-      await eventually('a resync has dropped the table', () =>
+      await eventually(`a resync explains ${inspect(cause)}`, () =>
         this.#cluster.replicators[place]!.log.includes('ran a schema change that this node had missed'),
       );
       return false;
