@@ -54,12 +54,15 @@ const isVersions = (name: string): boolean => name.startsWith('version_');
 const isIndex = (name: string): boolean => /^index_log_\d+$/.test(name);
 
 /**
- * A partition fills these tables at once, and the soak keeps their rows for ten minutes. So only rows that should have
- * been deleted five minutes ago are counted.
+ * The soak keeps the rows of these tables for ten minutes. Their number follows the rate of the writes, or leaps with a
+ * partition. So only rows that should have been deleted five minutes ago are counted.
  */
 const expiring = new Map([
   ['conflict', 'found_at'],
+  ['request', 'at'],
   ['request_fence', 'at'],
+  ['request_record', 'at'],
+  ['gateway_request', 'at'],
   ['event', 'at'],
   ['lost_write', 'at'],
   ['patch_reservation', 'at'],
