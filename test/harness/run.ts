@@ -153,7 +153,7 @@ export class Run implements AsyncDisposable {
   readonly initialNodes: readonly number[];
   /** The faults of the workloads. */
   readonly faults: Record<string, Fault> = {};
-  /** Gateways that are frozen or cut off, or have bad links. Only clients that were created with `isLoyal` still use them. */
+  /** Gateways that are frozen or cut off, or have bad links. Only clients with `isLoyal` still use them. */
   readonly avoided = new Set<Program>();
   /** True while a fault causes a resync. A resync ignores transaction boundaries, so readers may see partial ones. */
   isCopying = false;
