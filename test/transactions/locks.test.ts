@@ -6,7 +6,7 @@ import type { PgquorumClient, Transaction } from '../../libs/client/index.ts';
 import { convergedServers, withUserSession } from '../harness/checkers/states.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { stopLog } from '../harness/faults/database.ts';
-import { moveTo } from '../writer/writer.ts';
+import { moveTo, opened } from '../writer/writer.ts';
 import { createCollection, isWhole, startLeaseCluster } from '../leases/holders/cluster.ts';
 
 let cluster: Cluster;
@@ -101,17 +101,20 @@ test('a node that returns runs no locking read before those on the other node ha
     }, patient);
     return Promise.race([first, locked.promise]);
   });
+  const writer = await opened(cluster, [1, 2]);
   const moving = moveTo(cluster, 0);
   try {
-    // Transactions that only write go back to n1 at once, although the hand-over of the lease still waits.
-    await eventually('n1 runs a transaction that only writes', async () => {
-      let nodes: readonly string[] = [];
-      await clients[1]!.transaction((transaction) => transaction.upsert(name, [account('b', 7)]), {
-        ...patient,
-        onCommit: (answer) => void (nodes = answer.nodes),
-      });
-      return nodes[0] === 'n1';
+    await eventually('the hand-over has closed the gate, and has opened it again', async () => {
+      const sql = `select from pgquorum.transaction_gate where closed_until = '-infinity'`;
+      return (await cluster.query(writer, sql)).length > 0;
     });
+    // Until the open transaction ends, the others run on the same node, where they see its locks.
+    let nodes: readonly string[] = [];
+    await clients[1]!.transaction((transaction) => transaction.upsert(name, [account('b', 7)]), {
+      ...patient,
+      onCommit: (answer) => void (nodes = answer.nodes),
+    });
+    expect(nodes[0]).toBe(cluster.nodes[writer]!.name);
     const second = clients[1]!.transaction((transaction) => add(transaction, name, 'a', 10), {
       ...patient,
       retryForMs: 0,
