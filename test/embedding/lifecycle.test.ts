@@ -10,6 +10,7 @@ import { eventually, longWait } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/index.ts';
 import { pgBin } from '../backup/taking.ts';
 import { jsonOfCli, runCli } from '../cli/run.ts';
+import { withUserSession } from '../harness/checkers/states.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attachTable, openConflicts } from '../merging/tables.ts';
 import { asApp, quietly, startApplication } from '../schemas/application.ts';
@@ -259,7 +260,18 @@ test('the table of an application keeps its embedder through migrations, and on 
   endpoint.before = ({ input }) => (input.includes('pgquorum') ? undefined : { status: 503 });
   const cancelled = await cluster.client().collections.reembed('note', { model: 'other-2' });
   await eventually('all nodes have the new column', () => cluster.everywhere('select embedding_2 from note'));
-  await cluster.client().jobs.cancel(cancelled.job.id);
+  await withUserSession(cluster.nodes[2]!, async (reader) => {
+    // This keeps n3 from dropping the column, and the job must wait for that.
+    await reader.query('begin; table note');
+    await cluster.client().jobs.cancel(cancelled.job.id);
+    await eventually('n1 has dropped the column', async () => {
+      const [row] = await cluster.query(0, 'table note');
+      return !('embedding_2' in row!);
+    });
+    await sleep(1000);
+    expect(await cluster.job(cancelled.job.id)).toMatchObject({ state: 'running' });
+    await reader.query('commit');
+  });
   expect(await cluster.finished(cancelled.job.id)).toMatchObject({ state: 'cancelled' });
   for (const [row] of await cluster.everywhere('table note')) expect(row).not.toHaveProperty('embedding_2');
   endpoint.before = () => undefined;

@@ -248,9 +248,11 @@ class Move {
     if (definition.spareColumn?.name === into) return this.#dropSpare(into);
     const { table, topology } = await this.#live();
     if (!this.#checkpoint.isAdded || !isAlteredByMigrations(topology, table)) return;
-    await this.#onAll((nodes) =>
-      runAsMigration(nodes, topology, dropColumnSql(table, into)).catch(explainRefusal),
-    );
+    await this.#onAll(async (nodes) => {
+      await runAsMigration(nodes, topology, dropColumnSql(table, into)).catch(explainRefusal);
+      // The job ends when all nodes have dropped the column. A node that lags for longer does not hold it up.
+      await drain(logsOf(nodes), logsOf(nodes), { withinMs: drainWithinMs, signal: this.#job.signal });
+    });
   }
 
   /** Drops the spare column, unless another move uses it by now. A node that is down drops it when it is back. */
