@@ -29,7 +29,7 @@ import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { edgesIndexSql, hasAppliedSql, hasReachedSql } from '../../replication/apply/reached.ts';
 
-const connection = { application: 'pgquorum move to kafka', answerWithinMs: 30_000 };
+const connection = { application: 'pgquorum move-to-kafka', answerWithinMs: 30_000 };
 const pollMs = 250;
 const retryMs = 2000;
 /** After an edge has moved, its replicator replaces the loop well within this time. */
