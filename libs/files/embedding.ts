@@ -85,10 +85,6 @@ export function shapeOf(embedding: ReadEmbedding): { vectorType: VectorType; dim
 
 export type Shape = Pick<CollectionDefinition, 'vectorType' | 'dimension'>;
 
-/** The type of a collection's vectors, as people read it. An attached table may have none, or of any length. */
-export const typeText = ({ vectorType, dimension, attached }: CollectionDefinition): string =>
-  attached?.embedding === null ? 'no vectors' : dimension === 0 ? vectorType : `${vectorType}(${dimension})`;
-
 /** Converts a list of numbers for a collection of sparse vectors or bits. The gateway refuses what does not fit. */
 export function fitted(embedding: ReadEmbedding, { vectorType, dimension }: Shape): ReadEmbedding {
   if (!(embedding instanceof Float32Array)) return embedding;

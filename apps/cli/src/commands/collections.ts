@@ -10,7 +10,7 @@ import type {
   PgquorumError,
   VectorIndexState,
 } from '../../../../libs/client/index.ts';
-import { typeText } from '../../../../libs/files/embedding.ts';
+import { typeText } from '../../../../libs/files/type-text.ts';
 import { attachSchemas } from '../attach-schemas.ts';
 import type { Cli } from '../cli.ts';
 import { command, group } from '../command.ts';

@@ -10,7 +10,6 @@ import type {
   VectorPatch,
   WrittenItem,
 } from '../../../../libs/client/index.ts';
-import { placeOf } from '../../../../libs/files/document.ts';
 import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';
 import { CommandError, exitCodes, usageError } from '../exit.ts';
@@ -144,7 +143,8 @@ export const deleteRows = command({
 });
 
 /** Shows the passages of documents in full, because a table would cut them off. Undefined for other rows. */
-function passagesText(matches: readonly Match[]): string | undefined {
+async function passagesText(matches: readonly Match[]): Promise<string | undefined> {
+  const { placeOf } = await import('../../../../libs/files/document.ts');
   const width = Math.min(widthOfStream(process.stdout), 120) - 2;
   const blocks = matches.map(({ metadata: fieldsOfRow, score }) => {
     const place = placeOf(fieldsOfRow);
@@ -223,7 +223,7 @@ export const search = command({
     const answer = await cli.client.vectors.search(args.collection, request as SearchRequest);
     if (answer.partial)
       cli.warn(`only ${answer.shardsSearched} of ${answer.shardsTotal} shards were searched`);
-    const passages = args.groupBy === undefined ? passagesText(answer.matches) : undefined;
+    const passages = args.groupBy === undefined ? await passagesText(answer.matches) : undefined;
     const matches =
       passages ??
       cli.table(

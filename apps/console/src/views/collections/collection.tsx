@@ -2,7 +2,7 @@
 import { Compass, Link2, Upload } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { SizedCollection } from '#client/index.ts';
-import { typeText } from '../../../../../libs/files/embedding.ts';
+import { typeText } from '../../../../../libs/files/type-text.ts';
 import { Button, Tabs } from '../../parts/controls.tsx';
 import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
 import { bytesText, countText, plural } from '../../parts/format.ts';

@@ -2,7 +2,7 @@
 import { Database, Link2, Plus, Upload } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { SizedCollection } from '#client/index.ts';
-import { typeText } from '../../../../../libs/files/embedding.ts';
+import { typeText } from '../../../../../libs/files/type-text.ts';
 import { Button, Field } from '../../parts/controls.tsx';
 import { Empty, Loaded } from '../../parts/feedback.tsx';
 import { bytesText, plural } from '../../parts/format.ts';

@@ -2,7 +2,7 @@
 import { Settings2, Trash2, Unlink } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { Collection, Shard, VectorIndexState } from '#client/index.ts';
-import { typeText } from '../../../../../libs/files/embedding.ts';
+import { typeText } from '../../../../../libs/files/type-text.ts';
 import { Button } from '../../parts/controls.tsx';
 import { confirm } from '../../parts/dialog.tsx';
 import { Loaded, Notice } from '../../parts/feedback.tsx';
