@@ -17,9 +17,9 @@ let vectors: PgquorumClient['vectors'];
 
 beforeAll(async () => {
   const names = ['docs', ...['n1', 'n2'].map(ledBy)];
-  cluster = await startRegions({
-    collections: Object.fromEntries(names.map((name) => [name, { dimension }])),
-  });
+  const collections = Object.fromEntries(names.map((name) => [name, { dimension }]));
+  // A gateway asks only far nodes for their votes early, which saves a round trip. So they are far from the start.
+  cluster = await startRegions({ collections }, 0.5);
   ({ vectors } = cluster.sites[0].client);
 });
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
