@@ -4,6 +4,8 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { tailBytesMax } from '#core/data/sql/answers.ts';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { createPortRole, patientEnv, portUrl, writerPlace } from '../harness/sql-port.ts';
@@ -258,4 +260,29 @@ test('a session whose server connection ends gets no held answer', async () => {
   });
   const { body } = await cluster.gateway.send('GET', '/metrics');
   expect(body).toMatch(/^pgquorum_sql_port_sessions_ended_total\{outcome="in_doubt".*\} 1$/m);
+});
+
+test('only a transaction that may have written shards waits for their replicas', async () => {
+  await cluster.create('pairs', { replicationFactor: 2 });
+  await cluster.ready();
+  const map = await cluster.map('pairs');
+  const [stalled, held] = [others[0]!, writer].map((place) => cluster.nodes[place]!.name);
+  const id = Array.from({ length: 50 }, (_, at) => `p${at}`).find((candidate) => {
+    const { replicas } = map[shardOf(candidate, testDefinition)]!;
+    return replicas.includes(stalled!) && replicas.includes(held!);
+  })!;
+  const write = `set local pgquorum.scope = node; insert into pairs (id) values ('${id}') on conflict do nothing`;
+  const usual = await cluster.session(portUrl(cluster));
+  await usual.query(`begin; ${write}; commit`);
+  await usual.query(`begin; ${write}; prepare transaction '${cluster.name}'`);
+  using sharded = await Wire.open(portUrl(cluster));
+  using prepared = await Wire.open(portUrl(cluster));
+  const wires = [sharded, prepared];
+  await whileStalled([others[0]!], async () => {
+    await sharded.query(`${insert}; ${write}`).upTo(warning);
+    await prepared.query(`commit prepared '${cluster.name}'`).upTo(warning);
+    await eventually('a commit without shards is answered', () => usual.query(insert));
+    expect(wires.flatMap(({ seen }) => seen)).toEqual([]);
+  });
+  for (const wire of wires) await wire.upTo('ready I');
 });

@@ -221,16 +221,20 @@ const assignsCounters = `__request is not null and current_setting('pgquorum.rev
 const refuseReadOnly = ({ table }: Trigger): string =>
   onlyIf(table.isReadOnly === true, `perform pgquorum.refuse_read_only(${collectionName(table)});`);
 
-/** The next writer may not hold the shards. Only sessions of the port have the setting, which may be empty by now. */
+/**
+ * The next writer may not hold the shards. If the session writes them nevertheless, the port is told to wait for their
+ * replicas too. Only sessions of the port have the setting, which may be empty by now.
+ */
 function refusePortWrite({ table }: Trigger): string {
   if (table.isSharded === undefined) return '';
   return block`
-    if current_setting('pgquorum.port', true) is not null
-      and current_setting('pgquorum.scope', true) is distinct from 'node'
-    then
-      raise exception 'the SQL port does not write collection %, which has a replication factor',
-        ${collectionName(table)} using errcode = 'PQ023', detail = 'The next writer may not have these rows.',
-        hint = 'Use HTTP or gRPC. If you mean the rows of this node, run "set pgquorum.scope = node" first.';
+    if current_setting('pgquorum.port', true) is not null then
+      if current_setting('pgquorum.scope', true) is distinct from 'node' then
+        raise exception 'the SQL port does not write collection %, which has a replication factor',
+          ${collectionName(table)} using errcode = 'PQ023', detail = 'The next writer may not have these rows.',
+          hint = 'Use HTTP or gRPC. If you mean the rows of this node, run "set pgquorum.scope = node" first.';
+      end if;
+      raise info 'shards' using errcode = 'PQ080';
     end if;`;
 }
 

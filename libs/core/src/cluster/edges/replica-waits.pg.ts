@@ -33,7 +33,8 @@ import { edgesIndexSql } from '../../replication/apply/reached.ts';
 import { beatSql, expediteSql } from '../../replication/index.pg.ts';
 import { ControlConnections } from '../control/connections.pg.ts';
 import { readTopology } from '../control/tables.pg.ts';
-import { replicaSetsOf } from '../topology/edges.ts';
+import { countedNodes, replicaSetsOf } from '../topology/edges.ts';
+import type { Topology } from '../topology/topology.ts';
 import { NearPeers, Tickets, waitLevels, type Round, type WaitLevel } from './tickets.ts';
 
 export interface ReplicaWaitsOptions {
@@ -42,6 +43,8 @@ export interface ReplicaWaitsOptions {
   readonly application: string;
   /** Connections that were opened ahead. They then belong to this object. */
   readonly connections?: ControlConnections | undefined;
+  /** Set this if the callers write no collection with a replication factor. */
+  readonly ignoresShards?: boolean;
   /** A node counts only while it knows no other writer generation than this one. */
   readonly generation?: number;
   /**
@@ -228,10 +231,14 @@ export class ReplicaWaits implements AsyncDisposable {
         readTopology(client),
       ]);
       this.#published ??= published;
-      this.#tickets.useSets(topology.index, replicaSetsOf(topology, own.name));
+      this.#useSetsOf(topology);
       return null;
     });
     this.#schedule();
+  }
+
+  get isWaiting(): boolean {
+    return this.#waiters.quorum.size + this.#waiters.all.size > 0;
   }
 
   /** Why waits do not end now, as sentences. */
@@ -251,7 +258,7 @@ export class ReplicaWaits implements AsyncDisposable {
   #schedule(): void {
     if (this.#isBeginning || this.#failure !== undefined) return;
     clearTimer(this.#timer);
-    if (this.#waiters.quorum.size + this.#waiters.all.size === 0) {
+    if (!this.isWaiting) {
       this.#timer = setTimer(() => this.#track(this.#connections[Symbol.asyncDispose]()), idleMs);
       return;
     }
@@ -386,9 +393,15 @@ export class ReplicaWaits implements AsyncDisposable {
 
   async #learnTopology(index: number): Promise<void> {
     if (index <= this.#tickets.index) return;
-    const { node } = this.#options;
-    const topology = await readTopology(await this.#on(node));
-    this.#tickets.useSets(topology.index, replicaSetsOf(topology, node.name));
+    this.#useSetsOf(await readTopology(await this.#on(this.#options.node)));
+  }
+
+  #useSetsOf(topology: Topology): void {
+    const { node, ignoresShards = false } = this.#options;
+    const sets = ignoresShards
+      ? [countedNodes(topology).map(({ name }) => name)]
+      : replicaSetsOf(topology, node.name);
+    this.#tickets.useSets(topology.index, sets);
   }
 
   #answer(): void {

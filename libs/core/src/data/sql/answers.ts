@@ -21,6 +21,8 @@ export const tailBytesMax = 256 * 1024;
 export interface Hold {
   readonly level: Exclude<Consistency, 'one'>;
   readonly from: number;
+  /** Whether the commit may have written a collection with a replication factor. */
+  readonly hasShards: boolean;
 }
 
 export interface AnswersOptions {
@@ -51,6 +53,7 @@ export class Answers {
   #isBetweenFrames = true;
   /** The level for the writes that no hold covers yet. */
   #level: Consistency = 'one';
+  #hasShards = false;
   /** How many ReadyForQuery messages the server owes. The first one ends the login. */
   #due = 1;
   #syncsSinceStatement = 0;
@@ -158,7 +161,9 @@ export class Answers {
         return this.#isInTransaction ? this.#endTail('one', end) : this.#endTransaction(end);
       case 'N': // NoticeResponse
         if (isCondition(fieldOf(head, 'C'), 'write_reported')) {
-          this.#level = stronger(this.#level, levels.find((level) => level === fieldOf(head, 'M')) ?? 'one');
+          const reported = fieldOf(head, 'M');
+          this.#level = stronger(this.#level, levels.find((level) => level === reported) ?? 'one');
+          this.#hasShards ||= reported === 'shards';
           return 'drop';
         }
         // A long function may report its progress.
@@ -175,7 +180,10 @@ export class Answers {
 
   #noteTag(tag: string, end: number): void {
     this.#tailHasResults = true;
-    if (tag === 'COMMIT PREPARED') this.#level = stronger(this.#level, this.#options.level);
+    if (tag === 'COMMIT PREPARED') {
+      this.#level = stronger(this.#level, this.#options.level);
+      this.#hasShards = true;
+    }
     if (tag.startsWith('COMMIT')) this.#endTransaction(end);
     // These statements may have committed, and no ReadyForQuery will follow until the client has seen their tag.
     else if ((tag === 'CALL' || tag === 'DO') && this.#due === 0 && !this.#isInTransaction)
@@ -192,12 +200,13 @@ export class Answers {
   #endTransaction(end: number): void {
     this.#endTail(this.#level, end);
     this.#level = 'one';
+    this.#hasShards = false;
   }
 
   /** Lets the bytes up to `end` pass when the level is reached. */
   #endTail(level: Consistency, end: number): void {
     if (level !== 'one') {
-      const hold = { level, from: this.#tail };
+      const hold = { level, from: this.#tail, hasShards: this.#hasShards };
       this.#holds.add(hold);
       this.#options.onHold(hold);
     }

@@ -34,7 +34,10 @@ export interface Route {
   readonly node: ClusterNode;
   /** The epoch of the writer lease, or 0 on the nearest node. */
   readonly epoch: number;
+  /** Counts the nodes that may become the writer. A shard that lacks its majority must not stop other commits. */
   readonly waits: ReplicaWaits;
+  /** Counts the replicas of the node's shards too. */
+  readonly shardWaits: ReplicaWaits;
   /** Asks the node once more, and ends the route if the writer has moved since the last poll. Never rejects. */
   readonly confirm: () => Promise<void>;
   /** Ends all sessions of the route, because its waits have failed for good. */
@@ -104,7 +107,7 @@ export class Routes implements AsyncDisposable {
 
   /** The sentences that say why commits wait. */
   get problems(): string[] {
-    return [...new Set([...this.#routes].flatMap(({ waits }) => waits.problems))];
+    return problemsOf([...this.#routes].flatMap(({ waits, shardWaits }) => [waits, shardWaits]));
   }
 
   /** Waits for a route. The user must dispose of the result when its session has ended. */
@@ -278,11 +281,13 @@ export class Routes implements AsyncDisposable {
     const numbered = { name: node.name, address: node.address, number, spare: null };
     const server = { node: numbered, started, generation: lease?.generation?.epoch };
     const connections = kind === 'writer' ? this.#takeAhead() : undefined;
+    const waiting = { ...server, nodes: () => nodes.all, application };
     const route: OpenRoute = {
       ...server,
       kind,
       epoch: lease?.epoch ?? 0,
-      waits: new ReplicaWaits({ ...server, nodes: () => nodes.all, application, connections }),
+      waits: new ReplicaWaits({ ...waiting, connections, ignoresShards: true }),
+      shardWaits: new ReplicaWaits(waiting),
       confirm: () => state.ask(),
       fail: (why) => endRoute(route, { why, isOrderly: false }),
       users: new Set(),
@@ -295,9 +300,14 @@ export class Routes implements AsyncDisposable {
 
   #close(route: OpenRoute): void {
     this.#routes.delete(route);
-    this.#closing.add(route.waits[Symbol.asyncDispose]());
+    for (const waits of [route.waits, route.shardWaits]) this.#closing.add(waits[Symbol.asyncDispose]());
   }
 }
+
+/** Waits without a caller are left out, because their problems may be long over. */
+export const problemsOf = (waits: readonly ReplicaWaits[]): string[] => [
+  ...new Set(waits.flatMap(({ isWaiting, problems }) => (isWaiting ? problems : []))),
+];
 
 /** An abrupt end may follow an orderly one. */
 function endRoute(route: OpenRoute, end: RouteEnd): void {

@@ -12,7 +12,7 @@ import { monotonicMs, setTimer } from '../../platform/runtime.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { Answers, tailBytesMax, type Hold } from './answers.ts';
 import { reportFrame, SessionError } from './frames.ts';
-import type { Route, RouteEnd } from './routes.pg.ts';
+import { problemsOf, type Route, type RouteEnd } from './routes.pg.ts';
 import { hangUp } from './sockets.ts';
 
 /**
@@ -114,10 +114,15 @@ export class Session {
       reportFrame('WARNING', {
         condition: 'not_on_replicas',
         message: `still waiting for ${hold.level === 'all' ? 'all' : 'a majority of the'} nodes`,
-        detail: this.route.waits.problems.join(' '),
+        detail: problemsOf(this.#waitsFor(hold)).join(' '),
         hint: 'This wait cannot be cancelled. If you close the connection, the outcome is unknown.',
       }),
     );
+  }
+
+  #waitsFor({ hasShards }: Hold) {
+    const { waits, shardWaits } = this.route;
+    return hasShards ? [waits, shardWaits] : [waits];
   }
 
   async #wait(hold: Hold): Promise<void> {
@@ -126,7 +131,9 @@ export class Session {
     try {
       const about = { 'pgquorum.origin': this.route.node.name, 'pgquorum.consistency': hold.level };
       const span = beginRequest('SQL wait for replicas', about, {});
-      await endingSpan(span, () => this.route.waits.wait(hold.level, this.#over.signal));
+      await endingSpan(span, () =>
+        Promise.all(this.#waitsFor(hold).map((waits) => waits.wait(hold.level, this.#over.signal))),
+      );
     } catch (cause) {
       if (!this.#over.signal.aborted) this.route.fail(connectionProblem(cause));
       return;
