@@ -16,6 +16,7 @@ import type { AwaitedWrites } from '#core/replica/port.ts';
 import { ApplySessions } from '#core/replica/postgres/apply-sessions.pg.ts';
 import { ArrivalWatcher } from '#core/replica/postgres/arrivals.pg.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
+import { expediteChannel } from '#core/replication/apply/lanes/edge.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
@@ -86,6 +87,17 @@ test('a write counts when the log has brought it, and one that the log does not 
     await edge.stop();
     expect(await arrives('alone')).toBe(false);
     expect(await isThere('alone')).toBe(false);
+  }));
+
+test('a wait tells the edge from the origin not to pause', () =>
+  withStates(async () => {
+    await using listener = await cluster.session(1);
+    const origins: unknown[] = [];
+    listener.on('notification', ({ payload }) => origins.push(payload));
+    await listener.query(`listen ${expediteChannel}`);
+    await arrives('expedited');
+    await eventually('the edge is told', () => origins.length > 0);
+    expect(origins).toEqual(['n1']);
   }));
 
 test('a write with an idempotency key counts only where its request is remembered too', async () => {

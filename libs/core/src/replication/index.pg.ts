@@ -29,6 +29,7 @@ export { copySetAside } from './copy/set-aside.pg.ts';
 
 export {
   beatSql,
+  expediteEveryMs,
   expediteSql,
   logsOf,
   PostgresLog,

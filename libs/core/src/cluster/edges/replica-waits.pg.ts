@@ -30,7 +30,7 @@ import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
 import { edgesIndexSql } from '../../replication/apply/reached.ts';
-import { beatSql, expediteSql } from '../../replication/index.pg.ts';
+import { beatSql, expediteEveryMs, expediteSql } from '../../replication/index.pg.ts';
 import { ControlConnections } from '../control/connections.pg.ts';
 import { readTopology } from '../control/tables.pg.ts';
 import { countedNodes, replicaSetsOf } from '../topology/edges.ts';
@@ -61,11 +61,6 @@ export interface ReplicaWaitsOptions {
 const queries = { max: 16, waitMs: 200 };
 /** After a peer has reported a problem, it gets no queries for this time. */
 const retryPauseMs = 200;
-/**
- * How often a peer is asked to expedite its edge from this node, so that the edge advances its position without delay.
- * The effect of one request lasts a second.
- */
-const expediteEveryMs = 400;
 /** While somebody waits, a round begins at least this often. */
 const repeatMs = 250;
 /** After this time without a call, the connections are closed. */

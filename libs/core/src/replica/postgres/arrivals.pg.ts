@@ -28,6 +28,7 @@ import { runPrepared, type Prepared, type Querying } from '../../postgres/driver
 import { quoteText } from '../../postgres/identifier.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
+import { expediteEveryMs, expediteSql } from '../../replication/index.pg.ts';
 import { expectHolders, type ExpectedTopology } from '../expected-topology.ts';
 import type { LogLatency } from '../log-latency.ts';
 import type { AwaitedKey, AwaitedWrites, Arrived, Patient, Winner } from '../port.ts';
@@ -74,6 +75,7 @@ const silentMs = 5000;
 const pollerMsMax = 1_800_000;
 
 const nothing: Arrived = new Map();
+const expediteStatement = statement(expediteSql);
 
 export class ArrivalWatcher {
   readonly #node: Node;
@@ -81,6 +83,8 @@ export class ArrivalWatcher {
   readonly #logger: Logger;
   /** Requests whose query has not been sent yet. */
   readonly #next = new Set<Waiting>();
+  /** By the number of the origin. */
+  readonly #expeditedAtMs = new Map<number, number>();
   #poller: Poller | null = null;
   #timer: Timer | undefined;
   #isStarting = false;
@@ -205,10 +209,10 @@ export class ArrivalWatcher {
     poller.askedAtMs.push(monotonicMs());
     try {
       const expected = expectHolders(collection, keys, this.#nodes);
-      const arrived = await waitForWrites(client, collection.table, keys, {
-        expected,
-        ...this.#limitsOf(asked),
-      });
+      const [, arrived] = await awaitAll([
+        this.#expedite(client, keys),
+        waitForWrites(client, collection.table, keys, { expected, ...this.#limitsOf(asked) }),
+      ]);
       for (const waiting of asked)
         if (waiting.among === this.#nodes.all) this.#take(waiting, arrived);
         else waiting.end(nothing);
@@ -224,6 +228,19 @@ export class ArrivalWatcher {
     }
     poller.askedAtMs.shift();
     this.#proceed();
+  }
+
+  /** Tells the edges that somebody waits. Otherwise they would pause between small transactions (lane-pause.ts). */
+  async #expedite(client: Querying, keys: readonly AwaitedKey[]): Promise<void> {
+    const nowMs = monotonicMs();
+    const due = this.#nodes.all.filter(
+      ({ number }) =>
+        nowMs > (this.#expeditedAtMs.get(number) ?? -Infinity) + expediteEveryMs &&
+        keys.some(({ dots }) => dots.some(({ origin }) => origin === number)),
+    );
+    if (due.length === 0) return;
+    for (const { number } of due) this.#expeditedAtMs.set(number, nowMs);
+    await runPrepared(client, { ...expediteStatement, values: [due.map(({ name }) => name)] });
   }
 
   /**

@@ -35,6 +35,8 @@ const unappliedSql = `select case
   else (select coalesce(max(id), 0) from pgquorum.parked where collection = any($1) and id <= $4
     and ($2::text[] is null or key = any($2))) end as last`;
 
+/** How often a caller that keeps waiting runs `expediteSql`. The effect of one run lasts a second. */
+export const expediteEveryMs = 400;
 export const expediteSql = `select pg_notify('${expediteChannel}', o) from unnest($1::text[]) o
   where not pg_is_in_recovery()`;
 
