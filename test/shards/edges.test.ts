@@ -5,9 +5,11 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { randomUUID } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { pruneMarkers } from '#core/cluster/transactions/markers.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { changeLogs } from '#testing/change-logs.ts';
 import { eventually, longWait } from '#testing/wait.ts';
+import { withUserSession } from '../harness/checkers/states.ts';
 import { type Cluster } from '../harness/cluster.ts';
 import { jobWait } from '../harness/faults/topology.ts';
 import { baseBackup, copyFolder, identityOf } from '../identity/copies.ts';
@@ -127,9 +129,13 @@ describe('two sets without an edge between them', () => {
     const row = rowsOf('k', 60).find((candidate) =>
       map[shardOf(candidate.id, docs)]!.replicas.includes('n1'),
     )!;
-    await cluster.query(3, `insert into pgquorum.transaction_marker values ($1, 'n4', true, '{}', now())`, [
-      id,
-    ]);
+    await cluster.query(
+      3,
+      `insert into pgquorum.transaction_marker values ($1, 'n4', true, '{}', now() + '15 min')`,
+      [id],
+    );
+    // Housekeeping may run at any moment.
+    await withUserSession(cluster.servers[3]!, pruneMarkers);
     await cluster.query(
       0,
       `begin; insert into docs values ('${row.id}', '[1,2,3]'); prepare transaction 'pgquorum:${id}:n1'`,

@@ -221,9 +221,11 @@ test('a committed marker on another node wins over an abort, and over the lack o
   for (const id of [aborted!, randomUUID()]) {
     const row = rowOn(2);
     await prepareByHand(2, id, row);
-    await cluster.query(0, `insert into pgquorum.transaction_marker values ($1, 'n0', true, '{}', now())`, [
-      id,
-    ]);
+    await cluster.query(
+      0,
+      `insert into pgquorum.transaction_marker values ($1, 'n0', true, '{}', now() + '15 min')`,
+      [id],
+    );
     await settleTransactions(cluster.numbered, { withinMs: 30_000 });
     expect(await has(2, row)).toBe(true);
   }
