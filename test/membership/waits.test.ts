@@ -1,6 +1,6 @@
 /**
  * A node is added while a long statement on a large table holds the advisory lock for collections. Only the job may
- * wait for that lock. This file also tests joins that are cancelled.
+ * wait for that lock. This file also tests joins that are cancelled, and a process that is stopped while it waits.
  */
 import { expect, test } from '@jest/globals';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
@@ -9,6 +9,9 @@ import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { jobWait } from '../harness/faults/topology.ts';
 import { followAdvice, untilHealthy, untilProblem } from '../health/health-fixture.ts';
+
+const waitsSql = `select from pg_stat_activity
+  where datname = current_database() and application_name = 'pgquorum initialize' and wait_event = 'advisory'`;
 
 test('a join that waits for a lock registers no node if it is cancelled, and lets a gateway start', async () => {
   await using cluster = await startCluster({ count: 2, spare: 1 });
@@ -22,8 +25,6 @@ test('a join that waits for a lock registers no node if it is cancelled, and let
     ({ id } = (
       await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', { name, url, zone })
     ).job);
-    const waitsSql = `select from pg_stat_activity
-      where datname = current_database() and application_name = 'pgquorum initialize' and wait_event = 'advisory'`;
     await eventually('the job waits for the lock', async () => (await cluster.query(0, waitsSql)).length > 0);
     await cluster.call('DELETE', `/v1/jobs/${id}`);
   } finally {
@@ -65,4 +66,15 @@ test('a node whose join was cancelled does not count for leases, and health tell
   await cluster.servers[2]!.start();
   await followAdvice(gateway, { code: 'node_silent', node: 'n4' }, ({ call }) => call());
   await untilHealthy(gateway);
+});
+
+test('a replicator stops cleanly while it waits for its turn to read the new list of nodes', async () => {
+  await using cluster = await startCluster({ children: 'replicators' });
+  const holder = await cluster.session(0);
+  await holder.query(`select pg_advisory_lock(${locks.membership})`);
+  await cluster.client().replication.removeReplica('n3');
+  const waits = async () => (await cluster.query(0, waitsSql)).length > 0;
+  await eventually('the replicator waits for the lock', waits, jobWait);
+  await cluster.replicator.stop();
+  expect(cluster.replicator.log).toContain('"msg":"stopped"');
 });

@@ -8,6 +8,7 @@
  * `creating` until its slot exists and its first position is stored. If a slot exists while its source is still
  * `creating`, nobody knows who created it. Then the slot is dropped and created again.
  */
+import { addAbortListener } from 'node:events';
 import type pg from 'pg';
 import { createSlot, readPublicationsId, type SlotWait } from '../../changelog/index.pg.ts';
 import {
@@ -111,17 +112,19 @@ type Open = Session<NodeAddress>;
 
 /**
  * Runs `work` with the membership lock of each node, so that only one process at a time can set up nodes or begin a
- * Raft group.
+ * Raft group. The signal ends the wait for the locks, which is long if many processes queue across regions.
  */
 export async function withMembershipLocks<T>(
   nodes: readonly NodeAddress[],
   work: (open: readonly Open[]) => Promise<T>,
+  signal = new AbortController().signal,
 ): Promise<T> {
   // Closing the connections releases the locks.
   await using sessions = new Sessions(nodes, { application: 'pgquorum initialize' });
   const open = await sessions.onAll();
   for (const { node, client } of open) await client.query(keepAlive(node));
   await withWatchdog(open, async () => {
+    using _listener = addAbortListener(signal, () => void sessions.close());
     for (const { client } of inLockOrder(open))
       await client.query(`select pg_advisory_lock(${locks.membership})`);
   });
@@ -174,7 +177,7 @@ export async function setUp(options: InitOptions, surveyed: Survey): Promise<Clu
   await awaitAll(
     surveyed.entries.flatMap(({ address, isSetUp }) => (isSetUp ? requireCommits(address) : [])),
   );
-  return withMembershipLocks(addresses, async (open) => {
+  const work = async (open: readonly Open[]): Promise<ClusterNode[] | null> => {
     const found = await withWatchdog(open, () =>
       awaitAll(open.map(({ client, node }) => readSurveyEntry(client, node, options.cluster))),
     );
@@ -188,7 +191,8 @@ export async function setUp(options: InitOptions, surveyed: Survey): Promise<Clu
       ),
     );
     return topology.index === 0 ? initFirstNodes(options, places) : admit(options, places, topology);
-  });
+  };
+  return withMembershipLocks(addresses, work, options.signal);
 }
 
 type Place = Open & SurveyEntry;
