@@ -28,6 +28,18 @@ function hold(text: string) {
   return { arrived: arrived.promise, release: gate.resolve };
 }
 
+/** Returns the place of the node on which the embeddings of the collection are written. */
+async function holderOf(name: string): Promise<number> {
+  await cluster.query(
+    0,
+    `insert into ${name} (id, metadata) values ('probe', '{"text": "probe of ${name}"}')`,
+  );
+  await embedded(cluster, name);
+  const isOrigin = `select from pgquorum.version_${name} v, pgquorum.node n
+    where v.id = 'probe' and v.origin = n.number`;
+  return (await cluster.everywhere(isOrigin)).findIndex(({ length }) => length > 0);
+}
+
 beforeAll(async () => {
   endpoint = await EmbeddingEndpoint.start();
   cluster = await startCluster({ env: endpoint.env() });
@@ -162,11 +174,7 @@ describe('rows of SQL', () => {
   });
 
   test('the embedding makes no write of a user lose, and leaves no conflict', async () => {
-    await cluster.query(0, insert('probe', 'shows who holds the lease'));
-    await embedded(cluster, 'docs');
-    const isOrigin = `select from pgquorum.version_docs v, pgquorum.node n
-      where v.id = 'probe' and v.origin = n.number`;
-    const holder = (await cluster.everywhere(isOrigin)).findIndex(({ length }) => length > 0);
+    const holder = await holderOf('docs');
     const held = hold('first version');
     await cluster.query(0, insert('lose', 'first version'));
     await cluster.caughtUp();
@@ -206,6 +214,34 @@ describe('rows of SQL', () => {
     ).rejects.toMatchObject({
       code: 'version_mismatch',
     });
+  });
+
+  test('a conflict stays open on all nodes if another node has embedded the write that loses', async () => {
+    await client.collections.put('drafts', { embedder: { field: 'text' }, shards: 1 });
+    await cluster.ready();
+    const holder = await holderOf('drafts');
+    const held = hold('loses late');
+    const draft = (text: string) => `insert into drafts (id, metadata) values ('a', '{"text": "${text}"}')`;
+    await using loser = await cluster.session(holder);
+    await using winner = await cluster.session((holder + 1) % 3);
+    await loser.query(`begin; ${draft('loses late')}; select pg_sleep(0.002)`);
+    await winner.query(`begin; ${draft('wins late')}`);
+    await loser.query('commit');
+    await held.arrived;
+    // The third node adds the embedding, as it does while it holds the lease.
+    await using third = await cluster.session((holder + 2) % 3);
+    await third.query('set pgquorum.derives = on; set pgquorum.scope = node');
+    const fill = `update drafts set embedding = '[${first('loses late').join()}]' where id = 'a'`;
+    await eventually('the third node has the row', async () => (await third.query(fill)).rowCount === 1);
+    const filled = `select from drafts where id = 'a' and embedding is not null`;
+    await eventually(
+      'the holder has the embedding',
+      async () => (await cluster.query(holder, filled)).length > 0,
+    );
+    await winner.query('commit');
+    held.release();
+    await embedded(cluster, 'drafts');
+    expect(await openConflicts(cluster, 'drafts')).toEqual(['a insert-insert']);
   });
 
   test('an attached table gets embeddings for its old rows too, from a generated column', async () => {

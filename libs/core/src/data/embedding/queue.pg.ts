@@ -189,11 +189,16 @@ const hasEmbedderSql = `exists (select from pgquorum.collection c, lateral (sele
   where c.name = $1 and $5 = any (pgquorum.embedded_columns(c.definition)) and not e.embedder ? 'isPending'
     and ${vectorFields.map(isSameSql).join(' and ')})`;
 
+/** SQL: the dot of the loser of the record `c`, and the dot of its source if it is a derived write. */
+const lostDotsSql = `select c.loser_origin, c.loser_counter union all
+  select split_part(source, '.', 1)::int, split_part(source, '.', 2)::bigint
+  from pgquorum.derived_from(c.loser_request, c.loser_counter) source`;
+
 /**
  * Writes the embeddings of the rows whose text is unchanged, if the column still uses the same model. Skips rows that
  * another transaction is writing. Writes nothing on a node that may have been restored from a backup, because the dots
  * of its versions may still change. `blocked` are the keys that this node must not write, because one of its own writes
- * is the loser of an open conflict (model/versioning/derived.ts).
+ * has lost in an open conflict (model/versioning/derived.ts).
  */
 export async function writeEmbeddings(
   client: pg.Client,
@@ -208,9 +213,10 @@ export async function writeEmbeddings(
        select u.key as __id, u.embedding as __embedding, s.* from pgquorum.node n,
          unnest($2::text[], $3::text[], $4::text[]) u (key, digest, embedding), lateral (
          select ${keyColumnsSql(table, 't.')}, t.xmin as __xmin, exists (
-           select from ${versionTable(table)} v, pgquorum.conflict c where ${isVersionOfSql(table, 'v', 't')}
-             and c.collection = $1 and c.key = u.key collate "C" and c.state = 'open' and c.loser_origin = n.number
-             and c.loser_counter > coalesce((v.clock ->> n.number::text)::bigint, 0)) as __is_blocked
+           select from ${versionTable(table)} v, pgquorum.conflict c, lateral (${lostDotsSql}) d (origin, counter)
+           where ${isVersionOfSql(table, 'v', 't')} and c.collection = $1 and c.key = u.key collate "C"
+             and c.state = 'open' and d.origin = n.number
+             and d.counter > coalesce((v.clock ->> n.number::text)::bigint, 0)) as __is_blocked
          from ${rowsOf(table)} t where ${hasIdSql(table, 't', 'u.key')} and t.${column} is null
            and ${digestSql(textSql(table, 't'))} = u.digest offset 0) s
        where ${mayDeriveSql} and ${hasEmbedderSql}

@@ -9,7 +9,7 @@
  *   acknowledged writes of its key, and is not concurrent with them (data/writes/row-writes.ts).
  * - The derived write has seen only what its source had seen, so the key's open conflicts stay open. But a clock always
  *   covers all earlier writes of its own node. So a node must not make a derived write while one of its own writes is
- *   the loser of an open conflict on the key.
+ *   the loser of an open conflict on the key, or the source of such a loser.
  * - A write that has seen the source replaces the derived write too (merge.ts).
  *
  * The request id of a derived write names its source. The update trigger has the same rule (collections/trigger.ts),

@@ -18,7 +18,7 @@ import type { KeyState } from './merge.ts';
 import type { PurgeHorizon } from './purge.ts';
 import type { Epoch, Version } from './version.ts';
 import type { Dot, HlcValue, NodeNumber } from '../clocks/dot.ts';
-import { derivedAfter, hlcAfter } from './derived.ts';
+import { derivedAfter, hlcAfter, sourceOf } from './derived.ts';
 
 export interface LocalWrite<R> {
   readonly node: NodeNumber;
@@ -103,7 +103,7 @@ function crdtAfter<R>(old: Version | null, { deleted, incarnations }: LocalWrite
 
 /**
  * Makes a derived write (derived.ts). Returns null if there is no row, or if a write of this node is the loser of an
- * open conflict. In the second case, another node must make the derived write.
+ * open conflict, or the source of such a loser. In the second case, another node must make the derived write.
  */
 export function deriveLocally<R>(
   state: KeyState<R>,
@@ -111,8 +111,8 @@ export function deriveLocally<R>(
 ): KeyState<R> | null {
   const before = state.winner?.version;
   if (before === undefined || before.deleted) return null;
-  if (state.losers.some(({ version: { dot } }) => dot.origin === node && !covers(before.clock, dot)))
-    return null;
+  const lost = state.losers.flatMap(({ version }) => [version.dot, sourceOf(version) ?? version.dot]);
+  if (lost.some((dot) => dot.origin === node && !covers(before.clock, dot))) return null;
   const counter = Math.max(drawn, (state.seen[node] ?? 0) + 1);
   const version = derivedAfter(before, { origin: node, counter });
   return { winner: { version, row }, seen: { ...state.seen, [node]: counter }, losers: state.losers };

@@ -265,6 +265,17 @@ describe('derived writes', () => {
     states.reduce((state, next) => mergeStates(state, next), absentState);
   const rowsOf = (state: KeyState<Row>): Row[] => [...new Set(versionsOf(state).map(({ row }) => row))];
 
+  /** Random histories rarely get here: node 0 has lost, but its loser is the embedding that node 1 has added. */
+  const embeddedLoser: HistoryStep[] = [
+    { kind: 'write', node: 0, nowMs: 1, deleted: false, request: null },
+    { kind: 'write', node: 2, nowMs: 2, deleted: false, request: null },
+    { kind: 'deliver', from: 0, to: 1 },
+    { kind: 'derive', node: 1 },
+    { kind: 'deliver', from: 1, to: 0 },
+    { kind: 'deliver', from: 2, to: 0 },
+    { kind: 'derive', node: 0 },
+  ];
+
   test('leave the winner and the open conflicts that the writes of users have among themselves', () => {
     fc.assert(
       fc.property(steps, (list) => {
@@ -278,7 +289,7 @@ describe('derived writes', () => {
         const winner = open.find(({ row }) => row === end.winner?.row);
         expect(winner && hlcMs(winner.version.hlc)).toBe(open[0] && hlcMs(open[0].version.hlc));
       }),
-      runs,
+      { ...runs, examples: [[embeddedLoser]] },
     );
   });
 
