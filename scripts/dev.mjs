@@ -40,7 +40,12 @@ const commands = {
     return tool('typescript/bin/tsc', '-p', 'tsconfig.types.json', '--noCheck');
   },
   typecheck: async () =>
-    Math.max(await typecheck('.', 'typecheck'), await typecheck('apps/console', 'console')),
+    Math.max(
+      await typecheck('.', 'typecheck'),
+      await typecheck('apps/console', 'console'),
+      // Some errors appear only in the declarations, such as an inferred type that has no name.
+      await tool('typescript/bin/tsc', '-p', 'tsconfig.types.json', '--noCheck', '--noEmit'),
+    ),
   lint: () => tool('oxlint/bin/oxlint', '--type-aware', '--deny-warnings'),
   format: () => prettier('--write'),
   'format:check': () => prettier('--check'),

@@ -117,7 +117,7 @@ type Open = Session<NodeAddress>;
 export async function withMembershipLocks<T>(
   nodes: readonly NodeAddress[],
   work: (open: readonly Open[]) => Promise<T>,
-  signal = new AbortController().signal,
+  signal: AbortSignal = new AbortController().signal,
 ): Promise<T> {
   // Closing the connections releases the locks.
   await using sessions = new Sessions(nodes, { application: 'pgquorum initialize' });
