@@ -32,12 +32,15 @@ const examples: Record<ErrorKind, readonly unknown[]> = {
   unwritable: [...withCodes('25006 53100'), new PgquorumError('node_cannot_serve', 'node a cannot write')],
   'node-unfit': withCodes('28000 28P01 3D000 53000 53200 53400 PQ012 PQ013'),
   'lock-timeout': withCodes('55P03'),
-  deadlock: withCodes('40001 40P01'),
+  deadlock: [
+    ...withCodes('40001 40P01'),
+    Object.assign(new Error('cache lookup failed for publication 17416'), { code: 'XX000' }),
+  ],
   'stale-map': [...withCodes('PQ020 PQ022'), new PgquorumError('stale_shard_map', 'another epoch')],
   'stale-definition': withCodes('42P01 42703 42804 22000 22026 0A000'),
   'stale-leases': withCodes('PQ041 PQ042'),
   other: [
-    ...withCodes('23505 22001 57014 PQ021 99999 EPERM'),
+    ...withCodes('23505 22001 57014 PQ021 XX000 99999 EPERM'),
     new PgquorumError('timeout', 'timeout expired', { cause: withCode('ECONNRESET') }),
     new PgquorumError('vector_not_found', 'there is no row with the id "connection closed"'),
     Object.assign(new Error('a trigger says: connection closed'), { code: 'P0001' }),

@@ -21,7 +21,7 @@ export type ErrorKind =
   | 'node-unfit'
   /** Another transaction has held a lock for longer than the statement may wait. */
   | 'lock-timeout'
-  /** A deadlock or a serialization failure. The transaction was rolled back, and can be repeated at once. */
+  /** A deadlock, or another race between transactions. This one was rolled back, and can be repeated at once. */
   | 'deadlock'
   /** The node does not hold the shard, is not the shard's writer, or has another epoch of the shard map. */
   | 'stale-map'
@@ -99,6 +99,9 @@ const driverMessages = [
   /timeout expired|query read timeout|not queryable/i,
 ];
 
+/** Postgres fails a write with this message, in all languages, if a publication of its table is dropped meanwhile. */
+const publicationRace = /^cache lookup failed for publication/;
+
 /**
  * A PgquorumError is classified by its code only, because its text may quote a request, or the error of another
  * connection.
@@ -106,6 +109,8 @@ const driverMessages = [
 export function classify(error: unknown): ErrorKind {
   if (isPgquorumError(error)) return kindOfCode[error.code] ?? 'other';
   const sqlstate = sqlStateOf(error);
+  if (hasCondition(error, 'any_internal_error') && publicationRace.test((error as Error).message))
+    return 'deadlock';
   if (sqlstate !== null) return byCondition(kindOfCondition, sqlstate) ?? 'other';
   const isLost =
     error instanceof ConnectError ||
