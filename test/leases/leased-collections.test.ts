@@ -88,7 +88,7 @@ test('each shard has one writer, and SQL on another node is told which', async (
   });
   await eventually(
     'n1 has the row',
-    async () => (await cluster.gateway.sql(0, `select from named where id = 'a'`)).length,
+    async () => (await cluster.gateway.sql(0, `select from named where id = 'a'`)).length > 0,
   );
   for (const statement of [`update named set metadata = '{}'`, 'delete from named', 'truncate named'])
     await expect(cluster.gateway.sql(0, statement)).rejects.toMatchObject({ code: 'PQ022' });

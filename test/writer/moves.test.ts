@@ -92,7 +92,7 @@ test('a dead letter from the time between two terms of a node does not stop a mo
   await moveTo(cluster, 2);
   await moveTo(cluster, 0);
   const sql = `select from pgquorum.dead_letter where key = 'between'`;
-  await eventually('the writer has the dead letter', async () => (await cluster.query(0, sql)).length);
+  await eventually('the writer has the dead letter', async () => (await cluster.query(0, sql)).length > 0);
 });
 
 test('a session that only holds the lock of the port does not stop a move', async () => {
