@@ -177,6 +177,7 @@ create table pgquorum.parked (
   behind bigint not null default 0,
   commit_time timestamptz,
   position bigint,
+  reached bigint,
   lacks_row boolean not null default false,
   whole_state bytea,
   constraint parked_pkey primary key (id)
@@ -196,6 +197,8 @@ comment on column pgquorum.parked.transaction is
   ' its own, and nothing waits behind it.';
 comment on column pgquorum.parked.commit_time is 'By the clock of the origin. Null for a state that was copied.';
 comment on column pgquorum.parked.position is 'Where the origin committed the change, in its WAL.';
+comment on column pgquorum.parked.reached is
+  'How far this node had read the origin''s WAL when it parked the change. Beyond position if Kafka has repeated it.';
 comment on column pgquorum.parked.lacks_row is
   'The payload leaves out values, and whole_state is not stored yet. The change could be lost with its origin.';
 comment on column pgquorum.parked.whole_state is

@@ -8891,6 +8891,7 @@ CREATE TABLE pgquorum.parked (
     behind bigint DEFAULT 0 NOT NULL,
     commit_time timestamp with time zone,
     "position" bigint,
+    reached bigint,
     lacks_row boolean DEFAULT false NOT NULL,
     whole_state bytea
 );
@@ -8924,6 +8925,12 @@ COMMENT ON COLUMN pgquorum.parked.commit_time IS 'By the clock of the origin. Nu
 --
 
 COMMENT ON COLUMN pgquorum.parked."position" IS 'Where the origin committed the change, in its WAL.';
+
+--
+-- Name: COLUMN parked.reached; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.parked.reached IS 'How far this node had read the origin''s WAL when it parked the change. Beyond position if Kafka has repeated it.';
 
 --
 -- Name: COLUMN parked.lacks_row; Type: COMMENT; Schema: pgquorum; Owner: -

@@ -1,6 +1,10 @@
 /** The writer fails. Anti-entropy is off, so only the writers can bring a commit to a node that has missed it. */
+import { randomBytes } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { readTopology } from '#core/cluster/control/tables.pg.ts';
+import { readPositions } from '#core/shards/writers/positions.pg.ts';
 import { changeLogs } from '#testing/change-logs.ts';
+import { readOn } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
 import { stopLog } from '../harness/faults/database.ts';
@@ -56,6 +60,32 @@ async function clash(): Promise<void> {
   for (const session of sessions) await session.query(`call pgquorum.await_replicas('all', 120000)`);
 }
 
+/**
+ * n1 commits an update that leaves out a large value. n2 and n3 park it, because they have another version of the
+ * row, and n1 does not give them its own until the result is disposed.
+ */
+async function parkWithoutValues(id: string): Promise<AsyncDisposable> {
+  const places = [1, 2];
+  const large = JSON.stringify({ large: randomBytes(6000).toString('base64') });
+  await cluster.query(0, `insert into docs (id, metadata) values ('${id}', '${large}')`);
+  for (const place of places) await eventually('the row arrives', () => has(cluster, place, id));
+  const resumes = await Promise.all(places.map((place) => cutLog(0, place)));
+  await cluster.query(0, `update docs set embedding = '[1,1,1]' where id = '${id}'`);
+  const session = await cluster.session(0);
+  await session.query('begin; lock table pgquorum.version_docs');
+  await cluster.query(1, `update docs set metadata = '{}' where id = '${id}'`);
+  const finds = (place: number, sql: string) => async () => (await cluster.query(place, sql)).length > 0;
+  for (const place of places)
+    await eventually(
+      'the rival arrives',
+      finds(place, `select from docs where id = '${id}' and metadata = '{}'`),
+    );
+  for (const resume of resumes) resume();
+  for (const place of places)
+    await eventually('the update is parked', finds(place, 'select from pgquorum.parked where lacks_row'));
+  return session;
+}
+
 describe('on three nodes', () => {
   withCluster({ collections: { docs: {}, orders: { writes: 'leased', shards: 8 } } });
 
@@ -78,7 +108,7 @@ describe('on three nodes', () => {
     await cluster.healthy();
     const sql = `select from pgquorum.lease where holder = 'n3' and resource = 'pgquorum:writer'
       and details -> 'waiting' = '[]'`;
-    await eventually('no node asks for the lease', async () => (await cluster.query(0, sql)).length);
+    await eventually('no node asks for the lease', async () => (await cluster.query(0, sql)).length > 0);
     expect([await isOpen(cluster, 0), await isOpen(cluster, 2)]).toEqual([false, true]);
   });
 
@@ -143,6 +173,33 @@ describe('on three nodes', () => {
     await bringBack(0);
   });
 
+  test('a parked change whose values only the failed writer has keeps no node closed', async () => {
+    await moveTo(cluster, 0);
+    await commit(cluster, 0, 'confirmed');
+    await using _ = await parkWithoutValues('lacking');
+    // After a kill, the sessions end one by one. A request for the row might outlive the lock, and succeed.
+    await cluster.servers[0]!.stop('immediate');
+    const writer = await opened(cluster, [1, 2]);
+    expect(await has(cluster, writer, 'confirmed')).toBe(true);
+    await commit(cluster, writer, 'onwards');
+    await bringBack(0);
+    await cluster.converged('docs');
+  });
+
+  test('such a change does not hide later commits if the log has only repeated it', async () => {
+    const sql = `select (pg_current_wal_insert_lsn() - '0/0')::float8 as position`;
+    const [before] = await cluster.query<{ position: number }>(0, sql);
+    await commit(cluster, 0, 'later');
+    await cluster.query(0, `call pgquorum.await_replicas('all', 120000)`);
+    await using _ = await parkWithoutValues('repeated');
+    // Kafka may deliver an old change again, with its old position.
+    await cluster.query(1, 'update pgquorum.parked set position = 1');
+    const { origins } = await readOn(cluster.nodes[1]!, async (client) =>
+      readPositions(client, await readTopology(client)),
+    );
+    expect(origins['n1']!.confirmedAtMost).toBeGreaterThan(before!.position);
+  });
+
   test('a move brings the successor the rows of a failed node, and waits only for newly refused ones', async () => {
     await moveTo(cluster, 2);
     await refuse(1, 'old');
@@ -199,7 +256,7 @@ describe('on three nodes', () => {
     await copyFolder(`${restored.dataDir}-copy`, restored.dataDir);
     await restored.start();
     const sql = 'select from pgquorum.resync where went_back';
-    await eventually('n2 resyncs', async () => (await cluster.query(1, sql)).length, longWait);
+    await eventually('n2 resyncs', async () => (await cluster.query(1, sql)).length > 0, longWait);
     await isWhole(cluster);
     await kill(0);
     await waitsFor(cluster, /has only those of n3$/);

@@ -38,6 +38,10 @@ const setAsideSql = (table: string, what: string): string =>
         where w.position > (g -> 0)::bigint and w.position < (g -> 1)::bigint)
       and w.collection not in (select name from sharded) order by 1 limit 1)`;
 
+/** While a node lacks the values of a change, it confirms no further commit of that origin (pgquorum.await_stored). */
+const confirmedAtMostSql = `(select min(greatest(k.position - 1, k.reached)) from pgquorum.parked k
+  where k.origin = o.number and k.lacks_row and k.position is not null)`;
+
 /** One statement, so that the positions are not older than the leases. */
 const reportSql = `with sharded as (select c.name from pgquorum.collection c where c.definition ? 'replicationFactor')
   select n.name, ${hasAcknowledgedSql} as "isWhole", ${schemaNumberSql}::float8 as "schemaNumber",
@@ -46,6 +50,7 @@ const reportSql = `with sharded as (select c.name from pgquorum.collection c whe
     (select json_object_agg(o.name, json_build_object(
         'position', case when o.number = n.number then pg_current_wal_insert_lsn() - '0/0'::pg_lsn
           else nullif(pgquorum.applied_position(o.number, 0), 9223372036854775807) end,
+        'confirmedAtMost', ${confirmedAtMostSql},
         'hasMissed', exists (select from pgquorum.pause u where u.origin = o.number and u.missed
           and u.collection not in (select name from sharded)),
         'setAside', (select to_json(a) from (${setAsideSql('parked', 'a parked change')}

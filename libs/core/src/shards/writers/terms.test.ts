@@ -20,7 +20,7 @@ const reportOf = (position: number | null): PositionReport => ({
   isWhole: true,
   wentBack: false,
   schemaNumber: 0,
-  origins: { a: { position, hasMissed: false, setAside: null } },
+  origins: { a: { position, confirmedAtMost: null, hasMissed: false, setAside: null } },
 });
 
 test.each([

@@ -56,6 +56,11 @@ export type Positions = Readonly<Record<string, number>>;
 export interface OriginReport {
   /** The node has read the log up to here. Null during a resync, and if the origin has another number now. */
   readonly position: number | null;
+  /**
+   * Set if the node lacks the values of a parked change. It has confirmed no commit beyond this position. Perhaps only
+   * the origin has these values, so a new writer must not wait for them.
+   */
+  readonly confirmedAtMost: number | null;
   /** Some changes before the position must still be copied. */
   readonly hasMissed: boolean;
   /** The first change in the origin's term that is parked, or a dead letter. */
@@ -114,7 +119,11 @@ export function neededFor(
       if (origin === undefined) return null;
     }
     const logEnd = (itself?.isWhole === true ? itself.origins[name]?.position : null) ?? endless;
-    const furthest = Math.max(0, ...reporters.map(({ origins }) => origins[name]?.position ?? logEnd));
+    const confirmedBy = ({ origins }: PositionReport): number => {
+      const { position = null, confirmedAtMost = null } = origins[name] ?? {};
+      return position === null ? logEnd : Math.min(position, confirmedAtMost ?? endless);
+    };
+    const furthest = Math.max(0, ...reporters.map(confirmedBy));
     return epoch === null && origin.number === number ? Math.min(furthest, to) : furthest;
   };
   const needed = Object.entries(terms).map(([name, term]) => [name, neededOf(name, term)] as const);

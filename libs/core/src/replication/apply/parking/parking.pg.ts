@@ -13,6 +13,7 @@ import { changeCodec, eventId } from '../../../changelog/encoding/codec.ts';
 import type { Commit } from '../../../changelog/index.ts';
 import { monotonicMs } from '../../../platform/runtime.ts';
 import { insertDeadLetterSql } from './dead-letter.ts';
+import { reachedSql } from '../reached.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { arrayOf, int2Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
 
@@ -53,9 +54,10 @@ export async function park(
   await session.run(
     'park',
     `insert into pgquorum.parked
-      (origin, collection, key, payload, transaction, behind, commit_time, position, lacks_row)
+      (origin, collection, key, payload, transaction, behind, commit_time, position, reached, lacks_row)
       select u.origin, u.collection, u.key, u.payload, u.transaction, u.behind, to_timestamp(nullif(u.ms, 0) / 1000.0),
-        nullif(u.lsn, 0), u.lacks_row
+        nullif(u.lsn, 0), (select max(${reachedSql('g')}) from pgquorum.progress g where g.origin = u.origin),
+        u.lacks_row
       from unnest($1::smallint[], $2::text[], $3::text[], $4::bytea[], $5::bigint[], $6::bigint[], $7::bigint[],
         $8::bigint[], $9::boolean[]) u(origin, collection, key, payload, transaction, behind, ms, lsn, lacks_row)`,
     [
