@@ -27,7 +27,7 @@ import {
   wholeTables,
   type PositionContext,
 } from './positions.pg.ts';
-import { lacksOf, logEndsOf, neededFor, writerSettingOf, type Lack, type Positions } from './terms.ts';
+import { lacksOf, logEndsOf, neededAfter, writerSettingOf, type Lack, type Positions } from './terms.ts';
 
 export interface WriterMove {
   readonly target: ClusterNode;
@@ -151,7 +151,7 @@ async function drainTo(
     ]);
     lacks = [
       ...lacksOf(report, wanted).filter(({ kind }) => kind !== 'set aside'),
-      ...lacksOf(report, neededFor([own], survey)).filter(({ kind }) => kind === 'set aside'),
+      ...lacksOf(report, neededAfter(own, survey)).filter(({ kind }) => kind === 'set aside'),
     ];
     return lacks.length === 0;
   };

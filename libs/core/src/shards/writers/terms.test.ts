@@ -3,6 +3,7 @@ import {
   countsFor,
   endless,
   isHalfOf,
+  neededAfter,
   neededFor,
   withKnownEnd,
   withOpened,
@@ -14,13 +15,13 @@ const open: Term = { number: 1, from: 10, to: 10, epoch: 5 };
 const ended: Term = { ...open, to: 50, epoch: null };
 const settingWith = (a: Term) => ({ order: [], move: { node: 'b', epoch: 5 }, last: null, terms: { a } });
 
-const reportOf = (position: number | null): PositionReport => ({
+const reportOf = (position: number | null, confirmedAtMost: number | null = null): PositionReport => ({
   name: 'b',
   leaseIndex: 9,
   isWhole: true,
   wentBack: false,
   schemaNumber: 0,
-  origins: { a: { position, confirmedAtMost: null, hasMissed: false, setAside: null } },
+  origins: { a: { position, confirmedAtMost, hasMissed: false, setAside: null } },
 });
 
 test.each([
@@ -29,8 +30,28 @@ test.each([
   ['a merge if a reporter is in a resync', open, 1, [70, null], endless],
   ['a merge if the failed writer has a new number', open, 4, [70, 70], endless],
 ])('a new writer needs %s', (_, a, number, positions, needed) => {
-  const reports = positions.map(reportOf);
+  const reports = positions.map((position) => reportOf(position));
   expect(neededFor(reports, { terms: { a }, nodes: [{ name: 'a', number }], reports })).toEqual({
+    a: needed,
+  });
+});
+
+test.each([
+  ['is needed by no new writer', open, 1, 29],
+  ['is needed if its origin has a new number', ended, 4, 40],
+])('what a node has read after a change without values %s', (_, a, number, needed) => {
+  const reports = [reportOf(40, 29)];
+  expect(neededFor(reports, { terms: { a }, nodes: [{ name: 'a', number }], reports })).toEqual({
+    a: needed,
+  });
+});
+
+test.each([
+  ['an ended term, although the writer has read less', ended, 50],
+  ['what the writer has read of an open term, although it has confirmed less', open, 40],
+])('the successor in a move must not refuse %s', (_, a, needed) => {
+  const own = reportOf(40, 29);
+  expect(neededAfter(own, { terms: { a }, nodes: [{ name: 'a', number: 1 }], reports: [own] })).toEqual({
     a: needed,
   });
 });

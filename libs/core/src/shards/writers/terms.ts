@@ -121,13 +121,35 @@ export function neededFor(
     const logEnd = (itself?.isWhole === true ? itself.origins[name]?.position : null) ?? endless;
     const confirmedBy = ({ origins }: PositionReport): number => {
       const { position = null, confirmedAtMost = null } = origins[name] ?? {};
-      return position === null ? logEnd : Math.min(position, confirmedAtMost ?? endless);
+      if (position === null) return logEnd;
+      // A node with a new number sends the writes of its term again, and nobody confirms them.
+      return origin.number === number ? Math.min(position, confirmedAtMost ?? endless) : position;
     };
     const furthest = Math.max(0, ...reporters.map(confirmedBy));
     return epoch === null && origin.number === number ? Math.min(furthest, to) : furthest;
   };
   const needed = Object.entries(terms).map(([name, term]) => [name, neededOf(name, term)] as const);
   return Object.fromEntries(needed.flatMap(([name, at]) => (at === null ? [] : [[name, at]])));
+}
+
+/**
+ * Up to these positions, the successor of a writer that moves must not have set any change aside. The writer may have
+ * more than it has confirmed or read, because it may have merged rows when it opened.
+ */
+export function neededAfter(writer: PositionReport, survey: Survey): Positions {
+  const origins = Object.entries(writer.origins).map(
+    ([name, report]) => [name, { ...report, confirmedAtMost: null }] as const,
+  );
+  const ends = survey.nodes.flatMap(({ name, number }) => {
+    const term = survey.terms[name];
+    return term?.number === number && term.epoch === null && term.to < endless
+      ? [[name, term.to] as const]
+      : [];
+  });
+  return {
+    ...neededFor([{ ...writer, origins: Object.fromEntries(origins) }], survey),
+    ...Object.fromEntries(ends),
+  };
 }
 
 /** The end of the log of each node that has reported. */
