@@ -2,10 +2,13 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { randomUUID } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
+import { setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import type { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { eventually } from '#testing/wait.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
 import { Following } from './following.ts';
 import { beginning, heldAfter, keysOf, openReader, openWriter, read, type Log } from './kafka-log-fixture.ts';
@@ -13,6 +16,21 @@ import { Origin, writeOf } from './origin.ts';
 
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+
+test('a reader keeps nothing of its failed attempts to connect', async () => {
+  const errors: WeakRef<Error>[] = [];
+  const observer: KafkaObserver = { failed: ({ error }) => errors.push(new WeakRef(error)) };
+  const log = { kafka: { brokers: ['127.0.0.1:1'] }, topic: 'unreachable', source: new BatchSource() };
+  const stop = new AbortController();
+  const reading = openReader(log, { observer }).read({ from: beginning, signal: stop.signal }).next();
+  await eventually('five attempts have failed', () => errors.length >= 5);
+  setFlagsFromString('--expose-gc');
+  (runInNewContext('gc') as () => void)();
+  // An error holds on to the client and the buffers of its attempt.
+  expect(errors.slice(0, 3).filter((error) => error.deref() !== undefined)).toHaveLength(0);
+  stop.abort();
+  expect(await reading).toMatchObject({ done: true });
+});
 
 describeWithKafka('while the broker is killed and comes back', () => {
   let broker: KafkaBroker;

@@ -3,6 +3,7 @@
  * builds on it. Secrets do not come from here, but from node:crypto.
  */
 import { randomBytes, randomUUID } from 'node:crypto';
+import { addAbortListener } from 'node:events';
 import { setTimeout as realSleep } from 'node:timers/promises';
 import type { ClusterClock } from './cluster-clock.ts';
 
@@ -103,6 +104,16 @@ const simulatedSleep = (ms: number, signal: AbortSignal | undefined): Promise<vo
 /** Waits for this time, or until the signal aborts. Never rejects. */
 export async function pause(ms: number, signal: AbortSignal | undefined): Promise<void> {
   await sleep(ms, signal).catch(() => undefined); // the caller checks the signal
+}
+
+/**
+ * Stops waiting for `work` when the signal aborts. In a loop, use this instead of a race with one lasting promise: that
+ * promise would keep the outcome of every round in memory.
+ */
+export async function unlessAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
+  const { promise: aborted, reject } = Promise.withResolvers<never>();
+  using _listener = addAbortListener(signal, () => reject(signal.reason));
+  return await Promise.race([work, aborted]);
 }
 
 /** A number from 0 up to, but not including, 1. */

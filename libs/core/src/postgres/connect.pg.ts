@@ -9,7 +9,7 @@ import { parametersOf, withFirstHost } from '../platform/config/node-url.ts';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { delayedSocketsOf } from '../platform/faults/delays.ts';
-import { clearTimer, monotonicMs, setTimer } from '../platform/runtime.ts';
+import { clearTimer, monotonicMs, setTimer, unlessAborted } from '../platform/runtime.ts';
 import { isConnectionError } from './classify.ts';
 import type { ExpectedNode } from './cluster-node.ts';
 import {
@@ -18,7 +18,6 @@ import {
   primaryFirst,
   standbyError,
   targetOf,
-  unlessAborted,
   type Attempt,
   type Dial,
 } from './dial.pg.ts';

@@ -15,7 +15,7 @@ import {
   type SslMode,
   type TlsSettings,
 } from '../platform/config/node-url.ts';
-import { setTimer } from '../platform/runtime.ts';
+import { setTimer, unlessAborted } from '../platform/runtime.ts';
 import { ConnectError, isConnectionError, TlsError } from './classify.ts';
 import { hasCondition, sqlStateOf } from './sqlstate.ts';
 import { connectTimeoutMs } from './timeouts.ts';
@@ -181,12 +181,6 @@ class HostList {
     for (const host of this.#failed)
       if (host !== this.#primary) for (const socket of this.#sockets.get(host)!) socket.destroy();
   }
-}
-
-export async function unlessAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
-  const { promise: aborted, reject } = Promise.withResolvers<never>();
-  using _listener = addAbortListener(signal, () => reject(signal.reason));
-  return await Promise.race([work, aborted]);
 }
 
 type Encryption = 'plain' | 'tls' | 'tls-if-offered';

@@ -11,13 +11,12 @@
  * A topic may lose its last messages, because a broker acknowledges them before they are on disk. Then the topic is
  * read again from its new end, because the writer sends the lost messages again (sent.pg.ts).
  */
-import { once } from 'node:events';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { applyBackpressure } from '../../platform/bandwidth/backpressure.ts';
 import type { Limiter } from '../../platform/bandwidth/limiter.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs } from '../../platform/runtime.ts';
+import { monotonicMs, unlessAborted } from '../../platform/runtime.ts';
 import { header, type ChangeCodec } from '../encoding/codec.ts';
 import type { DecodedChange } from '../encoding/message.ts';
 import type { ChangeLogReader, HeldPositions } from '../port.ts';
@@ -173,11 +172,10 @@ export class KafkaLogReader implements ChangeLogReader {
     const { topic, observer = {} } = this.#options;
     const next = cursorAfter(from);
     const retries = new Retries({ topic, doing: 'reading' }, observer);
-    const stopped = signal.aborted ? Promise.resolve() : once(signal, 'abort');
     while (!signal.aborted) {
       try {
         // An attempt to connect cannot be cancelled, so do not wait for it after an abort.
-        await Promise.race([this.#connected(next, queue, { signal, retries }), stopped]);
+        await unlessAborted(this.#connected(next, queue, { signal, retries }), signal);
       } catch (error) {
         if (error instanceof PgquorumError) return queue.fail(error);
         if (!signal.aborted) await retries.wait(rootCause(error), signal);
