@@ -211,6 +211,46 @@ async function loseWhileLeaving(): Promise<void> {
   expect(await tracesOn(cluster, left)).toMatchObject({ origins: [left + 1], names: [`n${left + 1}`] });
 }
 
+/**
+ * One node is about to give up its vote when another is lost. The three voters decide both changes together, and the
+ * two voters that remain include the lost node.
+ */
+async function loseWhileVotersChange(): Promise<void> {
+  await using cluster = await startCluster({ servers: true, env: { PGQUORUM_ELECTION_TIMEOUT_MS: '20000' } });
+  const leader = await eventually('a node leads', async () => {
+    const [topology] = await cluster.query<{ leader: number | null }>(
+      0,
+      'select leader from pgquorum.topology',
+    );
+    return topology!.leader;
+  });
+  const [learner, lost] = [leader % 3, (leader + 1) % 3];
+  // The two followers store no change of the voters while the test holds the lock.
+  const holders = await Promise.all([learner, lost].map((node) => cluster.session(node)));
+  for (const holder of holders)
+    await holder.query(`select pg_advisory_lock(1);
+      create function hold() returns trigger language plpgsql
+        as 'begin perform pg_advisory_xact_lock(1); return new; end';
+      create trigger hold before insert on pgquorum.raft_entry
+        for each row when (new.kind = 'membership') execute function public.hold()`);
+  const untilProposed = (entry: string) =>
+    eventually(
+      `the leader has an entry where ${entry}`,
+      async () =>
+        (await cluster.query(leader - 1, `select from pgquorum.raft_entry where ${entry}`)).length > 0,
+    );
+  await cluster.call('POST', '/v1/cluster/learners', { name: `n${learner + 1}` });
+  await untilProposed(`kind = 'membership'`);
+  await cluster.servers[lost]!.kill9();
+  const removal = await declareLost(cluster, `n${lost + 1}`);
+  await untilProposed(`position('begin-removal' in data) > 0`);
+  // The follower starts again, so it receives and confirms both entries at once.
+  await holders[0]!.query(`select pg_terminate_backend(pid, 5000) from pg_stat_activity
+    where pg_backend_pid() = any (pg_blocking_pids(pid)); select pg_advisory_unlock(1)`);
+  expect(await cluster.finished(removal, jobWait)).toMatchObject({ state: 'done' });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3 });
+}
+
 /** A joining node copies from a node that is then lost. It must continue with another source. */
 async function loseWhileJoining(): Promise<void> {
   const tuning = { resyncKeysPerS: 100 };
@@ -268,6 +308,10 @@ const losses = [
   })),
   { what: 'a node is lost from which others copy: they do not wait for it', run: loseWhileSyncing },
   { what: 'a node is lost while another one leaves: both go', run: loseWhileLeaving },
+  {
+    what: 'a node is lost while another one gives up its vote: the others go on',
+    run: loseWhileVotersChange,
+  },
   { what: 'a node is lost while another one joins: one goes, the other comes', run: loseWhileJoining },
   // This needs five servers, so it runs only in the long form.
   ...(isLong

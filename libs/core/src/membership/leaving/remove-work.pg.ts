@@ -288,7 +288,10 @@ class Removal implements AsyncDisposable {
       // Update the topology first: a node may have finished joining a moment ago.
       for (const survivor of survivors)
         await on(survivor, async (client) => proposeOwnState(store, client, await store.read()));
-      await store.decide(command, this.#given.by);
+      const topology = await store.decide(command, this.#given.by);
+      // Another node may have given up its vote in the same moment. The remaining voters may then lack a majority
+      // without the lost node, although the command was decided.
+      if (lost) await store.untilNoVoter(nodesEverNamed(topology, node).at(-1)!.member);
     } catch (cause) {
       if (!lost || !hasCode(cause, 'replicas_unavailable')) throw cause;
       await decideOrRegroup(addressesOf(survivors), command, {
