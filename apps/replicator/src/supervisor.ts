@@ -11,7 +11,7 @@ import { ClusterView } from './cluster-view.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
-import { monotonicMs, pause } from '#core/platform/runtime.ts';
+import { monotonicMs, pause, setTimer } from '#core/platform/runtime.ts';
 import { ProcessReporter } from '#core/cluster/versions/processes.pg.ts';
 
 const againMs = 1000;
@@ -127,12 +127,18 @@ const restartBackoff = { firstMs: 100, maxMs: 5000 };
 /** After a loop has run for this long, the pause before a restart is reset to its minimum. */
 const healthyMs = 30_000;
 
+/** A loop that takes longer to stop is named in the log. */
+const slowStopMs = 15_000;
+
 /** Runs one loop until it is stopped. After an error it restarts the loop, with a growing pause. */
 class Loop {
   readonly #abort = new AbortController();
   readonly #done: Promise<void>;
+  readonly #warnOfSlowStop: () => void;
 
   constructor(replication: Replication, options: LoopOptions) {
+    const { name, does } = options;
+    this.#warnOfSlowStop = () => replication.logger.warn({ loop: name, does }, `${name} has not stopped yet`);
     this.#done = this.#run(replication, options);
   }
 
@@ -171,6 +177,7 @@ class Loop {
 
   async stop(): Promise<void> {
     this.#abort.abort();
+    using _ = setTimer(this.#warnOfSlowStop, slowStopMs);
     await this.#done;
   }
 }
