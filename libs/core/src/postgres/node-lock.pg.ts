@@ -20,6 +20,7 @@ import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { until, type Schedule } from '../platform/loops.ts';
+import { unlessAborted } from '../platform/runtime.ts';
 import { closeClient, withConnection, type ConnectOptions } from './connect.pg.ts';
 import { keepAliveSql, LockSession, type SharedSession } from './lock-session.pg.ts';
 import type { NodeLockName } from './locks.ts';
@@ -106,7 +107,7 @@ export class NodeLock {
   ): Promise<NodeLock | null> {
     if (signal.aborted) return null;
     if (options.beside !== undefined) {
-      const lock = await unlessAborted(NodeLock.#takeBeside(node, resource, signal, options.beside), signal);
+      const lock = await awaitLock(NodeLock.#takeBeside(node, resource, signal, options.beside), signal);
       if (lock !== null || signal.aborted) return lock;
     }
     return NodeLock.#takeAlone(node, resource, signal, options);
@@ -263,27 +264,18 @@ export class NodeLock {
 }
 
 /** Waits for `taking`. If the signal aborts first, returns null, and releases the lock if it is still granted later. */
-async function unlessAborted(
-  taking: Promise<NodeLock | null>,
-  signal: AbortSignal,
-): Promise<NodeLock | null> {
-  let onAbort = (): void => undefined;
-  const aborted = new Promise<null>((resolve) => (onAbort = () => resolve(null)));
-  signal.addEventListener('abort', onAbort, { once: true });
+async function awaitLock(taking: Promise<NodeLock | null>, signal: AbortSignal): Promise<NodeLock | null> {
   try {
-    const lock = await Promise.race([taking, aborted]);
+    const lock = await unlessAborted(taking, signal);
     if (!signal.aborted) return lock;
-    void taking.then(
-      (late) => late?.release(),
-      () => undefined, // no lock was taken
-    );
-    return null;
   } catch (cause) {
-    if (signal.aborted) return null;
-    throw cause;
-  } finally {
-    signal.removeEventListener('abort', onAbort);
+    if (!signal.aborted) throw cause;
   }
+  void taking.then(
+    (late) => late?.release(),
+    () => undefined, // no lock was taken
+  );
+  return null;
 }
 
 interface Querying {
