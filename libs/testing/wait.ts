@@ -45,8 +45,8 @@ export async function noteResponse(response: Response): Promise<Response> {
 }
 
 /**
- * Calls `ask` until the result is not false, null or undefined. If that takes too long, fails with a description of the
- * condition, and with what the last check has seen.
+ * Calls `ask` until the result is not false, null or undefined. Zero is a result, so compare a count. If that takes too
+ * long, fails with a description of the condition, and with what the last check has seen.
  */
 export async function eventually<T>(
   what: string,

@@ -2,10 +2,9 @@
  * Sends ten thousand invalid requests over HTTP and gRPC. Each must be answered with a client error, and afterwards the
  * gateway must work as before. Set PGQUORUM_TEST_SEED to send the same requests again.
  */
-import v8 from 'node:v8';
-import vm from 'node:vm';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { status as grpcStatus } from '@grpc/grpc-js';
+import { collectGarbage } from '#testing/garbage.ts';
 import { seedOr } from '#testing/variables.ts';
 import { freshGateway } from '../harness/cluster.ts';
 import { Prng } from '../simulation/prng.ts';
@@ -35,8 +34,6 @@ async function many(count: number, action: () => Promise<void>): Promise<void> {
   await Promise.all(Array.from({ length: atOnce }, worker));
 }
 
-v8.setFlagsFromString('--expose-gc');
-const collectGarbage = vm.runInNewContext('gc') as () => void;
 function heapBytes(): number {
   collectGarbage();
   return process.memoryUsage().heapUsed;

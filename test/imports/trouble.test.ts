@@ -1,9 +1,8 @@
 /** Imports and exports that are ended from outside, that are too large for memory, or that are too many. */
 import { createHash } from 'node:crypto';
-import { setFlagsFromString } from 'node:v8';
-import { runInNewContext } from 'node:vm';
 import { gzipSync } from 'node:zlib';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { collectGarbage } from '#testing/garbage.ts';
 import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -54,8 +53,6 @@ test('a body of 100 MB, and a small one that becomes as large, are never held', 
   const plain = async function* () {
     for (let sent = 0; sent < 20; sent += 1) yield part;
   };
-  setFlagsFromString('--expose-gc');
-  const collectGarbage = runInNewContext('gc') as () => void;
   const held = (): number => {
     collectGarbage();
     // Another thread frees the buffers, and they count as used until it is done. A second garbage collection waits for

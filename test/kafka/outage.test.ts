@@ -2,10 +2,9 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { randomUUID } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
-import { setFlagsFromString } from 'node:v8';
-import { runInNewContext } from 'node:vm';
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import type { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { collectGarbage } from '#testing/garbage.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
@@ -24,8 +23,7 @@ test('a reader keeps nothing of its failed attempts to connect', async () => {
   const stop = new AbortController();
   const reading = openReader(log, { observer }).read({ from: beginning, signal: stop.signal }).next();
   await eventually('five attempts have failed', () => errors.length >= 5);
-  setFlagsFromString('--expose-gc');
-  (runInNewContext('gc') as () => void)();
+  collectGarbage();
   // An error holds on to the client and the buffers of its attempt.
   expect(errors.slice(0, 3).filter((error) => error.deref() !== undefined)).toHaveLength(0);
   stop.abort();

@@ -224,7 +224,8 @@ async function loseWhileVotersChange(): Promise<void> {
     );
     return topology!.leader;
   });
-  const [learner, lost] = [leader % 3, (leader + 1) % 3];
+  const learner = leader % 3;
+  const lost = (leader + 1) % 3;
   // The two followers store no change of the voters while the test holds the lock.
   const holders = await Promise.all([learner, lost].map((node) => cluster.session(node)));
   for (const holder of holders)

@@ -1,6 +1,4 @@
 /** Transactions in one process, on three nodes: `docs` is on all of them, and each shard of `parts` is on one. */
-import { setFlagsFromString } from 'node:v8';
-import { runInNewContext } from 'node:vm';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
@@ -8,6 +6,7 @@ import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { parseTransactionId, type Coordinator } from '#core/data/transactions/coordinator.ts';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
+import { collectGarbage } from '#testing/garbage.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
@@ -487,9 +486,8 @@ describe('limits', () => {
 
   /** By how many megabytes the heap grows if `work` runs 10 times. A leak keeps 4 MB each time. */
   async function keptMb(work: () => Promise<unknown>): Promise<number> {
-    setFlagsFromString('--expose-gc');
     const used = (): number => {
-      (runInNewContext('gc') as () => void)();
+      collectGarbage();
       return process.memoryUsage().heapUsed / 2 ** 20;
     };
     await work();
