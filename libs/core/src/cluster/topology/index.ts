@@ -53,7 +53,14 @@ export {
 export { ownPrefix, type Lease, type WriterGeneration } from './lease-state.ts';
 export { steadyNeededMs } from './liveness.ts';
 export { latestStatus, type MemberStatus } from './member-status.ts';
-export { checkRemovedBy, newNode, placedNodes, refuseLostName, type PlaceCommand } from './node-commands.ts';
+export {
+  checkRemovedBy,
+  newNode,
+  placedNodes,
+  refuseLostName,
+  type NodeCommand,
+  type PlaceCommand,
+} from './node-commands.ts';
 export {
   addReplicaJob,
   addRequest,

@@ -82,6 +82,7 @@ import {
   removalSteps,
   removeReplicaJob,
   shardMaps,
+  type NodeCommand,
   type PlaceCommand,
   type RemovalStep,
   type RemoveArguments,
@@ -276,32 +277,58 @@ class Removal implements AsyncDisposable {
   }
 
   async #mark(): Promise<void> {
-    const { lost, despite, node } = this.#given;
+    const { lost, despite } = this.#given;
     const leaver = this.#known();
     if (lost) await refuseAnswering(leaver, despite);
     // Collections may have been created in the meantime, so move their shards too.
     else await this.#moveShards();
     const survivors = await this.#survivors();
     await using store = new TopologyStore(lost ? survivors : [...survivors, leaver]);
-    const command = { kind: 'begin-removal', name: node, lost, job: this.#job.id } as const;
     try {
       // Update the topology first: a node may have finished joining a moment ago.
       for (const survivor of survivors)
         await on(survivor, async (client) => proposeOwnState(store, client, await store.read()));
-      const topology = await store.decide(command, this.#given.by);
-      // Another node may have given up its vote in the same moment. The remaining voters may then lack a majority
-      // without the lost node, although the command was decided.
-      if (lost) await store.untilNoVoter(nodesEverNamed(topology, node).at(-1)!.member);
+      await store.decide(this.#marking, this.#given.by);
     } catch (cause) {
       if (!lost || !hasCode(cause, 'replicas_unavailable')) throw cause;
-      await decideOrRegroup(addressesOf(survivors), command, {
-        by: this.#given.by,
-        onRegroup: (err) =>
-          this.#options.logger.warn({ node, err }, 'the remaining nodes begin a new Raft group'),
-      });
+      await this.#markOrRegroup(survivors);
     }
     failpoint('removal-marked');
     await this.#mover.release();
+  }
+
+  get #marking(): NodeCommand {
+    const { node: name, lost } = this.#given;
+    return { kind: 'begin-removal', name, lost, job: this.#job.id };
+  }
+
+  #markOrRegroup(survivors: readonly ClusterNode[]): Promise<void> {
+    const { node, by } = this.#given;
+    return decideOrRegroup(addressesOf(survivors), this.#marking, {
+      by,
+      onRegroup: (err) =>
+        this.#options.logger.warn({ node, err }, 'the remaining nodes begin a new Raft group'),
+    });
+  }
+
+  /**
+   * Waits until the lost node has no vote. Another node may have given up its vote at the moment of the mark. The mark
+   * is then decided, and yet the remaining voters have no majority without the lost node.
+   */
+  async #untilLostHasNoVote(): Promise<void> {
+    const survivors = await this.#survivors();
+    await using store = new TopologyStore(survivors);
+    const lost = nodeNamed(await store.read(), this.#given.node);
+    if (lost === undefined) return; // another job has removed it
+    try {
+      await store.untilNoVoter(lost.member);
+    } catch (cause) {
+      if (!hasCode(cause, 'replicas_unavailable')) throw cause;
+      checkRemovedBy(nodeNamed(await store.read(), lost.name) ?? lost, this.#job.id);
+      await store.release();
+      await this.#markOrRegroup(survivors);
+      await store.untilNoVoter(lost.member);
+    }
   }
 
   /** Cancels the removal. This also works if no job has marked the node for removal yet. */
@@ -379,6 +406,7 @@ class Removal implements AsyncDisposable {
    * copies everything again from the others.
    */
   async #readToEnd(): Promise<void> {
+    await this.#untilLostHasNoVote();
     const nodes = (await this.#staying()).filter(({ joins }) => !joins).map(({ node }) => node);
     const { signal } = this.#job;
     await this.#options.readToEnd?.(this.#known(), nodes, signal);
