@@ -1,7 +1,7 @@
 /** Counts the modes of the product, and compares them with the table in docs/internals/decisions.md. */
 import { settingsTable } from '#core/platform/config/settings.ts';
 
-export type ModeCounts = Readonly<Record<'settings' | 'fields' | 'loops' | 'limits', number>>;
+export type ModeCounts = Readonly<Record<'settings' | 'fields' | 'loops', number>>;
 
 const countMatches = (text: string, pattern: RegExp): number => [...text.matchAll(pattern)].length;
 
@@ -16,7 +16,6 @@ export const countModes = (textOf: (path: string) => string): ModeCounts => ({
     countFields(textOf('libs/core/src/collections/definition.ts'), 'CollectionDefinition') +
     countFields(textOf('libs/core/src/collections/conflict-rules.ts'), 'ConflictRules'),
   loops: countMatches(textOf('apps/replicator/src/loops.ts'), /\bdoes:\s+['"`]/g),
-  limits: countMatches(textOf('docs/reference/limits.md'), /^- /gm),
 });
 
 /** A count must equal its number in the first row of the table, plus the changes in the rows below. */

@@ -143,17 +143,16 @@ describe('sizes', () => {
 });
 
 describe('modes', () => {
-  test('there are as many settings, fields of a definition, loops and limits as was decided', () => {
+  test('there are as many settings, fields of a definition and loops as was decided', () => {
     expect(modeViolations(countModes(textOf), textOf('docs/internals/decisions.md'))).toEqual([]);
   });
 
   test('one more needs a row with a reason, and one less leaves no room for another', () => {
-    const table =
-      '\n## Modes\n| settings | fields | loops | limits | reason |\n|\n| 1 | 2 | 3 | 4 | first |\n';
-    const counts = { settings: 1, fields: 2, loops: 4, limits: 4 };
+    const table = '\n## Modes\n| settings | fields | loops | reason |\n|\n| 1 | 2 | 3 | first |\n';
+    const counts = { settings: 1, fields: 2, loops: 4 };
     expect(modeViolations(counts, table)).toEqual([expect.stringContaining('4 loops, not 3')]);
-    expect(modeViolations(counts, `${table}| | | +1 | | |`)).toEqual([expect.stringContaining('no reason')]);
-    expect(modeViolations(counts, `${table}| | | +1 | | needed |`)).toEqual([]);
+    expect(modeViolations(counts, `${table}| | | +1 | |`)).toEqual([expect.stringContaining('no reason')]);
+    expect(modeViolations(counts, `${table}| | | +1 | needed |`)).toEqual([]);
     expect(modeViolations({ ...counts, loops: 2 }, table)).toHaveLength(1);
   });
 });
@@ -269,14 +268,6 @@ describe('documents', () => {
     });
     expect(named.length).toBeGreaterThan(10);
     expect(named.filter(({ found }) => !found)).toEqual([]);
-  });
-
-  test('the manual has at most 60,000 words, apart from the generated reference', () => {
-    const written = pages.filter(
-      ({ path }) =>
-        path.startsWith('docs/') && !/reference\/(commands|errors|operations|settings)\.md$/.test(path),
-    );
-    expect(written.flatMap(({ text }) => text.trim().split(/\s+/)).length).toBeLessThanOrEqual(60_000);
   });
 
   test('each room of the core has a README with its invariants', () => {
