@@ -98,13 +98,16 @@ export async function runSchemaChange(
     const statement = replaced === undefined ? await statementOf(change) : null;
     if (statement !== null) await refuseDuringBuild(statement.text);
     const text = statement === null ? replaced : await runConcurrentPart({ node, client }, change, statement);
-    const values = [JSON.stringify(change), text ?? null];
-    const run = () => client.query('select pgquorum.run_schema_change($1::jsonb, $2::text)', values);
+    const run = (sql = text ?? null) =>
+      client.query('select pgquorum.run_schema_change($1::jsonb, $2::text)', [JSON.stringify(change), sql]);
     await client.query(plansSql('on'));
     // Run `... TYPE` statements without a savepoint. Otherwise the values of a new enum could not be used before the
     // commit.
     const failure = change.tag.endsWith(' TYPE') ? await run().then(() => null) : await attempt(client, run);
-    if (failure !== null) {
+    // The query of a materialized view reads this node's rows. It may fail on local tables and on other such views.
+    if (failure !== null && statement?.withoutRows !== undefined && !isLockConflict(failure))
+      await run(statement.withoutRows);
+    else if (failure !== null) {
       if (hasCondition(failure, ...unbuiltConditions)) await refuseDuringBuild(null);
       // Rows of this transaction have deferred checks pending. Run them now, as the client on the origin did.
       if (!hasCondition(failure, 'object_in_use')) throw failure;

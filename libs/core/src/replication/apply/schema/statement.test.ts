@@ -28,6 +28,24 @@ describe('the statement of a schema change', () => {
   });
 
   test.each([
+    ['DROP TABLE', 'DROP /* é */ TABLE a, b cascade', 'drop table if exists a, b cascade'],
+    ['DROP CAST', 'drop cast (a as b)', 'drop cast if exists (a as b)'],
+    ['DROP MATERIALIZED VIEW', 'drop materialized view IF EXISTS v', 'drop materialized view IF EXISTS v'],
+  ])('drops only what this node has: %s', async (tag, query, text) => {
+    expect(await find(tag, query)).toBe(text);
+  });
+
+  test.each([
+    ['select é -- all', 'select é with no data'],
+    ['select data WITH DATA', 'select data with no data'],
+    ['select 1 with no data', undefined],
+  ])('can leave a materialized view without rows: %s', async (select, expected) => {
+    const head = 'create materialized view v as ';
+    const place = { tag: 'CREATE MATERIALIZED VIEW', query: head + select, ordinal: 1, nested: false };
+    expect((await findStatement(place)).withoutRows).toBe(expected && head + expected);
+  });
+
+  test.each([
     [
       'CREATE INDEX',
       '/* é */ create unique index concurrently i on t (a);',

@@ -72,6 +72,8 @@ export interface Statement {
   readonly text: string;
   /** The statement with `concurrently`, if the client has written that. */
   readonly concurrent?: string;
+  /** For a materialized view: the statement that does not run its query. */
+  readonly withoutRows?: string;
 }
 
 /** Returns the statement of a schema change, adapted for other nodes. */
@@ -85,9 +87,30 @@ export async function findStatement(place: StatementPlace): Promise<Statement> {
   const words = parser.scanSync(statement ?? ';').tokens.filter(({ keywordKind }) => keywordKind > 0);
   if (statement === undefined || words[0]?.text.toUpperCase() !== tag.split(' ')[0])
     throw new PgquorumError('schema_drift', `its text has no ${tag} as statement ${ordinal}`);
-  return ['CREATE INDEX', 'DROP INDEX'].includes(tag)
-    ? indexStatement(parser, statement, place)
-    : { text: statement };
+  if (['CREATE INDEX', 'DROP INDEX'].includes(tag)) return indexStatement(parser, statement, place);
+  if (tag.startsWith('DROP ')) return dropStatement(parser, statement, tag);
+  return tag === 'CREATE MATERIALIZED VIEW' ? viewStatement(parser, statement) : { text: statement };
+}
+
+const tokensOf = (parser: Parser, statement: string): LibPgQuery.ScanToken[] =>
+  parser.scanSync(statement).tokens.filter(({ text }) => !/^(--|\/\*)/.test(text));
+
+/** The origin may have had the object alone: `explain analyze create table … as` fires no event trigger. */
+function dropStatement(parser: Parser, statement: string, tag: string): Statement {
+  const [first, second] = tokensOf(parser, statement).slice(tag.split(' ').length);
+  if (`${first?.text} ${second?.text}`.toLowerCase() === 'if exists') return { text: statement };
+  return { text: `${tag.toLowerCase()} if exists ${Buffer.from(statement).toString('utf8', first!.start)}` };
+}
+
+function viewStatement(parser: Parser, statement: string): Statement {
+  const tokens = tokensOf(parser, statement);
+  const ending = tokens.slice(-3).map(({ text }) => text.toLowerCase());
+  if (ending.join(' ') === 'with no data') return { text: statement };
+  const last = tokens.at(ending.slice(1).join(' ') === 'with data' ? -3 : -1)!;
+  return {
+    text: statement,
+    withoutRows: `${Buffer.from(statement).toString('utf8', 0, last.end)} with no data`,
+  };
 }
 
 /**
@@ -95,7 +118,7 @@ export async function findStatement(place: StatementPlace): Promise<Statement> {
  * the name that the index has at its origin, because Postgres might choose another name here.
  */
 function indexStatement(parser: Parser, statement: string, { tag, index }: StatementPlace): Statement {
-  const tokens = parser.scanSync(statement).tokens.filter(({ text }) => !/^(--|\/\*)/.test(text));
+  const tokens = tokensOf(parser, statement);
   const words = tokens.map(({ text }) => text.toLowerCase());
   const afterIndex = words.indexOf('index') + 1;
   const isConcurrent = words[afterIndex] === 'concurrently';
