@@ -34,8 +34,8 @@ comment on column pgquorum.schema_change.sequences is
 comment on column pgquorum.schema_change.schemas is
   'The schemas that it has created or dropped, and whether each name is replicated afterwards.';
 comment on column pgquorum.schema_change.copies is
-  'Tables whose rows on the other nodes are only old copies. True: they are deleted, and the new rows follow. False:'
-  ' they are deleted if the statement fails because of them.';
+  'Tables and materialized views whose rows on the other nodes are only old copies. True: they are deleted, and the new'
+  ' rows follow. False: they are deleted if the statement fails because of them.';
 comment on column pgquorum.schema_change.index is 'With the tag CREATE INDEX, the result of pgquorum.describe_index.';
 comment on column pgquorum.schema_change.fingerprint is 'For each table that it has changed, the state afterwards.';
 
@@ -372,7 +372,8 @@ create function pgquorum.why_unfit(of_table regclass) returns text
       when k.condeferrable then 'its primary key is deferrable: leave that out'
       when not pg_has_role(r.relowner, 'usage') then 'pgquorum lacks the rights of its owner: keep the owner'
       when r.relforcerowsecurity and row_security_active(r.oid) then
-        'row-level security would hide rows from pgquorum: do not force it on the owner'
+        'row-level security would hide rows from pgquorum: do not force it on the owner, or give pgquorum''s role'
+        ' the attribute bypassrls on every node'
       when r.relkind = 'r' and not r.relispartition
         and exists (select from pg_inherits i where r.oid in (i.inhrelid, i.inhparent)) then
         'it belongs to an inheritance tree: use plain tables'
@@ -722,9 +723,6 @@ begin
   if event ->> 'context' <> '' and not starts_with(event ->> 'context', 'SQL statement "') then
     perform pgquorum.refuse_schema_change('Postgres does not tell the text of the statement',
       'Run it by itself, or in PL/pgSQL with lc_messages in English.');
-  elsif tag in ('CREATE TABLE AS', 'SELECT INTO') then
-    perform pgquorum.refuse_schema_change('each node would compute rows of its own',
-      'Use CREATE TABLE with a primary key, and then INSERT ... SELECT.');
   elsif tag like '% FOREIGN %' or tag = 'DROP OWNED' then
     perform pgquorum.refuse_schema_change(tag || ' depends on objects that each node has for itself',
       'Keep such objects in a schema that is not replicated.');
@@ -748,6 +746,92 @@ begin
 end
 $$;
 comment on function pgquorum.check_statement(jsonb, jsonb) is 'The refusals that do not depend on a table.';
+
+create function pgquorum.check_constants(statement text) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set datestyle = 'ISO, YMD' as $$
+declare
+  word text := lower(substring(statement from '(?i)''[-+:.0-9[:space:]{[("]*(now|today|tomorrow|yesterday)[[:>:]]'));
+begin
+  if word is null then return; end if;
+  -- The word may be part of a text, or of another statement. So look for its value in the newest definitions.
+  perform pgquorum.refuse_schema_change(format('each node would store another value for %L', word),
+    'In quotes, this word becomes a constant at once. Call the function now or current_date, or write the time itself.')
+  from (
+    select pg_get_expr(f.adbin, f.adrelid) from pg_attrdef f where age(f.xmin) <= 0
+    union all select pg_get_constraintdef(k.oid) from pg_constraint k where age(k.xmin) <= 0
+    union all select pg_get_indexdef(i.indexrelid) from pg_index i where age(i.xmin) <= 0
+    union all select pg_get_ruledef(w.oid) from pg_rewrite w where age(w.xmin) <= 0
+    union all select pg_get_triggerdef(g.oid) from pg_trigger g where age(g.xmin) <= 0
+    union all select pg_get_expr(r.relpartbound, r.oid) from pg_class r where age(r.xmin) <= 0
+    union all select t.typdefault from pg_type t where age(t.xmin) <= 0
+    union all select concat(pg_get_expr(p.polqual, p.polrelid), pg_get_expr(p.polwithcheck, p.polrelid))
+      from pg_policy p where age(p.xmin) <= 0
+    union all select concat(pg_get_function_arguments(p.oid), pg_get_function_sqlbody(p.oid))
+      from pg_proc p where age(p.xmin) <= 0
+  ) d (definition), unnest(array[current_date - 1, current_date, current_date + 1]::text[] || localtime::text) v (value)
+  where strpos(d.definition, v.value) > 0 and strpos(statement, v.value) = 0;
+end
+$$;
+comment on function pgquorum.check_constants(text) is
+  'Refuses a definition in which Postgres has replaced a word such as ''now'' by the time of this transaction.';
+
+create function pgquorum.settings_read_by(code text) returns jsonb
+  language sql stable strict set search_path = pg_catalog, pg_temp as $$
+  with recursive reached (code) as (
+    select settings_read_by.code collate "default"
+    union select d.code from reached r, lateral (
+      select p.proname, concat(p.prosrc, pg_get_function_sqlbody(p.oid)) collate "default" from pg_proc p
+      where p.oid >= 16384 and p.probin is null and p.pronamespace::regnamespace::text !~ '^pgquorum'
+      union all select t.typname, concat(t.typdefault, pg_get_constraintdef(k.oid)) collate "default"
+      from pg_type t left join pg_constraint k on k.contypid = t.oid where t.oid >= 16384 and t.typtype = 'd'
+    ) d (name, code) where strpos(lower(r.code), lower(d.name::text collate "default")) > 0
+  ) select jsonb_object_agg(m.name[1], current_setting(m.name[1], true))
+  from reached r,
+    regexp_matches(r.code, 'current_setting[[:space:]]*[(][[:space:]]*''([^''.]+[.][^'']+)''', 'gi') m (name)
+  where m.name[1] !~* '^pgquorum' and not exists (select from pg_settings s where s.name = lower(m.name[1]))
+    and current_setting(m.name[1], true) is not null
+$$;
+comment on function pgquorum.settings_read_by(text) is
+  'The custom settings that this code names, or the functions and domains that it names. Postgres has no list of them.';
+
+create function pgquorum.evaluated_code(event jsonb, statement text) returns text
+  language sql stable set search_path = pg_catalog, pg_temp as $$
+  select string_agg(c.code, ' ') from (
+    select statement where event -> 'rewritten' = 'true' or event ->> 'tag' = 'ALTER DOMAIN'
+    union all select e.code from jsonb_array_elements(event -> 'objects') o,
+      lateral (select (o ->> 'id')::oid, event -> 'before' -> (o ->> 'id')) t (id, before), lateral (
+        select concat(format_type(a.atttypid, null), ' ', pg_get_expr(f.adbin, f.adrelid))
+        from pg_attribute a left join pg_attrdef f on f.adrelid = a.attrelid and f.adnum = a.attnum
+        where a.attrelid = t.id and a.attnum > 0 and not a.attisdropped and not t.before -> 'columns' ? a.attnum::text
+        union all select pg_get_constraintdef(k.oid) from pg_constraint k
+        where k.conrelid = t.id and k.contype = 'c' and k.convalidated
+          and t.before -> 'constraints' -> k.oid::text is distinct from 'true'
+      ) e (code) where o ->> 'type' = 'table' and t.before is not null
+  ) c (code)
+$$;
+comment on function pgquorum.evaluated_code(jsonb, text) is
+  'What a statement has computed or checked for existing rows. Only the settings of this code go to the other nodes,'
+  ' because others may be secret.';
+
+create function pgquorum.as_create_table(event jsonb) returns jsonb
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  made pg_class := (select r from pg_class r where r.oid = (event #>> '{objects,0,id}')::oid);
+  columns text := (select string_agg(concat(quote_ident(a.attname), ' ', format_type(a.atttypid, a.atttypmod),
+      ' collate ' || nullif(a.attcollation, t.typcollation)::regcollation), ', ' order by a.attnum)
+    from pg_attribute a join pg_type t on t.oid = a.atttypid where a.attrelid = made.oid and a.attnum > 0);
+begin
+  -- Like an insert, so that pgquorum_ddl.has_written sees it.
+  execute format('lock table %s in row exclusive mode', made.oid::regclass);
+  return jsonb_set(event, '{objects,0,tag}', '"CREATE TABLE"') || jsonb_build_object(
+    'tag', 'CREATE TABLE', 'context', '', 'ordinal', 1,
+    'query', format('create %stable %s (%s)%s', case made.relpersistence when 'u' then 'unlogged ' end,
+      made.oid::regclass, columns, ' with (' || array_to_string(made.reloptions, ', ') || ')'));
+end
+$$;
+comment on function pgquorum.as_create_table(jsonb) is
+  'Turns the event of CREATE TABLE AS or SELECT INTO into that of a plain CREATE TABLE. The other nodes must not run'
+  ' the query: they would compute rows of their own. They get the rows when the table gets its key.';
 
 create function pgquorum.check_indexes(event jsonb, statement text) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -979,6 +1063,12 @@ end
 $$;
 comment on function pgquorum.has_rows(regclass) is 'Whether a table has a row on this node.';
 
+create function pgquorum.is_replicated(of_table oid) returns boolean
+  language sql stable set search_path = pg_catalog, pg_temp as $$
+  select exists (select from pgquorum.collection c where c.relation = coalesce(pg_partition_root(of_table), of_table))
+$$;
+comment on function pgquorum.is_replicated(oid) is 'Whether a table is a collection, or a partition of one.';
+
 create function pgquorum.describe_collection(of_table regclass, name text, definition jsonb) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
@@ -1194,7 +1284,7 @@ declare
   reason text := pgquorum.why_unfit(of_table);
 begin
   select * into r from pg_class c where c.oid = of_table;
-  if exists (select from pgquorum.collection c where c.relation = pg_partition_root(of_table)) then return null; end if;
+  if r.relispartition and pgquorum.is_replicated(of_table) then return null; end if;
   if key is null or r.relpersistence = 'u' or r.relispartition then
     raise warning 'the rows of table % stay on the node where they are written, because it %', of_table,
       case when r.relispartition then 'is a partition of such a table' when key is null then 'has no primary key yet'
@@ -1215,6 +1305,30 @@ end
 $$;
 comment on function pgquorum.new_collection(regclass) is
   'The entry of pgquorum.schema_change.collections for a table that is new or has just got its key, or null.';
+
+create function pgquorum.check_foreign_keys(of_table oid, before jsonb) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  is_retyped boolean := exists (select from jsonb_each(pgquorum_ddl.outline(of_table) -> 'columns') c
+    where c.value -> 'type' <> before -> 'columns' -> c.key -> 'type');
+  one record;
+begin
+  for one in select k.conname, k.conrelid::regclass as child, k.confrelid::regclass as parent from pg_constraint k
+    where k.contype = 'f' and k.convalidated and k.conparentid = 0
+      and (k.conrelid = of_table and before -> 'constraints' -> k.oid::text is distinct from 'true'
+        or k.confrelid = of_table and is_retyped and age(k.xmin) <= 0)
+      and pgquorum.is_replicated(k.conrelid) and not pgquorum.is_replicated(k.confrelid)
+  loop
+    continue when not pgquorum.has_rows(one.child) or not pgquorum.has_rows(one.parent);
+    perform pgquorum.refuse_schema_change(
+      format('the other nodes would check foreign key %I without the rows of %s, which are not replicated',
+        one.conname, one.parent),
+      format('Give %s a primary key first, or leave the foreign key NOT VALID.', one.parent));
+  end loop;
+end
+$$;
+comment on function pgquorum.check_foreign_keys(oid, jsonb) is
+  'Refuses a statement that has checked replicated rows against those of a local table.';
 
 create function pgquorum.follow_table(of_table oid, event jsonb) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -1255,13 +1369,7 @@ begin
       from pgquorum.collection c, pgquorum.why_not_merged(c.relation, c.definition -> 'conflicts') w (reason)
       where c.name = whole and w.reason is not null;
   end if;
-  -- The other nodes would check the new rows of this table against their old rows of that one.
-  perform pgquorum.refuse_schema_change(
-    format('foreign key %I refers to %s, which has no primary key now', k.conname, k.confrelid::regclass),
-    'Add the primary key first.') from pg_constraint k join pgquorum.keyless_table l on l.relation = k.confrelid
-    where whole is not null and k.conrelid = of_table and k.convalidated and l.filled_on is null
-      and before -> 'constraints' -> k.oid::text is distinct from 'true' and before is not null
-      and pgquorum.key_of(k.confrelid) is null;
+  if before is not null then perform pgquorum.check_foreign_keys(of_table, before); end if;
   if here.name is not null then entry := pgquorum.changed_collection(here, event); end if;
   -- Nothing is under way for a table that is no collection. If it is empty here, a tool is still building it.
   if exists_now and (whole is not null or pgquorum.has_rows(of_table)) then
@@ -1273,7 +1381,8 @@ begin
     entries := entries || entry;
   end if;
   if is_new or exists_now and entry -> 'live' = 'null'
-    or here.name is null and before -> 'hasKey' = 'false' and pgquorum.key_of(of_table) is not null
+    or here.name is null and pgquorum.key_of(of_table) is not null and (before -> 'hasKey' = 'false'
+      or before -> 'isLogged' = 'false' and pgquorum_ddl.outline(of_table) -> 'isLogged' = 'true')
   then
     entry := pgquorum.new_collection(of_table);
     if entry is not null then
@@ -1403,6 +1512,7 @@ begin
   perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
   -- The foreign keys of our own tables must act. The setting ends with the refresh in which this runs.
   set local session_replication_role = origin;
+  if event ->> 'tag' in ('CREATE TABLE AS', 'SELECT INTO') then event := pgquorum.as_create_table(event); end if;
   perform pgquorum.check_statement(event, made);
   if event ->> 'tag' = 'CREATE SCHEMA' then perform pgquorum.follow_schemas(made); end if;
   moved := array(select c from pgquorum.repartitioned_by_migration() c);
@@ -1411,7 +1521,14 @@ begin
   select coalesce(nullif(substr(event ->> 'context', length('SQL statement "') + 1), ''), event ->> 'query'),
     event ->> 'context' <> '', event ->> 'ordinal', event -> 'settings', pgquorum.new_sequences(event), made
     into change.query, change.nested, change.ordinal, change.settings, change.sequences, change.schemas;
+  -- This node has checked the body of a function. It may name a temporary table, which the other nodes lack.
+  change.settings := change.settings || '{"check_function_bodies": "off"}'
+    || coalesce(pgquorum.settings_read_by(pgquorum.evaluated_code(event, change.query)), '{}');
+  perform pgquorum.check_constants(change.query);
   change.index := pgquorum.check_indexes(event, change.query);
+  select jsonb_build_object(r.oid::regclass::text, false) into change.copies from pg_class r
+    where r.relkind = 'm' and r.oid = to_regclass(quote_ident(change.index ->> 'schema') || '.'
+      || quote_ident(change.index ->> 'table'));
   foreach here in array moved loop
     change.collections := change.collections || pgquorum.repartition(here);
   end loop;
@@ -1586,11 +1703,14 @@ comment on function pgquorum.run_as_migration_role(pgquorum.schema_change, text)
 create function pgquorum.delete_copies(change pgquorum.schema_change, is_replaced boolean) returns void
   language plpgsql set search_path = pg_catalog, pg_temp set row_security = off as $$
 declare
-  one regclass;
+  one pg_class;
 begin
   -- The session is one of replication, so foreign keys do not act.
-  for one in select to_regclass(c.key) from jsonb_each(change.copies) c where c.value = to_jsonb(is_replaced) loop
-    if one is not null then execute format('delete from %s', one); end if;
+  for one in select r.* from jsonb_each(change.copies) c join pg_class r on r.oid = to_regclass(c.key)
+    where c.value = to_jsonb(is_replaced)
+  loop
+    execute format(case one.relkind when 'm' then 'refresh materialized view %s with no data' else 'delete from %s' end,
+      one.oid::regclass);
   end loop;
 end
 $$;
@@ -1674,7 +1794,7 @@ comment on function pgquorum.run_schema_change(jsonb, text) is
   'Runs the statement of another node''s schema change as the migration role. Returns false if it has run here before.';
 
 revoke execute on function pgquorum.place_wait_triggers, pgquorum.require_quiesced, pgquorum.has_rows,
-  pgquorum.await_permit, pgquorum.require_keys,
+  pgquorum.await_permit, pgquorum.require_keys, pgquorum.as_create_table, pgquorum.check_foreign_keys,
   pgquorum.open_range, pgquorum.renew_sequence, pgquorum.drop_leftover_indexes, pgquorum.queue_index_build,
   pgquorum.step_sequences, pgquorum.new_sequences, pgquorum.place_moved_triggers, pgquorum.repartition,
   pgquorum.follow_rename, pgquorum.follow_collection, pgquorum.finish_schema_change, pgquorum.follow_table,

@@ -155,7 +155,7 @@ test('a foreign key waits for the new key of its parent', async () => {
   const migration = `alter table seat drop constraint seat_pkey; create unique index on seat (id);
     alter table visit add seat uuid references seat (id)`;
   await expect(quietly(cluster, () => run(migration))).rejects.toMatchObject({
-    hint: 'Add the primary key first.',
+    hint: expect.stringContaining('Give public.seat a primary key first'),
   });
 });
 

@@ -105,8 +105,9 @@ test('concurrent and rolled back changes leave no gap, and each keeps its statem
 test('two sessions may place the triggers for waiting at once', async () => {
   const place = 'select pgquorum.place_wait_triggers()';
   await asApp(cluster, 0, 'create table twice (id int primary key)');
-  await using first = await cluster.session(node(0).url, { application_name: 'pgquorum first' });
-  await using second = await cluster.session(node(0).url, { application_name: 'pgquorum second' });
+  const options = '-c pgquorum.own_session=on';
+  await using first = await cluster.session(node(0).url, { options });
+  await using second = await cluster.session(node(0).url, { options, application_name: 'pgquorum second' });
   // The second session finds that the trigger is missing, and waits for the table lock. Meanwhile the first session
   // creates the trigger.
   await first.query('begin; drop trigger pgquorum_wait on twice; commit; begin; lock table twice');
@@ -125,7 +126,9 @@ test('other roles are refused, and other schemas are left alone', async () => {
   expect(await outcome(cluster.query(1, 'create index concurrently half on item (name)'))).toMatch(/^42501/);
   expect(await asApp(cluster, 1, `select where to_regclass('half') is not null`)).toEqual([]);
   const replica = 'begin; set local session_replication_role = replica; alter table item add x int; commit';
-  await using administrator = await cluster.session(node(0).superUrl, { application_name: 'pgquorum' });
+  await using administrator = await cluster.session(node(0).superUrl, {
+    application_name: 'pgquorum by hand',
+  });
   expect(await outcome(administrator.query(replica))).toMatch(/^42501 .* as the migration role, shop/);
   expect(await outcome(cluster.query(0, 'alter table item add x int'))).toMatch(/^42501/);
   await asApp(
@@ -182,7 +185,6 @@ test.each([
 });
 
 test.each([
-  ['create table copy as select * from item', 'rows of its own'],
   ['create table odd (id point, at interval primary key)', 'its key has other types'],
   ['create temp table t (); drop table t, bill; rollback', 'not replicated'],
   ['create temp table t (id int); create table odd (a int, like t); rollback', 'temporary object t'],
@@ -243,7 +245,7 @@ test('under migrate readers go on, writers wait, and our objects follow renames 
   );
   expect(renaming!.fingerprint).toMatchObject({ 'public.item': null });
   // The renamed triggers are those that pgquorum would write today.
-  await using own = await cluster.session(node(1).url, { application_name: 'pgquorum test' });
+  await using own = await cluster.session(node(1).url, { application_name: 'pgquorum by hand' });
   expect(await renewTriggers(own)).toEqual([]);
 });
 
@@ -401,7 +403,7 @@ test('no other role reaches the machinery, whatever it sets', async () => {
   await asSuper(`do $$ begin create role guest; exception when duplicate_object then null; end $$;
     set role shop; create function f() returns int language sql as 'select 1'; reset role;
     create schema guest authorization guest`);
-  await using session = await cluster.session(node(0).superUrl, { application_name: 'pgquorum' });
+  await using session = await cluster.session(node(0).superUrl, { application_name: 'pgquorum by hand' });
   const own = new URL(node(0).url).username;
   await session.query(`set session authorization shop; set pgquorum_ddl.following = true;
     set pgquorum_ddl.caller = '{"role": "${own}"}'; set search_path = guest, public, pg_catalog`);

@@ -92,7 +92,12 @@ const sessionSettings = {
 };
 
 const optionOf = (name: string, value: string): string => `-c ${name}=${value.replaceAll(/[\s\\]/g, '\\$&')}`;
-const sessionOptions = Object.entries(sessionSettings).map(([name, value]) => optionOf(name, value));
+/** The event triggers do not replicate the statements of a session with this mark (schema/changes/script.ts). */
+const ownSessionOption = optionOf('pgquorum.own_session', 'on');
+const sessionOptions = [
+  ...Object.entries(sessionSettings).map(([name, value]) => optionOf(name, value)),
+  ownSessionOption,
+];
 
 /** Settings of the server that the driver also accepts as parameters of a URL. */
 const settingParameters = ['statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout'];

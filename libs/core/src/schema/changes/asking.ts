@@ -134,11 +134,11 @@ begin
 end
 $$;`;
 
-const word = String.raw`(?:"[^"]+"|[[:alpha:]_][\w$]*)`;
-const qualified = String.raw`${word}(?:\.${word})?`;
+export const word = String.raw`(?:"[^"]+"|[[:alpha:]_][\w$]*)`;
+export const qualified = String.raw`${word}(?:\.${word})?`;
 
 /** Comments and strings. The first group is a quoted name, which may look like either. */
-const noise = [
+export const noise = [
   '("[^"]*")',
   String.raw`--[^\n]*`,
   String.raw`/\*(?:[^*]|\*+[^*/])*\*+/`,
@@ -334,26 +334,4 @@ begin
 end
 $$;`;
 
-/** No other node could repeat these statements. The catalog keeps no trace of either use, so this reads the text. */
-const temporary = String.raw`create or replace function pgquorum_ddl.refuse_temporary(tag text, sent text)
-  returns void language plpgsql ${pinned} as $$
-declare
-  used text;
-begin
-  if pg_my_temp_schema() = 0 or tag not in ('CREATE TABLE', 'ALTER TABLE') then return; end if;
-  select u.name[1] into used
-  from string_to_table(regexp_replace(sent, '${noise}', '\1', 'g'), ';') s (sql),
-    regexp_match(s.sql, '^\s*(create|alter)\s+(?:unlogged\s+)?table\s+(?:if\s+(?:not\s+)?exists\s+)?(?:only\s+)?'
-      '(${qualified})(.*)', 'i') m,
-    regexp_matches(m[3], '(?:[(,]\s*like\s+|\m(?=pg_temp\.))(${qualified})', 'gi') u (name)
-  where (pgquorum_ddl.look_up('table', m[2], lower(m[1]) = 'create')).schema
-      in (select r.name from pgquorum_ddl.replicated_schema r)
-    and starts_with((pgquorum_ddl.look_up('table', u.name[1], false)).schema, 'pg_temp');
-  if found then
-    raise exception 'pgquorum cannot replicate this schema change: it uses the temporary object %', used
-      using errcode = 'PQ065', hint = 'The other nodes lack it. Use an ordinary object, and drop it afterwards.';
-  end if;
-end
-$$;`;
-
-export const askingSql = [objects, waiting, foreseeing, temporary].join('\n\n');
+export const askingSql = [objects, waiting, foreseeing].join('\n\n');

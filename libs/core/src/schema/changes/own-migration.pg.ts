@@ -28,8 +28,8 @@ export async function runAsMigration(
   const settings = { lock_timeout: lockTimeoutMs, 'pgquorum.schema_wait_ms': quiesceWithinMs };
   try {
     await transactionWith(client, { settings }, async () => {
-      // Change application_name, because the event triggers ignore sessions that have the usual name of pgquorum.
-      await client.query(`set local application_name = 'a job of pgquorum';
+      // The event triggers ignore pgquorum's own sessions, and those that wait for them recognize them by their name.
+      await client.query(`set local pgquorum.own_session = off; set local application_name = 'a job of pgquorum';
         select set_config('role', pgquorum_ddl.role_of('as_migration_role'), true)`);
       await client.query(statement);
       await client.query('set local role none');

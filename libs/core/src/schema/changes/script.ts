@@ -13,8 +13,10 @@
  */
 import { quoteName, quoteText, quoteTextInBody } from '../../postgres/identifier.ts';
 import { reachesSuperuserSql } from '../../postgres/expressions.ts';
+import { sqlState, type Condition } from '../../postgres/sqlstate.ts';
 import { applicationRightsSql, type ScriptRoles } from './application-rights.ts';
 import { askingSql, pinned } from './asking.ts';
+import { refusalsSql } from './refusals.ts';
 
 const checks = ({ ownRole, migrationRole }: ScriptRoles): string =>
   `do ${quoteText(`declare
@@ -104,6 +106,7 @@ create or replace function pgquorum_ddl.outline(of_table oid) returns jsonb lang
       from pg_attribute a where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped),
     'constraints', (select jsonb_object_agg(k.oid, k.convalidated) from pg_constraint k where k.conrelid = r.oid),
     'indexes', (select jsonb_agg(i.indexrelid) from pg_index i where i.indrelid = r.oid),
+    'isLogged', r.relpersistence = 'p',
     'hasKey', exists (select from pg_constraint k where k.conrelid = r.oid and k.contype = 'p'))
   from pg_class r where r.oid = of_table
 $$;
@@ -148,7 +151,30 @@ create or replace function pgquorum_ddl.noted(what text) returns jsonb language 
   select nullif(current_setting('pgquorum_ddl.' || what, true), '')::jsonb
 $$;
 
--- Any role can set these settings, so they count only for pgquorum's role, or for the owner of this script.
+-- Postgres tells that only by the error of a function for such scripts. It does not mark their DROP statements.
+create or replace function pgquorum_ddl.is_in_extension_script() returns boolean language plpgsql ${pinned} as $$
+begin
+  perform pg_extension_config_dump(0::regclass, '');
+exception when feature_not_supported then return false;
+  when undefined_table then return true;
+end
+$$;
+
+-- The schema of an object that has none itself. That of a cast is the schema of one of its types: a temporary one if
+-- it has such a type, or else a replicated one.
+create or replace function pgquorum_ddl.schema_of(kind text, names text[], arguments text[]) returns text
+  language sql stable ${pinned} as $$
+  select case when kind in ('schema', 'trigger', 'policy', 'rule', 'default value') then names[1]
+    when kind = 'cast' then (
+      select n.parts[1] from unnest(names || arguments) t (name), parse_ident(t.name, false) n (parts)
+      where cardinality(n.parts) = 2
+      order by n.parts[1] !~ '^pg_temp', n.parts[1] not in (select s.name from pgquorum_ddl.replicated_schema s)
+      limit 1)
+  end
+$$;
+
+-- Any role can set these settings, so they count only for pgquorum's role, or for the owner of this script. Each node
+-- runs the script of an extension by itself.
 create or replace function pgquorum_ddl.is_watching() returns boolean language plpgsql stable ${pinned} as $$
 declare
   own name;
@@ -157,8 +183,10 @@ begin
   own := pgquorum_ddl.role_of('as_pgquorum');
   return to_regnamespace('pgquorum') is not null
     and (pgquorum_ddl.noted('caller') ->> 'role' = current_user and pgquorum_ddl.noted('moving') = 'true') is not true
-    and (session_user = own and current_setting('application_name') like 'pgquorum%') is not true
-    and (pgquorum_ddl.noted('caller') ->> 'role' = own and pgquorum_ddl.noted('following') = 'true') is not true;
+    and (session_user = own and (current_setting('pgquorum.own_session', true) = 'on'
+      or current_setting('application_name') = 'pgquorum by hand')) is not true
+    and (pgquorum_ddl.noted('caller') ->> 'role' = own and pgquorum_ddl.noted('following') = 'true') is not true
+    and not pgquorum_ddl.is_in_extension_script();
 end
 $$;
 
@@ -207,6 +235,31 @@ $$;`;
 
 const definer = `returns event_trigger language plpgsql security definer ${pinned}`;
 
+const ownErrors: readonly Condition[] = [
+  'schema_change_during_join',
+  'schema_change_needs_quiesce',
+  'schema_change_refused',
+  'insufficient_privilege',
+  'lock_not_available',
+  'serialization_failure',
+];
+
+/**
+ * Ends a function of an event trigger. It raises our own errors again, because their context would show the client a
+ * page of our calls, with the whole event as an argument. Unexpected errors keep their context.
+ */
+const withoutContext = `exception when ${ownErrors.map((name) => `sqlstate '${sqlState(name)}'`).join(' or ')} then
+  declare
+    detail text;
+    hint text;
+  begin
+    get stacked diagnostics detail = pg_exception_detail, hint = pg_exception_hint;
+    if hint = '' then raise using errcode = sqlstate, message = sqlerrm; end if;
+    if detail = '' then raise using errcode = sqlstate, message = sqlerrm, hint = hint; end if;
+    raise using errcode = sqlstate, message = sqlerrm, hint = hint, detail = detail;
+  end;
+end`;
+
 const beforeCommand = String.raw`create or replace function pgquorum_ddl.before_command()
   ${definer} as $$
 declare
@@ -250,7 +303,7 @@ begin
     raise exception 'pgquorum cannot replicate this schema change: it commits before it is complete'
       using errcode = 'PQ065', hint = 'Leave out CONCURRENTLY.';
   end if;
-end
+${withoutContext}
 $$;`;
 
 /**
@@ -308,7 +361,7 @@ begin
   delete from pgquorum_ddl.lost_key;
   perform pgquorum_ddl.call_pgquorum('select pgquorum.require_keys()');
   return null;
-end
+${withoutContext}
 $$;
 drop trigger if exists check_keys on pgquorum_ddl.lost_key;
 create constraint trigger check_keys after insert on pgquorum_ddl.lost_key deferrable initially deferred
@@ -321,7 +374,7 @@ begin
   if not pgquorum_ddl.is_watching() then return; end if;
   perform set_config('pgquorum_ddl.dropped', jsonb_agg(jsonb_build_object('type', d.object_type, 'id', d.objid,
     'part', d.objsubid, 'names', d.address_names, 'isNamed', d.original, 'schema', coalesce(d.schema_name,
-      case when d.object_type in ('schema', 'trigger', 'policy', 'rule') then d.address_names[1] end)))::text, true)
+      pgquorum_ddl.schema_of(d.object_type, d.address_names, d.address_args))))::text, true)
   from pg_event_trigger_dropped_objects() d where d.original or not d.is_temporary;
 end
 $$;
@@ -340,6 +393,7 @@ const afterCommand = String.raw`create or replace function pgquorum_ddl.after_co
   ${definer} as $$
 declare
   context text;
+  sent text;
   ordinal integer;
   schemas text[];
   objects jsonb;
@@ -351,9 +405,7 @@ begin
   -- A statement that has run this one must not take the stamp for its own.
   perform set_config('pgquorum_ddl.stamp', '', true);
   get diagnostics context = pg_context;
-  if tg_tag = 'REFRESH MATERIALIZED VIEW' and context like '%pgquorum_ddl.call_pgquorum(%'
-    or (select bool_and(c.in_extension) from pg_event_trigger_ddl_commands() c) and tg_tag not like '% EXTENSION'
-  then return; end if;
+  if tg_tag = 'REFRESH MATERIALIZED VIEW' and context like '%pgquorum_ddl.call_pgquorum(%' then return; end if;
   context := coalesce(substring(context from '\n(.*)'), '');
   ordinal := pgquorum_ddl.count_statement(
     case context when '' then 'pgquorum_ddl.outer_count' else 'pgquorum_ddl.inner_count' end::regclass, context);
@@ -361,8 +413,8 @@ begin
   schemas := array(select s.name from pgquorum_ddl.replicated_schema s);
   select coalesce(jsonb_agg(jsonb_build_object('type', c.object_type, 'tag', c.command_tag, 'id', c.objid,
       'catalog', c.classid::regclass, 'isNamed', true, 'schema', coalesce(c.schema_name,
-      case when c.object_type in ('schema', 'trigger', 'policy', 'rule') then
-        (pg_identify_object_as_address(c.classid, c.objid, 0)).object_names[1] end))), '[]')
+      (select pgquorum_ddl.schema_of(c.object_type, a.object_names, a.object_args)
+        from pg_identify_object_as_address(c.classid, c.objid, 0) a)))), '[]')
     into objects from pg_event_trigger_ddl_commands() c where not c.in_extension;
   objects := objects || coalesce(pgquorum_ddl.noted('dropped'), '[]');
   if tg_tag = 'ALTER SCHEMA' and exists (select from jsonb_each(pgquorum_ddl.present_schemas()) s
@@ -378,6 +430,7 @@ begin
     raise exception 'pgquorum cannot replicate this schema change: it creates an object in schema pgquorum'
       using errcode = 'PQ065', hint = 'Run: set search_path = public';
   end if;
+  perform pgquorum_ddl.refuse_children(objects);
   inside := case
     when tg_tag = 'CREATE SCHEMA' and objects #>> '{0,schema}' = any (schemas) then true
     when tg_tag in ('GRANT', 'REVOKE') then
@@ -390,16 +443,25 @@ begin
       or o ->> 'tag' = 'CREATE TABLE' and exists (select from pg_class r join pg_namespace n on n.oid = r.relnamespace
         where r.oid = pg_partition_root((o ->> 'id')::oid) and n.nspname = any (schemas)))
   end;
-  if inside is not true then return; end if;
-  perform pgquorum_ddl.refuse_temporary(tg_tag, case context when '' then current_query()
-    else split_part(substring(context from '^SQL statement "(.*)'), e'"\nPL/pgSQL', 1) end);
+  if inside is not true then
+    if tg_tag not in ('GRANT', 'REVOKE') and objects @> '[{"isNamed": true, "schema": null}]'
+      and caller ->> 'role' = pgquorum_ddl.role_of('as_migration_role')
+    then
+      raise warning '% is not replicated, and has changed only this node', tg_tag
+        using hint = 'Its object belongs to no schema. Run the statement on each node that needs it.';
+    end if;
+    return;
+  end if;
+  sent := case context when '' then current_query()
+    else split_part(substring(context from '^SQL statement "(.*)'), e'"\nPL/pgSQL', 1) end;
+  perform pgquorum_ddl.refuse_temporary(tg_tag, sent), pgquorum_ddl.refuse_computed_bounds(tg_tag, sent);
   perform pgquorum_ddl.require_right();
   perform pgquorum_ddl.call_pgquorum(format('select pgquorum.record_schema_change(%L)', jsonb_build_object(
     'tag', tg_tag, 'query', current_query(), 'context', context, 'ordinal', ordinal, 'objects', objects,
     'before', pgquorum_ddl.noted('before'), 'rewritten', pgquorum_ddl.noted('rewritten'),
     'sequences', pgquorum_ddl.noted('sequences'),
     'settings', (select jsonb_object_agg(s, current_setting(s)) from unnest(array['TimeZone', 'DateStyle',
-      'IntervalStyle', 'check_function_bodies', 'array_nulls', 'transform_null_equals', 'extra_float_digits',
+      'IntervalStyle', 'timezone_abbreviations', 'array_nulls', 'transform_null_equals', 'extra_float_digits',
       'bytea_output']) s) || jsonb_build_object('standard_conforming_strings', caller -> 'strings', 'search_path', (
         select coalesce(string_agg(quote_ident(p), ', '), '') from jsonb_array_elements_text(caller -> 'path') p
         where p not like 'pg\_temp%')))));
@@ -412,7 +474,7 @@ begin
     set constraints pgquorum_ddl.check_keys deferred;
     insert into pgquorum_ddl.lost_key default values;
   end if;
-end
+${withoutContext}
 $$;`;
 
 /** The schema that holds pgvector while there is no schema public. */
@@ -520,6 +582,7 @@ set local client_min_messages = warning;`,
     sandbox(roles),
     helpers,
     askingSql,
+    refusalsSql,
     noteCaller,
     beforeCommand,
     beforeReindex,

@@ -1,0 +1,93 @@
+/**
+ * The part of the script (script.ts) that refuses statements for what only the caller's session shows: its temporary
+ * objects, and the text that it has sent. migrations/000015_schema_changes.sql has the other refusals. Pure.
+ */
+import { noise, pinned, qualified, word } from './asking.ts';
+
+const refuse = `create or replace function pgquorum_ddl.refuse(what text, way_out text) returns void
+  language plpgsql ${pinned} as $$
+begin
+  raise exception 'pgquorum cannot replicate this schema change: %', what using errcode = 'PQ065', hint = way_out;
+end
+$$;`;
+
+/**
+ * The other nodes lack the temporary objects. The catalog shows which objects depend on one. But it keeps no trace of
+ * `like`, of `%type`, of the expression after `using`, or of the objects of a `grant`. So this also reads the text.
+ */
+const temporary = String.raw`create or replace function pgquorum_ddl.refuse_temporary(tag text, sent text)
+  returns void language plpgsql ${pinned} as $$
+declare
+  used text;
+begin
+  if pg_my_temp_schema() = 0 then return; end if;
+  with recursive temporary (catalog, id) as (
+    select d.classid, d.objid from pg_depend d
+    where d.refclassid = 'pg_namespace'::regclass and d.refobjid = pg_my_temp_schema()
+    union select d.classid, d.objid from temporary t
+    join pg_depend d on d.refclassid = t.catalog and d.refobjid = t.id and d.deptype = 'i'
+  ) select pg_describe_object(t.catalog, t.id, 0) into used
+  from temporary t join pg_depend d on d.refclassid = t.catalog and d.refobjid = t.id and d.deptype in ('n', 'a'),
+    pg_identify_object(d.classid, d.objid, 0) o, pg_identify_object_as_address(d.classid, d.objid, 0) a
+  where coalesce(o.schema, quote_ident(pgquorum_ddl.schema_of(o.type, a.object_names, a.object_args)))
+    in (select quote_ident(r.name) from pgquorum_ddl.replicated_schema r);
+  if used is null and tag in ('CREATE TABLE', 'ALTER TABLE') then
+    select 'object ' || u.name[1] into used from pgquorum_ddl.statements_of(sent) s (sql),
+      regexp_match(s.sql, '^\s*(create|alter)\s+(?:unlogged\s+)?table\s+(?:if\s+(?:not\s+)?exists\s+)?(?:only\s+)?'
+        '(${qualified})(.*)', 'i') m,
+      regexp_matches(m[3], '(?:[(,]\s*like\s+|\m(?=pg_temp\.))(${qualified})', 'gi') u (name)
+    where (pgquorum_ddl.look_up('table', m[2], lower(m[1]) = 'create')).schema
+        in (select r.name from pgquorum_ddl.replicated_schema r)
+      and starts_with((pgquorum_ddl.look_up('table', u.name[1], false)).schema, 'pg_temp');
+  elsif used is null and tag in ('CREATE FUNCTION', 'CREATE PROCEDURE', 'GRANT', 'REVOKE') then
+    select 'object ' || u.name[1] into used from pgquorum_ddl.statements_of(sent) s (sql),
+      regexp_matches(
+        case when tag like 'CREATE %' then s.sql else substring(s.sql from '(?i)\mon\M(.*)\m(?:to|from)\M') end,
+        '(${qualified})' || case when tag like 'CREATE %' then '\.${word}%type' else '' end, 'gi') u (name)
+    where s.sql ~* ('^\s*' || split_part(tag, ' ', 1))
+      and starts_with((pgquorum_ddl.look_up('table', u.name[1], false)).schema, 'pg_temp');
+  end if;
+  if used is not null then
+    perform pgquorum_ddl.refuse('it uses the temporary ' || used,
+      'The other nodes lack it. Use an ordinary object, and drop it afterwards.');
+  end if;
+end
+$$;`;
+
+const statements = String.raw`-- The statements of a text, without their comments and strings.
+create or replace function pgquorum_ddl.statements_of(sent text) returns setof text
+  language sql immutable ${pinned} as $$
+  select string_to_table(regexp_replace(sent, '${noise}', '\1', 'g'), ';')
+$$;`;
+
+/** Postgres keeps only the value of a bound, so this reads the text. */
+const bounds = String.raw`create or replace function pgquorum_ddl.refuse_computed_bounds(tag text, sent text)
+  returns void language plpgsql ${pinned} as $$
+begin
+  if tag not in ('CREATE TABLE', 'ALTER TABLE') or sent !~* '\mfor\s+values\M' then return; end if;
+  perform pgquorum_ddl.refuse(format('each node would compute its own bound of a partition from %s', w.part[1]),
+    'Write the bound as a constant. In PL/pgSQL, put it into the statement with format().')
+  from pgquorum_ddl.statements_of(sent) s (sql), regexp_matches(
+    regexp_replace(substring(lower(s.sql) from '\mfor\s+values\M(.*)'), '\mpartition\s+by\M.*', ''),
+    '(\w+)\s*(\()?', 'g') w (part)
+  where w.part[1] ~ '^(current_\w+|localtime(stamp)?|(session_)?user)$' or w.part[2] is not null and exists (
+    -- The built-in stable functions with arguments depend only on settings that the other nodes get.
+    select from pg_proc f where f.proname = w.part[1]::name
+      and (f.provolatile = 'v' or f.provolatile = 's' and (f.oid >= 16384 or f.pronargs = 0)));
+end
+$$;`;
+
+/** A statement on the parent also changes the rows of its children, and its triggers cannot tell them apart. */
+const children = `create or replace function pgquorum_ddl.refuse_children(objects jsonb) returns void
+  language plpgsql ${pinned} as $$
+begin
+  perform pgquorum_ddl.refuse(
+    format('table %s would inherit from the replicated table %s', r.oid::regclass, i.inhparent::regclass),
+    'Use CREATE TABLE ... (LIKE ...) for the same columns, or a partitioned table.')
+  from jsonb_array_elements(objects) o join pg_class r on r.oid = (o ->> 'id')::oid and not r.relispartition
+  join pg_inherits i on i.inhrelid = r.oid join pg_trigger g on g.tgrelid = i.inhparent and g.tgname = 'pgquorum_insert'
+  where o ->> 'catalog' = 'pg_class';
+end
+$$;`;
+
+export const refusalsSql = [refuse, statements, temporary, bounds, children].join('\n\n');
