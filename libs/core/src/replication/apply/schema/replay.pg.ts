@@ -13,7 +13,7 @@ import type { EdgeStart } from '../../../changelog/index.pg.ts';
 import { versionTable } from '../../../collections/trigger.ts';
 import type { DataChange, LogBatch } from '../../../model/changes/change.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
-import { monotonicMs } from '../../../platform/runtime.ts';
+import { clearTimer, monotonicMs, setTimer, type Timer } from '../../../platform/runtime.ts';
 import { destroySocket } from '../../../postgres/driver/fields.pg.ts';
 import { keepAwake } from '../../../postgres/transaction.pg.ts';
 import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
@@ -67,10 +67,17 @@ const parkedSql = `select c.name from pgquorum.collection c
  */
 const awakeEveryMs = 2000;
 
+/**
+ * How long a session waits for the next schema change. Most tools commit each statement by itself, and a new session
+ * costs several times as much as a statement: it must load the catalog, and compile our functions.
+ */
+const idleMsMax = 2000;
+
 export class SchemaReplay {
   readonly #options: ReplayOptions;
   readonly #abort = (): void => void (this.#open !== null && destroySocket(this.#open.session.client));
   #open: OpenTransaction | null = null;
+  #idle: { readonly session: ApplySession; readonly timer: Timer } | null = null;
   /** Set while the open transaction waits for its next batch, which a slow link may delay. */
   #awake: Disposable | undefined;
   /** The number of the schema change at which the edge stopped last time, or 0. */
@@ -144,7 +151,9 @@ export class SchemaReplay {
     if (this.#open !== null) return this.#open;
     const { target, lock, start } = this.#options;
     const join = lock.join.bind(lock);
-    const session = await openSchemaSession({ node: target.address, join, started: start.serverStarted });
+    const session =
+      this.#takeIdle() ??
+      (await openSchemaSession({ node: target.address, join, started: start.serverStarted }));
     this.#open = { session, changes: 0, hasAltered: false };
     await beginSchemaTransaction(session.client);
     return this.#open;
@@ -250,19 +259,26 @@ export class SchemaReplay {
     await writeProgress(session, { origin: number, log: this.#options.log, watermark });
     await session.client.query('commit');
     failpoint('apply-committed');
-    await this.#close();
+    this.#open = null;
+    if (session.isOld) await session.close();
+    else this.#idle = { session, timer: setTimer(() => void this.#takeIdle()?.close(), idleMsMax) };
   }
 
-  async #close(): Promise<void> {
-    const open = this.#open;
-    this.#awake?.[Symbol.dispose]();
-    this.#open = null;
-    await open?.session.close();
+  #takeIdle(): ApplySession | undefined {
+    const idle = this.#idle;
+    this.#idle = null;
+    clearTimer(idle?.timer);
+    // Other sessions may have changed the collections meanwhile.
+    idle?.session.catalog.forgetAll();
+    return idle?.session;
   }
 
   /** A transaction that is still open is rolled back. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#options.signal.removeEventListener('abort', this.#abort);
-    await this.#close();
+    this.#awake?.[Symbol.dispose]();
+    const session = this.#open?.session ?? this.#takeIdle();
+    this.#open = null;
+    await session?.close();
   }
 }
