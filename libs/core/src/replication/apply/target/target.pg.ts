@@ -189,7 +189,8 @@ export class TargetCatalog {
        from pg_type t where t.oid = $1`,
       [oid],
     );
-    const { base, element, fields } = rows.rows[0]!;
+    if (rows.rows[0] === undefined) throw new PgquorumError('not_ready', `type ${oid} was just dropped`);
+    const { base, element, fields } = rows.rows[0];
     if (base !== '0') return this.shapeOf(Number(base));
     if (element !== null) {
       const elementOid = Number(element);
