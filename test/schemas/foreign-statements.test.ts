@@ -384,6 +384,7 @@ test('a schema with checks, ranges and such keys is attached, and a failed attem
     expect.objectContaining({ reason: expect.stringContaining('names large objects') }),
   ]);
   await run(/^alter table .*?\)/.exec(refusals[0]!.wayOut)![0]);
+  await run('select lo_unlink(oid) from pg_largeobject_metadata');
   await job('/v1/attach', request);
   await run('alter table old.run add note text');
   await eventually('n2 has the column', () => asApp(cluster, 1, `update old.run set note = 'x'`));
@@ -397,7 +398,7 @@ test('a schema with checks, ranges and such keys is attached, and a failed attem
 
 test('health reports large objects beside a column that names them', async () => {
   await using byHand = await cluster.session(0, { application_name: 'pgquorum by hand' });
-  await byHand.query('alter table vote add scan oid');
+  await byHand.query(`alter table vote add scan oid; select lo_from_bytea(0, 'a scan')`);
   await followAdvice(cluster.gateway, { code: 'large_objects', node: 'n1', collection: 'vote' }, () =>
     byHand.query('alter table vote drop scan'),
   );

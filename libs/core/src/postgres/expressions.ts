@@ -65,3 +65,7 @@ export const comparableSql = (definition: string): string =>
  */
 export const isSameStatement = (a: string, b: string): boolean =>
   new Set([a, b].map((text) => text.replaceAll(/[()]|::text(\[\])?/g, ''))).size === 1;
+
+/** SQL: the oid of the role whose schema changes are replicated. Null if the node has no event triggers for that. */
+export const migrationRoleSql = `(select r.relowner from pg_class r join pg_namespace n on n.oid = r.relnamespace
+  where n.nspname = 'pgquorum_ddl' and r.relname = 'as_migration_role')`;

@@ -290,6 +290,16 @@ function deadLetters({ name, facts, details }: Reached): OfNode[] {
   ];
 }
 
+const unnamedLargeObjects = (node: string): OfNode => ({
+  code: 'large_objects',
+  what: `node ${node} has large objects of the role that owns the replicated tables`,
+  ...otherwise(
+    'large objects are not replicated, so they are missing after a failover',
+    'copy each into a column of type bytea with lo_get, and remove it with lo_unlink; if it may stay on this node, ' +
+      'give it to another role with alter large object',
+  ),
+});
+
 const tables = ({ name, facts, details }: Reached): OfNode[] => [
   ...(details?.changedTables ?? []).map((changed): OfNode => ({
     code: 'table_changed',
@@ -335,6 +345,9 @@ const tables = ({ name, facts, details }: Reached): OfNode[] => [
         `column ${column}`,
     ),
   })),
+  ...(details?.ownsLargeObjects === true && details.largeObjects?.length === 0
+    ? [unnamedLargeObjects(name)]
+    : []),
   ...(details?.unfitRules ?? []).map(({ collection, reason }): OfNode => ({
     code: 'merge_unfit',
     collection,

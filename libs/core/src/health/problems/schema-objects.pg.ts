@@ -6,7 +6,7 @@
 import type pg from 'pg';
 import { schemaChangesSetting } from '../../cluster/topology/index.ts';
 import { columnsFrom, declaredFacts } from '../../postgres/columns.pg.ts';
-import { comparableSql } from '../../postgres/expressions.ts';
+import { comparableSql, migrationRoleSql } from '../../postgres/expressions.ts';
 import { schemaNumberSql } from '../../replication/index.pg.ts';
 import type { NodeSchema } from './schema-problems.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
@@ -14,6 +14,17 @@ import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
 const notOfExtension = (catalog: string, oid: string): string =>
   `not exists (select from pg_depend d where d.classid = '${catalog}'::regclass and d.objid = ${oid}
     and d.deptype in ('e', 'i'))`;
+
+/**
+ * What `alter database … set` and `alter role … set` have chosen for the migration role, as far as it changes the
+ * meaning of its statements. These statements fire no event trigger, so they stay on their node.
+ */
+const settingsSql = `select distinct on (1) lower(o.option_name) as name, o.option_value as value
+  from pg_db_role_setting s, pg_options_to_table(s.setconfig) o
+  where s.setdatabase in (0, (select d.oid from pg_database d where d.datname = current_database()))
+    and s.setrole in (0, ${migrationRoleSql})
+    and lower(o.option_name) in ('search_path', 'timezone', 'datestyle', 'default_transaction_isolation')
+  order by 1, s.setrole desc, s.setdatabase desc`;
 
 /**
  * If schema changes are not replicated, only the collections are compared, because the other tables may differ between
@@ -52,7 +63,12 @@ const objectsSql = `with replicated as (
     from pg_proc f where f.pronamespace in (table replicated) and ${notOfExtension('pg_proc', 'f.oid')}
     union all select 'type ' || t.oid::regtype, concat_ws(' ', t.typtype, format_type(t.typbasetype, t.typtypmod),
       array(select e.enumlabel from pg_enum e where e.enumtypid = t.oid order by e.enumsortorder))
-    from pg_type t where t.typnamespace in (table replicated) and ${notOfExtension('pg_type', 't.oid')})
+    from pg_type t where t.typnamespace in (table replicated) and ${notOfExtension('pg_type', 't.oid')}
+    union all select format('cast from %s to %s', k.castsource::regtype, k.casttarget::regtype),
+      concat_ws(' ', k.castfunc::regprocedure, k.castcontext, k.castmethod)
+    from pg_cast k where k.oid >= 16384 and ${notOfExtension('pg_cast', 'k.oid')} and exists (select from pg_type t
+      where t.oid in (k.castsource, k.casttarget) and t.typnamespace in (table replicated))
+    union all select 'setting ' || s.name, s.value from (${settingsSql}) s where exists (table replicated))
   select ${schemaNumberSql}::float8 as number, current_setting('server_version_num')::integer / 10000 as major,
     coalesce(json_object_agg(o.name, left(md5(${comparableSql('o.definition')}), 8)), '{}') as objects
   from object o`;

@@ -30,7 +30,10 @@ export function schemaFindings(schemas: readonly NamedSchema[]): Finding[] {
         why: `a statement has run on only one of the nodes ${first.name} and ${other.name}`,
         next:
           'compare pg_dump --schema-only of both, and change the node that is wrong; if schema changes are ' +
-          `replicated, do that as pgquorum's role with PGAPPNAME='pgquorum by hand'`,
+          `replicated, do that as pgquorum's role with PGAPPNAME='pgquorum by hand'` +
+          (found.some((one) => /(^| lacks )setting /.test(one))
+            ? '; for a setting, run the same alter database … set or alter role … set on every node'
+            : ''),
       },
     ];
   });

@@ -24,7 +24,7 @@ import { childTablesSql, unversionedWritesSql } from '../../collections/unversio
 import { indexedRowsMin } from '../../collections/vector-index.ts';
 import { shardLeasesSql, writerLease, writerSetting } from '../../collections/writers.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
-import { absentStandbysSql, msSql } from '../../postgres/expressions.ts';
+import { absentStandbysSql, migrationRoleSql, msSql } from '../../postgres/expressions.ts';
 import { unconfirmed } from '../../membership/index.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
@@ -246,6 +246,12 @@ const largeObjectsSql = `select c.name as collection, format('%I.%I', c.table_sc
   from pgquorum.collection c join ${columnsFrom('typeOid')} a on a.relation = c.relation
   where exists (select from pg_largeobject_metadata) and pgquorum.names_large_objects(a."typeOid") order by 1, 3`;
 
+/** Applications also keep the numbers of large objects in columns of other types. Hibernate uses text. */
+const ownsLargeObjectsSql = `exists (select from pg_shdepend d
+  where d.refclassid = 'pg_authid'::regclass and d.refobjid = ${migrationRoleSql} and d.deptype = 'o'
+    and d.classid = 'pg_largeobject'::regclass
+    and d.dbid = (select b.oid from pg_database b where b.datname = current_database()))`;
+
 const unfitRulesSql = `select c.name as collection, w.reason
   from pgquorum.collection c, pgquorum.why_not_merged(c.relation, c.definition -> 'conflicts') w (reason)
   where c.definition -> 'conflicts' ?| '{counters,together}' and w.reason is not null
@@ -289,6 +295,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby", ${rowsSql(movesSq
     where problem is not null order by collection`)} as behind,
   ${changedTablesSql} as "changedTables", ${childTablesSql} as children,
   ${localTablesSql(schemaChangesSetting)} as local,
+  ${ownsLargeObjectsSql} as "ownsLargeObjects",
   ${rowsSql(largeObjectsSql)} as "largeObjects", ${rowsSql(vectorIndexesSql)} as "vectorIndexes",
   ${rowsSql(plainSearchesSql)} as "plainSearches",
   array(select g.collection from pgquorum.index_edition g where g.collection is not null) as "withCodes",

@@ -223,6 +223,8 @@ export interface NodeDetails {
   readonly unfitRules?: readonly { collection: string; reason: string }[];
   /** The columns of collections that name large objects, if the database has any. */
   readonly largeObjects?: readonly { collection: string; table: string; column: string }[];
+  /** Whether the role whose schema changes are replicated owns a large object. */
+  readonly ownsLargeObjects?: boolean;
   readonly children?: readonly ChildTable[];
   readonly local?: readonly Omit<LocalTable, 'nodes'>[];
   /** Null until the cluster has needed a writer. */
