@@ -1783,6 +1783,9 @@ begin
   end if;
   -- The foreign keys of our own tables must act when a collection is dropped.
   if change.collections @> '[{"live": null}]' then set local session_replication_role = origin; end if;
+  -- This node notes its partitions later. So one that has come and gone since then does not count as moved.
+  perform pgquorum.place_partition_triggers(c.relation) from pgquorum.collection c
+    join pg_partitioned_table p on p.partrelid = c.relation where change.query ~* 'detach';
   perform pgquorum.place_moved_triggers();
   perform pgquorum.follow_collection(e.value) from jsonb_array_elements(change.collections) e;
   if was_replica then set local session_replication_role = replica; end if;

@@ -8,18 +8,47 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { appUrl, asApp, migrationRole, outcome, startApplication, withoutAsking } from './application.ts';
+import { followAdvice } from '../health/health-fixture.ts';
+import {
+  appUrl,
+  asApp,
+  healthSays,
+  migrationRole,
+  outcome,
+  startApplication,
+  withoutAsking,
+} from './application.ts';
 import { checksOf } from './table-checks.ts';
 
 let cluster: Cluster;
 beforeAll(async () => {
   // The nodes have their own servers, because a test changes pgquorum's role.
   cluster = await startApplication({ count: 2, servers: true });
+  await offerExtension();
 });
 afterAll(() => cluster[Symbol.asyncDispose]());
 
-const { equal, textsOf } = checksOf(() => cluster);
+const { equal, textsOf, whileStopped } = checksOf(() => cluster);
 const databaseOf = (at: number): string => new URL(cluster.nodes[at]!.url).pathname.slice(1);
+
+/** The Postgres of the tests lacks hstore. Like its script, this one installs an old version, and then updates it. */
+async function offerExtension(): Promise<void> {
+  const folder = join(cluster.folder, 'extension');
+  mkdirSync(folder);
+  chmodSync(cluster.folder, 0o755);
+  writeFileSync(join(folder, 'pairs.control'), `default_version = '2'\ntrusted = true\nrelocatable = true\n`);
+  writeFileSync(join(folder, 'pairs--1.sql'), 'create function pair() returns int return 1');
+  writeFileSync(
+    join(folder, 'pairs--1--2.sql'),
+    `alter extension pairs drop function pair; drop function pair; create function pair() returns int return 2;
+      grant execute on function pair to public`,
+  );
+  for (const at of cluster.places)
+    await cluster.asSuper(
+      at,
+      `alter database ${databaseOf(at)} set extension_control_path = '$system:${cluster.folder}'`,
+    );
+}
 
 /** Runs each text in one new session, and returns the warnings. */
 async function run(...texts: string[]): Promise<string[]> {
@@ -74,6 +103,35 @@ test('a statement about an object without a schema says that it stays on its nod
     'CREATE PUBLICATION is not replicated, and has changed only this node',
     'DROP PUBLICATION is not replicated, and has changed only this node',
   ]);
+});
+
+test('health reports what Postgres hides from event triggers: large objects, and settings of the role', async () => {
+  await run(`select lo_from_bytea(0, 'a scan')`);
+  await followAdvice(cluster.gateway, { code: 'large_objects', node: 'n1' }, ({ says }) => {
+    says(/lo_unlink/);
+    return run('select lo_unlink(oid) from pg_largeobject_metadata');
+  });
+  const setting = `alter role ${migrationRole} set timezone = 'Asia/Tokyo'`;
+  await run(`${setting}; alter role ${migrationRole} set work_mem = '9MB'`);
+  expect(await healthSays(cluster, /schemas_differ/)).toContain('differ: n2 lacks setting timezone"');
+  await followAdvice(cluster.gateway, { code: 'schemas_differ' }, ({ says }) => {
+    says(/run the same alter database … set or alter role … set on every node/);
+    return asApp(cluster, 1, setting);
+  });
+});
+
+test('the other node repeats consecutive transactions in one session', async () => {
+  // Each node computes this default by itself, and keeps it in the catalog as the value of older rows.
+  const adding = (name: string) => `alter table steps add ${name} int default pid()`;
+  await run(`create table steps (id int primary key);
+    create function pid() returns int language plpgsql immutable as 'begin return pg_backend_pid(); end'`);
+  await whileStopped(() => run(adding('a'), adding('b'), adding('c')));
+  await repeated();
+  const values = await textsOf(
+    1,
+    `select attmissingval::text from pg_attribute where attrelid = 'steps'::regclass and atthasmissing`,
+  );
+  expect(values).toEqual([values[0], values[0], values[0]]);
 });
 
 test('an unlogged table is replicated with its rows when it becomes logged', async () => {
@@ -162,21 +220,6 @@ test('a table that EXPLAIN ANALYZE has made on one node can be dropped', async (
 });
 
 test('an extension is replicated although its script drops objects', async () => {
-  const folder = join(cluster.folder, 'extension');
-  mkdirSync(folder);
-  chmodSync(cluster.folder, 0o755);
-  writeFileSync(join(folder, 'pairs.control'), `default_version = '2'\ntrusted = true\nrelocatable = true\n`);
-  writeFileSync(join(folder, 'pairs--1.sql'), 'create function pair() returns int return 1');
-  writeFileSync(
-    join(folder, 'pairs--1--2.sql'),
-    `alter extension pairs drop function pair; drop function pair; create function pair() returns int return 2;
-      grant execute on function pair to public`,
-  );
-  for (const at of cluster.places)
-    await cluster.asSuper(
-      at,
-      `alter database ${databaseOf(at)} set extension_control_path = '$system:${cluster.folder}'`,
-    );
   await run('create extension pairs; create view paired as select pair()');
   expect(await agreed('select pair()')).toEqual(['(2)']);
 });
@@ -202,6 +245,14 @@ test('partitions leave a table that refers to itself, and return', async () => {
     await repeated();
   }
   expect(await equal('tree')).toHaveLength(4);
+});
+
+test('a table that is attached and detached at once is a collection again', async () => {
+  const attach = 'alter table tree attach partition twig for values from (40) to (50)';
+  await run('create table twig (like tree including all); insert into twig values (41, 1)');
+  await run(`${attach}; alter table tree detach partition twig`, 'insert into twig values (42, 1)');
+  await repeated();
+  expect(await equal('twig')).toEqual(['(41,1)', '(42,1)']);
 });
 
 test('a foreign key to a local table is accepted where the other nodes need not check rows', async () => {
