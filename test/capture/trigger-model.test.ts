@@ -36,6 +36,7 @@ const steps: fc.Arbitrary<Step> = fc.oneof(
     arbitrary: fc.record({
       kind: fc.constant('transaction'),
       statements: fc.array(statements, { minLength: 1, maxLength: 3 }),
+      isSerializable: fc.boolean(),
       ends: fc.constantFrom('commit', 'commit', 'commit', 'rollback'),
       // The idempotency key. It is a UUID of version 8, so that the triggers remember every such request.
       request: fc.option(fc.uuid({ version: 8 })),

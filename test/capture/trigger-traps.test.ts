@@ -191,6 +191,122 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     );
   });
 
+  describe('under serializable, where the triggers read the table only in doubt,', () => {
+    /** Installs the triggers on a table whose key consists of these integer columns. */
+    async function attach(name: string, ...columns: string[]): Promise<void> {
+      const key = columns.map((column) => ({ name: column, type: 'integer' }));
+      const attached = { embedding: null, metadata: null, updatedAt: null };
+      const table = { collection: name, schema: 'public', table: name, key, shards: 8, attached };
+      for (const statement of installStatements(table, testDefinition, 'pgquorum', 0))
+        await cluster.query(0, statement);
+    }
+    const serializably = (sql: string) =>
+      cluster.query(0, `set transaction isolation level serializable; ${sql}`);
+
+    test('a version says whether its row exists, however the writes of a key are nested', async () => {
+      const name = `nested_${major}`;
+      await cluster.query(
+        0,
+        `create table ${name} (id int primary key, n int);
+         create function ${name}_next() returns trigger language plpgsql as $$
+         declare
+           next text[] := current_setting('test.next');
+         begin
+           perform set_config('test.next', next[2:]::text, true);
+           if next[1] is not null then execute next[1]; end if;
+           return null;
+         end $$;
+         create trigger next after insert or update or delete on ${name} for each row execute function ${name}_next()`,
+      );
+      await attach(name, 'id');
+      const writes = [
+        `insert into ${name} values (1) on conflict (id) do update set n = 1`,
+        `delete from ${name} where id = 1`,
+        `update ${name} set id = 3 - id where (select count(*) from ${name}) = 1`,
+        // The write runs in a subtransaction, so its version has another xmin than the transaction.
+        `do $$ begin delete from ${name}; exception when division_by_zero then null; end $$`,
+      ];
+      const beginnings = [
+        '',
+        `insert into ${name} values (1);`,
+        `insert into ${name} values (1); delete from ${name};`,
+        // A row without a version, as during an attach.
+        `insert into ${name} values (1); delete from pgquorum.version_${name};`,
+      ];
+      const client = await cluster.session(0);
+      const triples = writes.flatMap((a) => writes.flatMap((b) => writes.map((c) => [a, b, c])));
+      for (const beginning of beginnings)
+        for (const [first, ...nested] of triples) {
+          await client.query(
+            `set local test.next = '{}'; delete from ${name}; delete from pgquorum.version_${name}; ${beginning}`,
+          );
+          await client.query('begin isolation level serializable');
+          await client.query(`select set_config('test.next', $1::text[]::text, true)`, [nested]);
+          await client.query(first!);
+          const { rows: wrong } = await client.query(
+            `select id, v.deleted from ${name} t full join pgquorum.version_${name} v using (id)
+             where v.deleted is distinct from (t.id is null)`,
+          );
+          await client.query('rollback');
+          expect([beginning, first, nested, wrong]).toEqual([beginning, first, nested, []]);
+        }
+    });
+
+    test('a key that a writable CTE deletes and reuses stays alive', async () => {
+      const name = await collection(`('1', '[1,0,0]'), ('2', '[0,1,0]')`);
+      await serializably(
+        `with d as (delete from ${name} where id = '2' returning id) update ${name} set id = '2' where id = '1'
+          and exists (select from d)`,
+      );
+      expect(await versions(name)).toEqual(['1 dead', '2 alive']);
+    });
+
+    test('a key through which two cascades move a row is dead', async () => {
+      const name = `moved_${major}`;
+      await cluster.query(
+        0,
+        `create table ${name}_p (id int primary key);
+         create table ${name} (a int references ${name}_p on update cascade,
+           b int references ${name}_p on update cascade, primary key (a, b))`,
+      );
+      await attach(name, 'a', 'b');
+      await cluster.query(0, `insert into ${name}_p values (1); insert into ${name} values (1, 1)`);
+      await serializably(`update ${name}_p set id = 2`);
+      expect(
+        await cluster.query(0, `select a + b as sum, deleted from pgquorum.version_${name} order by 1`),
+      ).toEqual([
+        { sum: '2', deleted: true },
+        { sum: '3', deleted: true },
+        { sum: '4', deleted: false },
+      ]);
+    });
+
+    test('a partition that is detached and still has its triggers neither adds nor deletes a row', async () => {
+      const name = `parted_${major}`;
+      await cluster.query(
+        0,
+        `create table ${name} (id int primary key) partition by range (id);
+         create table ${name}_old partition of ${name} default`,
+      );
+      await attach(name, 'id');
+      await cluster.query(
+        0,
+        `insert into ${name} values (1); alter table ${name} detach partition ${name}_old;
+         create table ${name}_new partition of ${name} default; insert into ${name} values (1)`,
+      );
+      await serializably(`delete from ${name}_old; insert into ${name}_old values (2)`);
+      expect(await versions(name)).toEqual(['1 alive', '2 dead']);
+    });
+
+    test('a row that row-level security hides is refused', async () => {
+      const name = await collection();
+      await cluster.query(0, `alter table ${name} enable row level security, force row level security`);
+      await expect(
+        cluster.asSuper(0, `set transaction isolation level serializable; insert into ${name} values ('a')`),
+      ).rejects.toThrow(/row-level security hides rows/);
+    });
+  });
+
   test('truncate is refused under an older snapshot, which does not show rows that others wrote since', async () => {
     const name = await collection(`('a', '[1,2,3]')`);
     const client = await cluster.session(0);

@@ -26,6 +26,7 @@ declare
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
   __epochs jsonb; -- in a leased collection, the epoch of each written shard
+  __avoids_reads boolean; -- whether the event may tell if the rows exist
 begin
   -- Replication writes the versions of its rows itself.
   if current_setting('pgquorum.apply', true) = 'on' and session_user = 'pgquorum' then
@@ -100,23 +101,12 @@ begin
     end if;
   end if;
 
-  -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-  __new_counter := nextval('pgquorum.dot');
-  insert into pgquorum."version_posts"
-    (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
-  select __key_0,
-    __floor, __me, __new_counter, -- hlc, origin, counter
-    jsonb_build_object(__me, __new_counter), -- clock
-    null, false, false, -- seen, deleted, applied
-    get_byte(sha256(convert_to(("__key_0"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
-    __request, null -- request, crdt
-  from (select "id" from "public"."posts") t where t."id" = __key_0 -- the row still exists
-    and not exists ( -- no other key was touched
-      select from (select "id" from new_rows) k
-      where not (k."id" = __key_0))
-  on conflict do nothing; -- the key has a version already, usually a tombstone
-
-  if not found then
+  -- A serializable transaction must not read here: its predicate locks would make unrelated transactions fail.
+  if current_setting('transaction_isolation') = 'serializable' then
+    __avoids_reads := not row_security_active('"public"."posts"'::regclass)
+      and (tg_nargs = 0 or pg_partition_root(tg_relid) is not null); -- not a detached partition
+  end if;
+  if __avoids_reads then
     -- Slow path: any number of keys in any state. Their versions are locked in key order.
     insert into pgquorum."version_posts" as v
       (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
@@ -124,10 +114,7 @@ begin
       __floor, __me, k.__counter, -- hlc, origin, counter
       jsonb_build_object(__me, k.__counter), -- clock
       null, -- seen
-      coalesce((select false from "public"."posts" t where t."id" = k."id"),
-        -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
-        case when row_security_active('"public"."posts"'::regclass)
-          then pgquorum.refuse_hidden('posts') else true end), -- deleted
+      false, -- deleted
       false, -- applied
       get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
       case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
@@ -154,7 +141,9 @@ begin
       -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
       seen = case when v.seen is not null
         then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
-      deleted = excluded.deleted,
+      deleted = case when age(v.xmin) <= 0 -- the triggers may fire out of order
+        then coalesce((select false from "public"."posts" t where v."id" = t."id"), true)
+        else excluded.deleted end,
       applied = false,
       request = excluded.request;
 
@@ -187,6 +176,96 @@ begin
       from (select "id" from new_rows) k
       where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
         and c.kind <> 'clash';
+    end if;
+  else
+    -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
+    __new_counter := nextval('pgquorum.dot');
+    insert into pgquorum."version_posts"
+      (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+    select __key_0,
+      __floor, __me, __new_counter, -- hlc, origin, counter
+      jsonb_build_object(__me, __new_counter), -- clock
+      null, false, false, -- seen, deleted, applied
+      get_byte(sha256(convert_to(("__key_0"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+      __request, null -- request, crdt
+    from (select "id" from "public"."posts") t where t."id" = __key_0 -- the row still exists
+      and not exists ( -- no other key was touched
+        select from (select "id" from new_rows) k
+        where not (k."id" = __key_0))
+    on conflict do nothing; -- the key has a version already, usually a tombstone
+
+    if not found then
+      -- Slow path: any number of keys in any state. Their versions are locked in key order.
+      insert into pgquorum."version_posts" as v
+        (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+      select k."id",
+        __floor, __me, k.__counter, -- hlc, origin, counter
+        jsonb_build_object(__me, k.__counter), -- clock
+        null, -- seen
+        coalesce((select false from "public"."posts" t where t."id" = k."id"),
+          -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
+          case when row_security_active('"public"."posts"'::regclass)
+            then pgquorum.refuse_hidden('posts') else true end), -- deleted
+        false, -- applied
+        get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+        case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+        null -- crdt
+      from (
+        select "id", nextval('pgquorum.dot') as __counter
+        from (
+          select distinct "id" from (
+            select "id" from new_rows
+          ) touched_rows
+          order by "id"
+        ) distinct_keys
+      ) k
+      on conflict (/* v */"id") do update set
+        hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        origin = __me,
+        counter = case
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+          -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+          when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+            then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+        -- The write has seen all that this node knows of the key, including the losers of conflicts.
+        clock = coalesce(v.seen, v.clock) || excluded.clock,
+        -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+        seen = case when v.seen is not null
+          then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+        deleted = excluded.deleted,
+        applied = false,
+        request = excluded.request;
+
+      -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
+      if current_setting('pgquorum.dot_behind', true) = 'on' then
+        perform set_config('pgquorum.dot_behind', 'off', true);
+        select max(v.counter) into __highest from pgquorum."version_posts" v
+        join (select distinct "id" from (
+          select "id" from new_rows
+        ) touched_rows) k on v."id" = k."id";
+        perform pgquorum.advance_dot(__highest);
+        update pgquorum."version_posts" v set
+          counter = k.__counter,
+          clock = v.clock || jsonb_build_object(__me, k.__counter)
+        from (
+          select "id", nextval('pgquorum.dot') as __counter
+          from (select distinct "id" from (
+            select "id" from new_rows
+          ) touched_rows order by "id") distinct_keys
+        ) k
+        where v."id" = k."id";
+      end if;
+
+      -- Rare: a key may have open conflicts.
+      if current_setting('pgquorum.seen_more', true) = 'on' then
+        perform set_config('pgquorum.seen_more', 'off', true);
+        -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+        -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
+        update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
+        from (select "id" from new_rows) k
+        where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
+          and c.kind <> 'clash';
+      end if;
     end if;
   end if;
 
@@ -224,6 +303,7 @@ declare
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
   __epochs jsonb; -- in a leased collection, the epoch of each written shard
+  __avoids_reads boolean; -- whether the event may tell if the rows exist
 begin
   -- Replication writes the versions of its rows itself.
   if current_setting('pgquorum.apply', true) = 'on' and session_user = 'pgquorum' then
@@ -298,25 +378,16 @@ begin
     end if;
   end if;
 
-  -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-  __new_counter := nextval('pgquorum.dot');
-  update pgquorum."version_posts" v set
-    hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
-    origin = __me,
-    counter = __new_counter,
-    clock = v.clock || jsonb_build_object(__me, __new_counter),
-    deleted = false,
-    applied = false,
-    request = __request
-  where v."id" = __key_0
-    and v.seen is null -- the clock covers all that this node knows of the key
-    and coalesce((v.clock ->> __me::text)::bigint, 0) < __new_counter -- the sequence is not behind
-    and exists (select from (select "id" from "public"."posts") t where t."id" = __key_0)
-    and not exists ( -- no other key was touched
-      select from (select "id" from new_rows union all select "id" from old_rows) k
-      where not (k."id" = __key_0));
-
-  if not found then
+  -- A serializable transaction must not read here: its predicate locks would make unrelated transactions fail.
+  if current_setting('transaction_isolation') = 'serializable' then
+    __avoids_reads := not row_security_active('"public"."posts"'::regclass)
+      and not (select bool_or(o.__nth is null or n.__nth is null) -- whether a key has changed
+        from (select "id", row_number() over () as __nth from old_rows) o
+        full join (select "id", row_number() over () as __nth from new_rows) n
+          on o."id" = n."id" and o.__nth = n.__nth)
+      and (tg_nargs = 0 or pg_partition_root(tg_relid) is not null); -- not a detached partition
+  end if;
+  if __avoids_reads then
     -- Slow path: any number of keys in any state. Their versions are locked in key order.
     insert into pgquorum."version_posts" as v
       (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
@@ -324,11 +395,7 @@ begin
       __floor, __me, k.__counter, -- hlc, origin, counter
       jsonb_build_object(__me, k.__counter), -- clock
       null, -- seen
-      coalesce((select false from "public"."posts" t where t."id" = k."id"),
-        -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
-        case when row_security_active('"public"."posts"'::regclass)
-          and exists (select from new_rows r where r."id" = k."id")
-          then pgquorum.refuse_hidden('posts') else true end), -- deleted
+      false, -- deleted
       false, -- applied
       get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
       case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
@@ -353,7 +420,9 @@ begin
       -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
       seen = case when v.seen is not null
         then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
-      deleted = excluded.deleted,
+      deleted = case when v.deleted -- the triggers may fire out of order
+        then coalesce((select false from "public"."posts" t where v."id" = t."id"), true)
+        else excluded.deleted end,
       applied = false,
       request = excluded.request;
 
@@ -382,6 +451,93 @@ begin
       from (select "id" from new_rows union select "id" from old_rows) k
       where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
         and c.kind <> 'clash';
+    end if;
+  else
+    -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
+    __new_counter := nextval('pgquorum.dot');
+    update pgquorum."version_posts" v set
+      hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      origin = __me,
+      counter = __new_counter,
+      clock = v.clock || jsonb_build_object(__me, __new_counter),
+      deleted = false,
+      applied = false,
+      request = __request
+    where v."id" = __key_0
+      and v.seen is null -- the clock covers all that this node knows of the key
+      and coalesce((v.clock ->> __me::text)::bigint, 0) < __new_counter -- the sequence is not behind
+      and exists (select from (select "id" from "public"."posts") t where t."id" = __key_0)
+      and not exists ( -- no other key was touched
+        select from (select "id" from new_rows union all select "id" from old_rows) k
+        where not (k."id" = __key_0));
+
+    if not found then
+      -- Slow path: any number of keys in any state. Their versions are locked in key order.
+      insert into pgquorum."version_posts" as v
+        (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+      select k."id",
+        __floor, __me, k.__counter, -- hlc, origin, counter
+        jsonb_build_object(__me, k.__counter), -- clock
+        null, -- seen
+        coalesce((select false from "public"."posts" t where t."id" = k."id"),
+          -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
+          case when row_security_active('"public"."posts"'::regclass)
+            and exists (select from new_rows r where r."id" = k."id")
+            then pgquorum.refuse_hidden('posts') else true end), -- deleted
+        false, -- applied
+        get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+        case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+        null -- crdt
+      from (
+        select "id", nextval('pgquorum.dot') as __counter
+        from (
+          select "id" from new_rows union select "id" from old_rows
+          order by "id"
+        ) distinct_keys
+      ) k
+      on conflict (/* v */"id") do update set
+        hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        origin = __me,
+        counter = case
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+          -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+          when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+            then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+        -- The write has seen all that this node knows of the key, including the losers of conflicts.
+        clock = coalesce(v.seen, v.clock) || excluded.clock,
+        -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+        seen = case when v.seen is not null
+          then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+        deleted = excluded.deleted,
+        applied = false,
+        request = excluded.request;
+
+      -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
+      if current_setting('pgquorum.dot_behind', true) = 'on' then
+        perform set_config('pgquorum.dot_behind', 'off', true);
+        select max(v.counter) into __highest from pgquorum."version_posts" v
+        join (select "id" from new_rows union select "id" from old_rows) k on v."id" = k."id";
+        perform pgquorum.advance_dot(__highest);
+        update pgquorum."version_posts" v set
+          counter = k.__counter,
+          clock = v.clock || jsonb_build_object(__me, k.__counter)
+        from (
+          select "id", nextval('pgquorum.dot') as __counter
+          from (select "id" from new_rows union select "id" from old_rows order by "id") distinct_keys
+        ) k
+        where v."id" = k."id";
+      end if;
+
+      -- Rare: a key may have open conflicts.
+      if current_setting('pgquorum.seen_more', true) = 'on' then
+        perform set_config('pgquorum.seen_more', 'off', true);
+        -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+        -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
+        update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
+        from (select "id" from new_rows union select "id" from old_rows) k
+        where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
+          and c.kind <> 'clash';
+      end if;
     end if;
   end if;
 
@@ -417,6 +573,7 @@ declare
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
   __epochs jsonb; -- in a leased collection, the epoch of each written shard
+  __avoids_reads boolean; -- whether the event may tell if the rows exist
 begin
   -- Replication writes the versions of its rows itself.
   if current_setting('pgquorum.apply', true) = 'on' and session_user = 'pgquorum' then
@@ -491,25 +648,12 @@ begin
     end if;
   end if;
 
-  -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-  __new_counter := nextval('pgquorum.dot');
-  update pgquorum."version_posts" v set
-    hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
-    origin = __me,
-    counter = __new_counter,
-    clock = v.clock || jsonb_build_object(__me, __new_counter),
-    deleted = true,
-    applied = false,
-    request = __request
-  where v."id" = __key_0
-    and v.seen is null -- the clock covers all that this node knows of the key
-    and coalesce((v.clock ->> __me::text)::bigint, 0) < __new_counter -- the sequence is not behind
-    and not exists (select from (select "id" from "public"."posts") t where t."id" = __key_0)
-    and not exists ( -- no other key was touched
-      select from (select "id" from old_rows) k
-      where not (k."id" = __key_0));
-
-  if not found then
+  -- A serializable transaction must not read here: its predicate locks would make unrelated transactions fail.
+  if current_setting('transaction_isolation') = 'serializable' then
+    __avoids_reads := not row_security_active('"public"."posts"'::regclass)
+      and (tg_nargs = 0 or pg_partition_root(tg_relid) is not null); -- not a detached partition
+  end if;
+  if __avoids_reads then
     -- Slow path: any number of keys in any state. Their versions are locked in key order.
     insert into pgquorum."version_posts" as v
       (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
@@ -517,7 +661,7 @@ begin
       __floor, __me, k.__counter, -- hlc, origin, counter
       jsonb_build_object(__me, k.__counter), -- clock
       null, -- seen
-      coalesce((select false from "public"."posts" t where t."id" = k."id"), true), -- deleted
+      true, -- deleted
       false, -- applied
       get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
       case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
@@ -544,7 +688,9 @@ begin
       -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
       seen = case when v.seen is not null
         then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
-      deleted = excluded.deleted,
+      deleted = case when age(v.xmin) <= 0 -- the triggers may fire out of order
+        then coalesce((select false from "public"."posts" t where v."id" = t."id"), true)
+        else excluded.deleted end,
       applied = false,
       request = excluded.request;
 
@@ -577,6 +723,95 @@ begin
       from (select "id" from old_rows) k
       where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
         and c.kind <> 'clash';
+    end if;
+  else
+    -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
+    __new_counter := nextval('pgquorum.dot');
+    update pgquorum."version_posts" v set
+      hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      origin = __me,
+      counter = __new_counter,
+      clock = v.clock || jsonb_build_object(__me, __new_counter),
+      deleted = true,
+      applied = false,
+      request = __request
+    where v."id" = __key_0
+      and v.seen is null -- the clock covers all that this node knows of the key
+      and coalesce((v.clock ->> __me::text)::bigint, 0) < __new_counter -- the sequence is not behind
+      and not exists (select from (select "id" from "public"."posts") t where t."id" = __key_0)
+      and not exists ( -- no other key was touched
+        select from (select "id" from old_rows) k
+        where not (k."id" = __key_0));
+
+    if not found then
+      -- Slow path: any number of keys in any state. Their versions are locked in key order.
+      insert into pgquorum."version_posts" as v
+        (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+      select k."id",
+        __floor, __me, k.__counter, -- hlc, origin, counter
+        jsonb_build_object(__me, k.__counter), -- clock
+        null, -- seen
+        coalesce((select false from "public"."posts" t where t."id" = k."id"), true), -- deleted
+        false, -- applied
+        get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+        case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+        null -- crdt
+      from (
+        select "id", nextval('pgquorum.dot') as __counter
+        from (
+          select distinct "id" from (
+            select "id" from old_rows
+          ) touched_rows
+          order by "id"
+        ) distinct_keys
+      ) k
+      on conflict (/* v */"id") do update set
+        hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        origin = __me,
+        counter = case
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+          -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+          when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+            then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+        -- The write has seen all that this node knows of the key, including the losers of conflicts.
+        clock = coalesce(v.seen, v.clock) || excluded.clock,
+        -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+        seen = case when v.seen is not null
+          then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+        deleted = excluded.deleted,
+        applied = false,
+        request = excluded.request;
+
+      -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
+      if current_setting('pgquorum.dot_behind', true) = 'on' then
+        perform set_config('pgquorum.dot_behind', 'off', true);
+        select max(v.counter) into __highest from pgquorum."version_posts" v
+        join (select distinct "id" from (
+          select "id" from old_rows
+        ) touched_rows) k on v."id" = k."id";
+        perform pgquorum.advance_dot(__highest);
+        update pgquorum."version_posts" v set
+          counter = k.__counter,
+          clock = v.clock || jsonb_build_object(__me, k.__counter)
+        from (
+          select "id", nextval('pgquorum.dot') as __counter
+          from (select distinct "id" from (
+            select "id" from old_rows
+          ) touched_rows order by "id") distinct_keys
+        ) k
+        where v."id" = k."id";
+      end if;
+
+      -- Rare: a key may have open conflicts.
+      if current_setting('pgquorum.seen_more', true) = 'on' then
+        perform set_config('pgquorum.seen_more', 'off', true);
+        -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+        -- The new state of a record is set on this node, so applied = false sends it to the other nodes.
+        update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
+        from (select "id" from old_rows) k
+        where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
+          and c.kind <> 'clash';
+      end if;
     end if;
   end if;
 

@@ -24,6 +24,8 @@ export type Step =
   | {
       readonly kind: 'transaction';
       readonly statements: readonly Statement[];
+      /** Does not count if the transaction truncates, which needs READ COMMITTED. */
+      readonly isSerializable: boolean;
       readonly ends: 'commit' | 'rollback';
       readonly request: string | null;
     }
@@ -103,10 +105,12 @@ export class ModelledTable {
     }
   }
 
-  async #transaction({ statements, ends, request }: Step & { kind: 'transaction' }): Promise<void> {
+  async #transaction(step: Step & { kind: 'transaction' }): Promise<void> {
+    const { statements, ends, request } = step;
+    const isSerializable = step.isSerializable && statements.every(({ kind }) => kind !== 'truncate');
     const before = this.#model;
     this.#transactionHlc = null;
-    await this.#client.query('begin');
+    await this.#client.query(isSerializable ? 'begin isolation level serializable' : 'begin');
     if (request !== null)
       await this.#client.query(`select set_config('pgquorum.request', $1, true)`, [request]);
     for (const statement of statements) await this.#statement(statement, request);

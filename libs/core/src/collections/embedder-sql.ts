@@ -159,6 +159,9 @@ export type KeySql = Readonly<Record<'text' | 'shard', string>>;
  * The part of a trigger function that maintains pgquorum.embedding_queue. Whether a key needs an embedding is read from
  * the table, not from the transition tables, because the triggers of nested statements run in any order. A new text
  * clears the error of a queue entry.
+ *
+ * A serializable transaction reads neither the table nor the queue, because that would make unrelated transactions
+ * fail (trigger.ts). It queues all these keys, and `checkEntries` later removes those that need no embedding.
  */
 export function queueStatements(
   table: CollectionTable,
@@ -173,14 +176,17 @@ export function queueStatements(
   const changed =
     second === undefined ? first : `(${first} except ${second}) union all (${second} except ${first})`;
   const collection = quoteText(table.collection);
+  const isSerializable = `(current_setting('transaction_isolation') = 'serializable')`;
   return `  if ${hasColumnsSql(table)} then
     if ${waiting.map((from) => `exists (select ${from})`).join(' or ')} then
       with touched as materialized (
-        select ${key.text} as key, ${key.shard} as shard, (select ${waitsSql(table, 't')}
-          from ${quoteTable(tableNameOf(table))} t where ${sameKeySql(table, 't', 'k')}) as waits
+        select ${key.text} as key, ${key.shard} as shard,
+          case when ${isSerializable} then true else (
+            select ${waitsSql(table, 't')}
+            from ${quoteTable(tableNameOf(table))} t where ${sameKeySql(table, 't', 'k')}) end as waits
         from (select distinct ${keyColumnsSql(table)} from (${changed}) changed) k
       ), done as (
-        delete from pgquorum.embedding_queue q where q.collection = ${collection}
+        delete from pgquorum.embedding_queue q where not ${isSerializable} and q.collection = ${collection}
           and q.key = any (array(select u.key from touched u where u.waits is not true))
       )
       insert into pgquorum.embedding_queue (collection, key, shard)

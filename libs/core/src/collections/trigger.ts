@@ -30,6 +30,7 @@
  *   `on conflict do nothing` that changes nothing.
  * - The user's statement has locked its rows, in any order. The trigger then locks their versions in key order.
  *   Replication also locks rows before versions, and versions in key order.
+ * - Under SERIALIZABLE, the usual writes read neither the table nor its versions (section 4d).
  * - There is no NOTIFY and no temporary table, because PREPARE TRANSACTION refuses both.
  * - Users' names are always quoted, and SQL comments quote none: pgquorum.follow_rename replaces them in the text.
  *
@@ -40,7 +41,7 @@
  *   sequential scans are off, and the sub-selects are written so that they can be neither hashed nor joined.
  *
  * `triggerFunction` is the outline. The numbered sections after it follow the order in which the function runs, except
- * that it tests for the rare case 4c before 4a.
+ * that it tests for the cases 4c and 4d before 4a.
  */
 import { writeStep } from '../model/versioning/derived.ts';
 import { quoteName, quoteTable, quoteText, quoteTextInBody } from '../postgres/identifier.ts';
@@ -84,6 +85,8 @@ export const triggerEvents: readonly TriggerEvent[] = ['insert', 'update', 'dele
 interface Trigger extends TriggerOptions {
   readonly table: CollectionTable;
   readonly event: TriggerEvent;
+  /** Set for the copy of the slow path that serializable transactions take (section 4d). */
+  readonly avoidsReads?: true;
 }
 
 const writesRows = ({ event }: Trigger): boolean => event === 'insert' || event === 'update';
@@ -175,6 +178,7 @@ const declareVariables = (trigger: Trigger): string => block`
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
   __epochs jsonb; -- in a leased collection, the epoch of each written shard
+  ${onlyIf(trigger.event !== 'truncate', '__avoids_reads boolean; -- whether the event may tell if the rows exist')}
   ${onlyIf(checksMetadata(trigger), '__unreadable boolean; -- whether metadata may be too long or too deep')}
   ${onlyIf(tracksColumns(trigger), '__unconfirmed bigint; -- if __me is unconfirmed: the start of the server')}`;
 
@@ -395,13 +399,19 @@ function choosePath(trigger: Trigger): string {
 }
 
 const fastOrSlowPath = (trigger: Trigger): string => block`
-  -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
-  __new_counter := nextval('pgquorum.dot');
-  ${trigger.event === 'insert' ? insertOneVersion(trigger) : updateOneVersion(trigger)}
-
-  if not found then
+  ${decideToAvoidReads(trigger)}
+  if __avoids_reads then
     ${onlyIf(checksMetadata(trigger), '__unreadable := true; -- only the first row has been checked')}
-    ${slowPath(trigger)}
+    ${slowPath({ ...trigger, avoidsReads: true })}
+  else
+    -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
+    __new_counter := nextval('pgquorum.dot');
+    ${trigger.event === 'insert' ? insertOneVersion(trigger) : updateOneVersion(trigger)}
+
+    if not found then
+      ${onlyIf(checksMetadata(trigger), '__unreadable := true; -- only the first row has been checked')}
+      ${slowPath(trigger)}
+    end if;
   end if;
   ${onlyIf(checksMetadata(trigger), refuseUnreadableMetadata())}`;
 
@@ -535,10 +545,11 @@ function clockOfNewKey(trigger: Trigger): string {
 
 /**
  * This depends on whether the table has the row, not on the event: writable CTEs and users' triggers fire in unexpected
- * orders. Only the trigger for a truncate cannot look, because it runs before the rows are removed.
+ * orders. The trigger for a truncate cannot look, because it runs before the rows are removed. Section 4d need not.
  */
-function isRowGone({ table, event }: Trigger): string {
+function isRowGone({ table, event, avoidsReads }: Trigger): string {
   if (event === 'truncate') return 'true';
+  if (avoidsReads) return String(event === 'delete');
   const falseIfPresent = `(select false from ${rowTable(table)} t where ${sameKeySql(table, 't', 'k')})`;
   if (event === 'delete') return `coalesce(${falseIfPresent}, true)`;
   return block`
@@ -579,7 +590,7 @@ function replaceVersion(trigger: Trigger): string {
     -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
     seen = case when v.seen is not null
       then pgquorum.clear_seen(${collectionName(table)}, ${keyTextSql(inVersions(table), 'v.')}, v.clock, v.seen) end,
-    deleted = excluded.deleted,
+    deleted = ${isReplacedByTombstone(trigger)},
     applied = false,
     request = excluded.request${onlyIf(crdtState !== null, `,\ncrdt = ${crdtState}`)}`;
 }
@@ -594,7 +605,7 @@ function nextCrdtState(trigger: Trigger): string | null {
     });
   if (!hasCrdtFields(trigger)) return null;
   return block`
-    case when v.deleted and not excluded.deleted
+    case when v.deleted and not ${isReplacedByTombstone(trigger)}
       -- An insert over a tombstone starts with empty CRDT fields, unless it restores the deleted row.
       and ${isNotRestoring(trigger)}
       then ${newIncarnation(`greatest(excluded.counter, ${ownCounterSeen} + 1)`)}
@@ -689,6 +700,53 @@ function writeDerivedVersions({ table, rules }: Trigger): string {
       request = pgquorum.derived_request(v.request, v.origin, v.counter, k.__counter)${setColumnState}
     from (select ${keys}, nextval('pgquorum.dot') as __counter from (select ${keys} from new_rows order by ${keys}) n) k
     where ${isVersionOfSql(table, 'v', 'k')};`;
+}
+
+/*
+ * 4d. A serializable transaction.
+ *
+ * Each lookup in an index takes a predicate lock on a whole page of that index. Transactions that insert neighboring
+ * keys would then depend on each other, and fail with 40001. Only the lookup of `on conflict` takes no such lock. So
+ * these transactions take the slow path, and learn from the event whether a row exists.
+ *
+ * The event can be wrong only if several triggers report the key, because they may fire in any order. Each of them
+ * leaves a version. So an insert or a delete reads the table if its own transaction has written the old version: the
+ * last of these triggers is then right. An update that keeps its keys neither adds nor removes a row.
+ */
+
+/** The outer condition stands alone, so that other transactions run no query for it. */
+const decideToAvoidReads = ({ table, event }: Trigger): string => block`
+  -- A serializable transaction must not read here: its predicate locks would make unrelated transactions fail.
+  if current_setting('transaction_isolation') = 'serializable' then
+    __avoids_reads := not ${mayHideRows(table)}
+      ${onlyIf(event === 'update', `and not ${changesKeys(table)}`)}
+      and (tg_nargs = 0 or pg_partition_root(tg_relid) is not null); -- not a detached partition
+  end if;`;
+
+/**
+ * Compares the rows by their position, because cascades can move a row through a key that is then among both the old
+ * and the new rows. `pairedSql` has the reason for the full join.
+ */
+function changesKeys(table: CollectionTable): string {
+  const numbered = (rows: string): string =>
+    `(select ${keyColumnsSql(table)}, row_number() over () as __nth from ${rows})`;
+  return block`
+    (select bool_or(o.__nth is null or n.__nth is null) -- whether a key has changed
+      from ${numbered('old_rows')} o
+      full join ${numbered('new_rows')} n
+        on ${sameKeySql(table, 'o', 'n')} and o.__nth = n.__nth)`;
+}
+
+/**
+ * Whether the version that replaces `v` is a tombstone. A version that the snapshot shows, and that is not older than
+ * the transaction, is its own. After 2^31 transactions an old version can look so too, which only costs the read.
+ */
+function isReplacedByTombstone({ table, event, avoidsReads }: Trigger): string {
+  if (!avoidsReads) return 'excluded.deleted';
+  return block`
+    case when ${event === 'update' ? 'v.deleted' : 'age(v.xmin) <= 0'} -- the triggers may fire out of order
+      then coalesce((select false from ${rowTable(table)} t where ${isVersionOfSql(table, 'v', 't')}), true)
+      else excluded.deleted end`;
 }
 
 /*
