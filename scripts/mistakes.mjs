@@ -258,6 +258,15 @@ export const mistakes = [
     test: 'the hlc is above the old one, however far the wall clock is behind',
   },
   {
+    guarantee: 'Convergent',
+    name: 'trigger-trusts-the-order-of-events',
+    file: `${core}/collections/trigger.ts`,
+    text: 'age(v.xmin) <= 0',
+    replacement: 'age(v.xmin) = 0',
+    testFile: 'test/capture/trigger-traps.test.ts',
+    test: 'a version says whether its row exists, however the writes of a key are nested',
+  },
+  {
     guarantee: 'Whole transactions',
     name: 'each-statement-has-its-own-time',
     file: `${core}/collections/trigger.ts`,

@@ -248,6 +248,20 @@ describe('the triggers take no predicate lock on what they write', () => {
   });
 });
 
+test('serializable writes get their versions after the table and its key are renamed', async () => {
+  await asApp(cluster, 0, 'create table bins (id int primary key, n int)');
+  await asApp(cluster, 0, 'alter table bins rename id to origin');
+  await asApp(cluster, 0, 'alter table bins rename to boxes');
+  await port.sessions[0]!.client.query(
+    `begin isolation level serializable; insert into boxes values (1), (2); update boxes set n = 1;
+     delete from boxes where origin = 1; commit`,
+  );
+  expect(await cluster.query(0, 'select deleted from pgquorum.version_bins order by __key_origin')).toEqual([
+    { deleted: true },
+    { deleted: false },
+  ]);
+});
+
 const record = 'insert into history (account, delta) values (:account, :client_id);';
 const scripts = {
   'simple-update': `update accounts set balance = balance + 1 where id = :account;
@@ -283,10 +297,9 @@ async function failures({ url, schema }: Side, statements: string): Promise<numb
 
 test.each(Object.entries(scripts))(
   'pgbench with %s has at most five more failures in a hundred',
-  async (name, statements) => {
+  async (_, statements) => {
     const expected = await failures(plain, statements);
     const found = await failures(port, statements);
-    process.stderr.write(`FIG ${name}: ${expected} ${found}\n`);
     expect(expected).toBeLessThan(5);
     expect(found).toBeLessThanOrEqual(expected + 5);
   },
