@@ -276,7 +276,6 @@ const scripts = {
 
 /** The failures in a hundred serializable transactions. */
 async function failures({ url, schema }: Side, statements: string): Promise<number> {
-  const [clients, transactions] = [4, 150];
   const script = join(cluster.folder, 'script.sql');
   // The pause makes the transactions overlap, also on a machine with few processors.
   writeFileSync(
@@ -289,7 +288,7 @@ async function failures({ url, schema }: Side, statements: string): Promise<numb
     \\sleep :pause us
     end;`,
   );
-  const options = ['--no-vacuum', `--client=${clients}`, `--transactions=${transactions}`, '--random-seed=1'];
+  const options = ['--no-vacuum', '--client=4', '--transactions=150', '--random-seed=1'];
   const result = await run(pgbench, [...options, `--file=${script}`, url]);
   expect(result).toMatchObject({ code: 0 });
   return Number(/number of failed transactions: \d+ \(([\d.]+)%\)/.exec(result.stdout)![1]);

@@ -132,7 +132,8 @@ begin
       hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
       origin = __me,
       counter = case
-        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+          then excluded.counter
         -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
         when set_config('pgquorum.dot_behind', 'on', true) = 'on'
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -223,7 +224,8 @@ begin
         hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
         origin = __me,
         counter = case
-          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+            then excluded.counter
           -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
           when set_config('pgquorum.dot_behind', 'on', true) = 'on'
             then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -433,7 +435,8 @@ begin
         hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
         origin = __me,
         counter = case
-          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+            then excluded.counter
           -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
           when set_config('pgquorum.dot_behind', 'on', true) = 'on'
             then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -561,7 +564,8 @@ begin
           hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
           origin = __me,
           counter = case
-            when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+            when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+              then excluded.counter
             -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
             when set_config('pgquorum.dot_behind', 'on', true) = 'on'
               then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -649,7 +653,8 @@ begin
       hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
       origin = __me,
       counter = case
-        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+          then excluded.counter
         -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
         when set_config('pgquorum.dot_behind', 'on', true) = 'on'
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -834,7 +839,8 @@ begin
       hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
       origin = __me,
       counter = case
-        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+          then excluded.counter
         -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
         when set_config('pgquorum.dot_behind', 'on', true) = 'on'
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -926,7 +932,8 @@ begin
         hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
         origin = __me,
         counter = case
-          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+            then excluded.counter
           -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
           when set_config('pgquorum.dot_behind', 'on', true) = 'on'
             then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -1115,7 +1122,8 @@ begin
     hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
     origin = __me,
     counter = case
-      when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+      when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+        then excluded.counter
       -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
       when set_config('pgquorum.dot_behind', 'on', true) = 'on'
         then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,

@@ -132,7 +132,8 @@ begin
       hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
       origin = __me,
       counter = case
-        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+          then excluded.counter
         -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
         when set_config('pgquorum.dot_behind', 'on', true) = 'on'
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -223,7 +224,8 @@ begin
         hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
         origin = __me,
         counter = case
-          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+            then excluded.counter
           -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
           when set_config('pgquorum.dot_behind', 'on', true) = 'on'
             then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -411,7 +413,8 @@ begin
       hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
       origin = __me,
       counter = case
-        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+          then excluded.counter
         -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
         when set_config('pgquorum.dot_behind', 'on', true) = 'on'
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -499,7 +502,8 @@ begin
         hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
         origin = __me,
         counter = case
-          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+            then excluded.counter
           -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
           when set_config('pgquorum.dot_behind', 'on', true) = 'on'
             then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -679,7 +683,8 @@ begin
       hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
       origin = __me,
       counter = case
-        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+          then excluded.counter
         -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
         when set_config('pgquorum.dot_behind', 'on', true) = 'on'
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -769,7 +774,8 @@ begin
         hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
         origin = __me,
         counter = case
-          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+            then excluded.counter
           -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
           when set_config('pgquorum.dot_behind', 'on', true) = 'on'
             then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
@@ -958,7 +964,8 @@ begin
     hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
     origin = __me,
     counter = case
-      when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+      when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+        then excluded.counter
       -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
       when set_config('pgquorum.dot_behind', 'on', true) = 'on'
         then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,

@@ -581,7 +581,8 @@ function replaceVersion(trigger: Trigger): string {
     hlc = greatest(excluded.hlc, v.hlc + ${writeStep}), -- the step leaves a gap for writes that only add an embedding
     origin = __me,
     counter = case
-      when excluded.counter > ${ownCounterSeen} then excluded.counter
+      when excluded.counter > ${ownCounterSeen}
+        then excluded.counter
       -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
       when set_config('pgquorum.dot_behind', 'on', true) = 'on'
         then ${ownCounterSeen} + 1 end,
