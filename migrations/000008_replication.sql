@@ -362,7 +362,10 @@ begin
         select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
           and g.tgname not like 'pgquorum\_%' and g.tgname not in ('!pgquorum_guard', '~pgquorum_text')
       )
-      and not exists (select from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', fires))
+      -- Postgres refuses "on conflict" if the table has a rule on update, even an inactive one.
+      and not exists (
+        select from pg_rewrite w where w.ev_class = r.oid and (w.ev_enabled in ('A', fires) or w.ev_type = '2')
+      )
       and not exists (select from pg_index i where i.indrelid = r.oid and i.indisunique and not i.indimmediate)
   );
 end

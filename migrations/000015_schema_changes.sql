@@ -379,6 +379,8 @@ create function pgquorum.why_unfit(of_table regclass) returns text
         'it belongs to an inheritance tree: use plain tables'
     end
     union all select pgquorum.why_unfit_partition(p) from unnest((pgquorum.tree_of(of_table))[2:]) p
+    union all select format('its rule %I would act again on each node: write ENABLE RULE', w.rulename)
+    from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', 'R')
     union all
     select format('column %I ', a.attname) || case
       when t.typsend = 0 then 'has a type that Postgres cannot send in binary format: use text'

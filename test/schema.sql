@@ -3480,7 +3480,10 @@ begin
         select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
           and g.tgname not like 'pgquorum\_%' and g.tgname not in ('!pgquorum_guard', '~pgquorum_text')
       )
-      and not exists (select from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', fires))
+      -- Postgres refuses "on conflict" if the table has a rule on update, even an inactive one.
+      and not exists (
+        select from pg_rewrite w where w.ev_class = r.oid and (w.ev_enabled in ('A', fires) or w.ev_type = '2')
+      )
       and not exists (select from pg_index i where i.indrelid = r.oid and i.indisunique and not i.indimmediate)
   );
 end
@@ -7325,6 +7328,8 @@ CREATE FUNCTION pgquorum.why_unfit(of_table regclass) RETURNS text
         'it belongs to an inheritance tree: use plain tables'
     end
     union all select pgquorum.why_unfit_partition(p) from unnest((pgquorum.tree_of(of_table))[2:]) p
+    union all select format('its rule %I would act again on each node: write ENABLE RULE', w.rulename)
+    from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', 'R')
     union all
     select format('column %I ', a.attname) || case
       when t.typsend = 0 then 'has a type that Postgres cannot send in binary format: use text'

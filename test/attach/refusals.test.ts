@@ -130,6 +130,12 @@ const cases: readonly Case[] = [
     wayOut: /session_replication_role.*allow\.triggers: \["touch"\]/,
   },
   {
+    what: 'a rule of the user',
+    sql: 'create table t (id integer primary key); create rule kept as on delete to t do instead nothing',
+    reason: /rule "kept" .* would act again/,
+    wayOut: /session_replication_role/,
+  },
+  {
     what: 'an identity that nobody can update',
     sql: 'create table t (id integer primary key, nr bigint generated always as identity)',
     reason: /"nr" is generated always as identity/,

@@ -56,7 +56,7 @@ export function upsertStatement(table: CollectionTable, vectorType: VectorType):
   const column = embeddingColumn(table)!;
   const embedding = castSql('u.embedding', vectorType);
   return statement(
-    `insert into ${tableOf(table)} (${keyColumnsSql(table)}, ${column}, metadata) overriding system value
+    `insert into ${tableOf(table)} as t (${keyColumnsSql(table)}, ${column}, metadata) overriding system value
       select ${keyPartsSql(table, 'u.id')}, ${embedding}, u.metadata from ${givenSql(vectorType)}
       on conflict (${keyColumnsSql(table)}) do update set ${column} = excluded.${column}, metadata = excluded.metadata`,
   );

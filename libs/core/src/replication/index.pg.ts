@@ -17,6 +17,7 @@ export { readSchemaNumber, schemaNumberSql } from './apply/schema/run.pg.ts';
 export { shareSigningKeys } from './apply/schema/signature.pg.ts';
 
 export { runCopy } from './apply/target/copy-statement.pg.ts';
+export { readTypeShape } from './apply/target/target.pg.ts';
 export { prepareTagging, type Tagging } from './apply/target/origin.pg.ts';
 export { ApplySession } from './apply/target/session.pg.ts';
 

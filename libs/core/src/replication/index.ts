@@ -28,6 +28,7 @@ export {
 export { classifyFailure } from './apply/parking/failure.ts';
 
 export { binaryRows } from './apply/target/copy-format.ts';
+export { receivable, receivedSql, type TypeShape } from './apply/target/type-shape.ts';
 export { CopyRefused, nothingWritten, RowsNeeded, type ApplyCounts } from './apply/target/outcomes.ts';
 export type { TargetTable } from './apply/target/target-table.ts';
 

@@ -2,6 +2,8 @@
 import type pg from 'pg';
 import { versionKeyName } from '../../collections/key-sql.ts';
 import { readKeyText, Tuple, type Relation } from '../../changelog/index.ts';
+import { receivable, receivedSql, type TypeShape } from '../../replication/index.ts';
+import { readTypeShape } from '../../replication/index.pg.ts';
 import type { TableImage } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { conflictsLabel, partEntry, receivedEntry, versionsLabel, type ArchiveEntry } from './files.ts';
@@ -115,13 +117,20 @@ export class RowDecoder {
       const key = `${named} ${value.toString('hex')}`;
       if (this.#names.size > namesMax) this.#names.clear();
       if (!this.#names.has(key)) {
-        const { rows } = await this.#client.query<{ name: string }>(`select $1::${named}::text as name`, [
-          value,
-        ]);
+        const shape = await this.#shapeOf(named);
+        const { rows } = await this.#client.query<{ name: string }>(
+          `select (${receivedSql(shape, `$1::${named}`, named)})::text as name`,
+          [receivable(shape, value)],
+        );
         this.#names.set(key, Buffer.from(rows[0]!.name, 'utf8'));
       }
       values[at] = this.#names.get(key);
     }
+  }
+
+  async #shapeOf(type: string): Promise<TypeShape | null> {
+    const { rows } = await this.#client.query<{ oid: number }>('select $1::regtype::oid as oid', [type]);
+    return readTypeShape(this.#client, rows[0]!.oid);
   }
 }
 

@@ -11,8 +11,8 @@ import { keyText, type KeyTexts, type RowDelta, type TableImage } from '../../mo
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { SendBuffer } from '../../postgres/send-buffer.ts';
-import { binaryRows } from '../../replication/index.ts';
-import { runCopy } from '../../replication/index.pg.ts';
+import { binaryRows, receivable, receivedSql, type TypeShape } from '../../replication/index.ts';
+import { readTypeShape, runCopy } from '../../replication/index.pg.ts';
 import type { EarlierArchive } from './earlier.ts';
 import { conflictsLabel, versionsLabel, type ArchiveEntry, type RestorePoint } from './files.ts';
 import { readAfter, readArchive, readUntil, type ArchiveSource } from './read.ts';
@@ -119,7 +119,7 @@ function labelOf({ table, values }: RowDelta): string {
   return `${conflictsLabel} ${collection?.toString('utf8')}`;
 }
 
-type ReplayedColumn = Column<'name' | 'type' | 'named'>;
+type ReplayedColumn = Column<'name' | 'type' | 'named'> & { readonly shape: TypeShape | null };
 
 interface HeldRow {
   readonly values: RowDelta['values'];
@@ -191,7 +191,7 @@ class TableReplay {
       const isDelta = values.includes(undefined);
       const kept = values.map((value) => (value === undefined ? 'k' : '-')).join('');
       const more = [...formerKey, kept].map((text) => (isDelta ? Buffer.from(text, 'utf8') : null));
-      return [...values.map((value) => value ?? null), ...more];
+      return [...values.map((value, at) => (value ? receivable(columns[at]!.shape, value) : null)), ...more];
     });
     await runCopy(client, {
       text: `copy ${stage} from stdin (format binary)`,
@@ -216,13 +216,13 @@ class TableReplay {
       throw this.#damaged(
         `it changes the row with key ${lacking.rows[0]!.key}, which the dump does not have`,
       );
-    const values = columns.map(
-      ({ type, named }, at) =>
-        `case when substr(s.kept, ${at + 1}, 1) = 'k' then p.${names[at]} else s.c${at}${named ? `::${type}` : ''} end`,
-    );
+    const values = columns.map(({ type, named, shape }, at) => {
+      const staged = named ? `s.c${at}::${type}` : receivedSql(shape, `s.c${at}`, type);
+      return `case when substr(s.kept, ${at + 1}, 1) = 'k' then p.${names[at]} else ${staged} end`;
+    });
     const others = names.filter((name) => !keys.includes(name)).map((name) => `${name} = excluded.${name}`);
     await this.#client.query(
-      `insert into ${this.#table} (${names.join(', ')}) overriding system value select ${values.join(', ')}
+      `insert into ${this.#table} as t (${names.join(', ')}) overriding system value select ${values.join(', ')}
         from ${joined} on conflict (${keys.join(', ')})
         do ${others.length === 0 ? 'nothing' : `update set ${others.join(', ')}`}`,
     );
@@ -230,13 +230,16 @@ class TableReplay {
 
   /** Returns the columns of the table in the order of the archived values. */
   async #readColumns(): Promise<ReplayedColumn[]> {
-    const dumped = await describeTable(this.#client, this.#table, ['name', 'type', 'named']);
-    return this.#image!.columns.map(({ name }) => {
+    const dumped = await describeTable(this.#client, this.#table, ['name', 'type', 'typeOid', 'named']);
+    const columns: ReplayedColumn[] = [];
+    for (const { name } of this.#image!.columns) {
       const column = dumped.find((candidate) => candidate.name === name);
       if (column === undefined)
         throw this.#damaged(`it has the column ${name}, which the dump does not have`);
-      return column;
-    });
+      const shape = column.named ? null : await readTypeShape(this.#client, Number(column.typeOid));
+      columns.push({ ...column, shape });
+    }
+    return columns;
   }
 
   #damaged(how: string): PgquorumError {

@@ -45,6 +45,7 @@ export interface Difference extends Overwriting {
   readonly columns: readonly (ExistingColumn & { readonly value: string; readonly stagedType: string })[];
   /** Whether a row can be deleted and inserted again without any effect on other rows or columns. */
   readonly isReplaceable: boolean;
+  readonly hasRules: boolean;
   readonly used: readonly UsedNumber[];
   readonly warnings: readonly string[];
 }
@@ -108,7 +109,16 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
   const staged = [{ name: stage.rows, columns: dumped }];
   const used = counts.inserted > 0 ? await usedNumbers(client, tableNameOf(table), staged) : [];
   const isReplaceable = added.length + foreign.length === 0 && existing.referencedBy.length === 0;
-  return { ...overwriting, keys, counts, columns, isReplaceable, used, warnings };
+  return {
+    ...overwriting,
+    keys,
+    counts,
+    columns,
+    isReplaceable,
+    hasRules: existing.rules > 0,
+    used,
+    warnings,
+  };
 }
 
 /**
@@ -303,6 +313,11 @@ function stepsOf(
   const set = columns
     .filter((column) => isSet(difference, column))
     .map(({ name, value }) => `${quoteName(name)} = ${value}`);
+  // `do nothing` keeps a row that a user has inserted since the comparison, as if it were written after the restore.
+  // Postgres refuses that clause for a table with rules. But disabling the rules has locked that table.
+  const unlessPresent = difference.hasRules
+    ? `and (k.__step = 'updated' or not exists (select from ${target} t where ${sameKeySql(table, 't', 'k')}))`
+    : `on conflict (${keyColumnsSql(table)}) do nothing`;
   return {
     remove: (after) =>
       `delete from ${target} t using ${keys} k
@@ -312,16 +327,15 @@ function stepsOf(
         ? null
         : (after) => `update ${target} t set ${set.join(', ')} from ${staged}
           where ${after} and k.__step = 'updated' and ${sameKeySql(table, 'k', 't')}`,
-    // `do nothing` keeps a row that a user has inserted since the comparison, as if it were written after the restore.
     insert: (after) => `insert into ${target} (${columns.map(({ name }) => quoteName(name)).join(', ')})
       overriding system value select ${columns.map(({ value }) => value).join(', ')} from ${staged}
-      where ${after} and ${among('inserted')} on conflict (${keyColumnsSql(table)}) do nothing`,
+      where ${after} and ${among('inserted')} ${unlessPresent}`,
   };
 }
 
 /**
- * Disables the users' triggers, and returns the statements that enable them again. Such a trigger would change the
- * restored rows, or repeat what it did when they were first written. Other sessions never see a trigger disabled,
+ * Disables the users' triggers and rules, and returns the statements that enable them again. They would change the
+ * restored rows, or repeat what they did when the rows were first written. Other sessions never see them disabled,
  * because their writes wait for the commit.
  */
 async function disableUsersTriggers(
@@ -329,11 +343,13 @@ async function disableUsersTriggers(
   differences: readonly Difference[],
 ): Promise<string[]> {
   const { rows } = await client.query<{ disable: string; enable: string }>(
-    `select format('alter table %s disable trigger %I', g.tgrelid::regclass, g.tgname) as disable,
-       format('alter table %s enable %s trigger %I', g.tgrelid::regclass,
-         case g.tgenabled when 'A' then 'always' end, g.tgname) as enable
-     from pg_trigger g where g.tgrelid = any($1::text[]::regclass[]) and g.tgenabled in ('O', 'A')
-       and ${isUsersTriggerSql} order by g.tgrelid, g.tgname`,
+    `select format('alter table %s disable %s %I', o.relation, o.kind, o.name) as disable,
+       format('alter table %s enable %s %s %I', o.relation,
+         case o.enabled when 'A' then 'always' end, o.kind, o.name) as enable
+     from (select g.tgrelid::regclass, 'trigger', g.tgname, g.tgenabled from pg_trigger g where ${isUsersTriggerSql}
+       union all select w.ev_class, 'rule', w.rulename, w.ev_enabled from pg_rewrite w
+     ) o (relation, kind, name, enabled)
+     where o.relation = any($1::text[]::regclass[]) and o.enabled in ('O', 'A') order by o.relation, o.name`,
     [differences.map(({ live }) => tableSql(live.table))],
   );
   await runAll(

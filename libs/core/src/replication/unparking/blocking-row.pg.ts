@@ -7,7 +7,7 @@ import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { noteClashSql } from '../apply/parking/clash.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
-import type { TargetTable } from '../apply/target/target-table.ts';
+import { parameterSql, type TargetTable } from '../apply/target/target-table.ts';
 import { lookUpNamedObjects, matchColumns, valuesFor } from '../apply/target/target.pg.ts';
 import { rowJsonSql } from '../apply/transaction/statements.ts';
 
@@ -78,7 +78,7 @@ export async function textsOfRow({ client, catalog }: ApplySession, row: RowImag
   const table = await catalog.table(row.table.collection);
   const columns = matchColumns(table, row.table);
   await lookUpNamedObjects(client, table, [row]);
-  const sql = `select ${rowJsonSql(columns, ({ sqlType }, at) => `$${at + 1}::${sqlType}`)} as row`;
+  const sql = `select ${rowJsonSql(columns, (column, at) => parameterSql(column, at + 1))} as row`;
   return (await client.query<{ row: RowTexts }>(sql, valuesFor(columns, row))).rows[0]!.row;
 }
 
@@ -91,7 +91,10 @@ const tableOf = ({ schema, table }: TargetTable): string => quoteTable({ schema,
 function blockingSql(table: TargetTable, index: UniqueIndex, givenColumns: readonly string[]): string {
   const target = tableOf(table);
   const valueOf = (name: string): string =>
-    `$${givenColumns.indexOf(name) + 1}::${table.columns.find((column) => column.name === name)!.sqlType}`;
+    parameterSql(
+      table.columns.find((column) => column.name === name)!,
+      givenColumns.indexOf(name) + 1,
+    );
   const isOwnKey = table.key.map(({ name }) => `t.${quoteName(name)} = ${valueOf(name)}`).join(' and ');
   const incoming = table.columns
     .filter(({ generated }) => !generated)

@@ -66,6 +66,7 @@ export function checkAttachable(
       ...columnNotes(node.table, request),
       ...uniqueNotes(node.table, request),
       ...triggerNotes(node, request),
+      ...ruleNotes(node),
       ...feedNotes(node.table, name),
     ].map((note): Refusal => ({ node: node.node, ...note })),
   );
@@ -297,11 +298,13 @@ const uniqueNotes = (table: ExistingTable, { allow }: AttachRequest): Note[] =>
           'becomes a dead letter, which names both rows',
       }));
 
+const grantSql = (role: string): string =>
+  `grant set on parameter session_replication_role to ${quoteName(role)} (by a superuser)`;
+
 function triggerNotes(
   { table, replicaRole, role }: NodeTable & { table: ExistingTable },
   { allow }: AttachRequest,
 ): Note[] {
-  const grant = `grant set on parameter session_replication_role to ${quoteName(role)} (by a superuser)`;
   return table.triggers
     .filter((name) => !allow.triggers.includes(name))
     .map((name) => ({
@@ -309,10 +312,16 @@ function triggerNotes(
         `trigger ${quoteName(name)} of ${quoteTable(table)} would run again for every row that replication ` +
         'writes',
       wayOut:
-        `${replicaRole ? `alter table ${quoteTable(table)} enable trigger ${quoteName(name)}` : grant}, or ` +
+        `${replicaRole ? `alter table ${quoteTable(table)} enable trigger ${quoteName(name)}` : grantSql(role)}, or ` +
         `declare the trigger harmless: allow.triggers: [${JSON.stringify(name)}]`,
     }));
 }
+
+const ruleNotes = ({ table, replicaRole, role }: NodeTable & { table: ExistingTable }): Note[] =>
+  table.activeRules.map((name) => ({
+    reason: `rule ${quoteName(name)} of ${quoteTable(table)} would act again on every row that replication writes`,
+    wayOut: replicaRole ? `alter table ${quoteTable(table)} enable rule ${quoteName(name)}` : grantSql(role),
+  }));
 
 function feedNotes(table: ExistingTable, name: string): Note[] {
   const notes: Note[] = table.subscriptions.map((subscription) => ({

@@ -75,6 +75,8 @@ export interface ExistingTable extends TableName {
   readonly hidesRows: boolean;
   readonly policies: number;
   readonly rules: number;
+  /** Rules that act when replication writes. */
+  readonly activeRules: readonly string[];
   /** The estimate of the planner. -1 if there is none yet. */
   readonly rowsEstimated: number;
   readonly hasRows: boolean;

@@ -89,7 +89,7 @@ const rightsSql = `(select jsonb_agg(jsonb_build_object('object', o.object, 'sch
  * Parameters:
  * - $1: the schema.
  * - $2: the table.
- * - $3: which triggers run when replication writes, as in pg_trigger.tgenabled. 'R' if pgquorum may set
+ * - $3: which triggers and rules act when replication writes, as in pg_trigger.tgenabled. 'R' if pgquorum may set
  *   session_replication_role to `replica`, otherwise 'O'.
  */
 const tableSql = `select jsonb_build_object(
@@ -103,6 +103,8 @@ const tableSql = `select jsonb_build_object(
   'hidesRows', r.relrowsecurity and row_security_active(r.oid), 'policies',
   (select count(*) from pg_policy p where p.polrelid = r.oid), 'rules',
   (select count(*) from pg_rewrite w where w.ev_class = r.oid and w.rulename <> '_RETURN'),
+  'activeRules', array(select w.rulename from pg_rewrite w where w.ev_class = r.oid and w.rulename <> '_RETURN'
+  and w.ev_enabled in ('A', $3) order by 1),
   'rowsEstimated', r.reltuples, 'columns', ${columnsSql},
   'key', (select jsonb_build_object('name', k.conname, 'deferrable', k.condeferrable, 'definition',
   pg_get_constraintdef(k.oid),

@@ -3,7 +3,7 @@ import type { Column } from '../../../postgres/columns.pg.ts';
 import type { StampedTable } from '../../../collections/unversioned-rows.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import type { RowImage, TableImage } from '../../../model/changes/change.ts';
-import type { TypeShape } from './type-shape.ts';
+import { receivedSql, type TypeShape } from './type-shape.ts';
 
 export interface TargetColumn extends Column<'name' | 'sqlType' | 'modifier'> {
   /** Type name without schema, as in a TableImage. For a domain, the name of its base type. */
@@ -13,13 +13,14 @@ export interface TargetColumn extends Column<'name' | 'sqlType' | 'modifier'> {
   readonly send: string;
   /**
    * True for arrays and composites, whose values are sent as one parameter each, not in one array per column. Postgres
-   * has no arrays of arrays, and `unnest` splits composites into columns.
+   * has no arrays of arrays, and `unnest` splits composites into columns. Also true for a tsquery, which needs
+   * `parameterSql`.
    */
   readonly goesAlone: boolean;
   readonly generated: boolean;
   /** What to write if the table on the origin lacks this column. */
   readonly missing: Missing;
-  /** Set if binary values of this type contain type oids. */
+  /** Set if binary values of this type must be changed for this node. */
   readonly shape: TypeShape | null;
   /**
    * Set if values arrive as text because they name database objects (namesObjectsSql). Maps each such text in the
@@ -27,6 +28,10 @@ export interface TargetColumn extends Column<'name' | 'sqlType' | 'modifier'> {
    */
   readonly named: Map<string, Buffer> | null;
 }
+
+/** SQL: the value of the column that is passed as the parameter with this number. */
+export const parameterSql = ({ shape, sqlType }: TargetColumn, number: number): string =>
+  receivedSql(shape, `$${number}::${sqlType}`, sqlType);
 
 /**
  * The value of a column that an incoming row lacks. `fill`: a constant, which is the same on all nodes that add the

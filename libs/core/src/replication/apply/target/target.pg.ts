@@ -13,7 +13,7 @@ import { operatorSql } from '../../../collections/foreign-keys.ts';
 import { epochSql } from '../../../collections/epoch.ts';
 import { columnNameSql, describeTableSql, type Column } from '../../../postgres/columns.pg.ts';
 import { whenAdded, whenMissing, type TargetColumn, type TargetTable } from './target-table.ts';
-import { firstOwnOid, withOids, type TypeShape } from './type-shape.ts';
+import { firstOwnOid, hasQueries, receivable, type TypeShape } from './type-shape.ts';
 
 /** How long a definition is cached. */
 const freshMs = 30_000;
@@ -143,6 +143,7 @@ export class TargetCatalog {
       );
     const columns: TargetColumn[] = [];
     for (const column of row.columns) {
+      const shape = await readTypeShape(this.client, Number(column.typeOid));
       columns.push({
         name: column.name,
         type: column.baseType,
@@ -150,10 +151,10 @@ export class TargetCatalog {
         sqlType: column.sqlType,
         modifier: column.modifier,
         send: column.send!,
-        goesAlone: ['A', 'C'].includes(column.typeCategory),
+        goesAlone: ['A', 'C'].includes(column.typeCategory) || hasQueries(shape),
         generated: column.generated !== '',
         missing: row.follows_schema ? whenAdded(column, row.is_rewritten) : whenMissing(column),
-        shape: await this.shapeOf(Number(column.typeOid)),
+        shape,
         named: column.named ? new Map<string, Buffer>() : null,
       });
     }
@@ -171,45 +172,50 @@ export class TargetCatalog {
       columns,
       epoch: row.epoch,
       columnsFingerprint: row.columns_fingerprint,
-      copyable: row.copyable,
+      copyable: row.copyable && !columns.some(({ shape }) => hasQueries(shape)),
       otherUnique: row.other_unique || key.some(({ hasSpellings }) => hasSpellings),
       deferrable: row.deferrable ?? [],
       keepsSiblings: row.keeps_siblings,
     };
   }
-
-  /** Null if the type contains no user-defined types: built-in types have the same oids everywhere. */
-  private async shapeOf(oid: number): Promise<TypeShape | null> {
-    if (oid < firstOwnOid) return null;
-    type Parts = { base: string; element: string | null; fields: Column<'typeOid'>[] | null };
-    const rows = await this.client.query<Parts>(
-      `select t.typbasetype::text as base,
-        case when t.typsubscript = 'array_subscript_handler'::regproc then t.typelem::text end as element,
-        ${describeTableSql('t.typrelid', ['typeOid'])} as fields
-       from pg_type t where t.oid = $1`,
-      [oid],
-    );
-    if (rows.rows[0] === undefined) throw new PgquorumError('not_ready', `type ${oid} was just dropped`);
-    const { base, element, fields } = rows.rows[0];
-    if (base !== '0') return this.shapeOf(Number(base));
-    if (element !== null) {
-      const elementOid = Number(element);
-      // An array of a built-in type has no oid to replace, even under a user-defined domain.
-      return elementOid < firstOwnOid
-        ? null
-        : { kind: 'array', elementOid, element: await this.shapeOf(elementOid) };
-    }
-    if (fields === null) return null;
-    const shapes: { oid: number; shape: TypeShape | null }[] = [];
-    for (const { typeOid } of fields)
-      shapes.push({ oid: Number(typeOid), shape: await this.shapeOf(Number(typeOid)) });
-    return shapes.some((field) => field.oid >= firstOwnOid || field.shape !== null)
-      ? { kind: 'composite', fields: shapes }
-      : null;
-  }
 }
 
-/** The values of an incoming row, with type oids replaced by those of the target. */
+/** The built-in types with a shape: tsquery and its array. */
+const queryOid = 3615;
+const queryArrayOid = 3645;
+
+/** Null if no value of the type needs a change: built-in types have the same oids everywhere. */
+export async function readTypeShape(
+  client: Pick<pg.Client, 'query'>,
+  oid: number,
+): Promise<TypeShape | null> {
+  if (oid === queryOid) return { kind: 'tsquery' };
+  if (oid < firstOwnOid && oid !== queryArrayOid) return null;
+  type Parts = { base: string; element: string | null; fields: Column<'typeOid'>[] | null };
+  const rows = await client.query<Parts>(
+    `select t.typbasetype::text as base,
+      case when t.typsubscript = 'array_subscript_handler'::regproc then t.typelem::text end as element,
+      ${describeTableSql('t.typrelid', ['typeOid'])} as fields
+     from pg_type t where t.oid = $1`,
+    [oid],
+  );
+  if (rows.rows[0] === undefined) throw new PgquorumError('not_ready', `type ${oid} was just dropped`);
+  const { base, element, fields } = rows.rows[0];
+  if (base !== '0') return readTypeShape(client, Number(base));
+  if (element !== null) {
+    const elementOid = Number(element);
+    return { kind: 'array', elementOid, element: await readTypeShape(client, elementOid) };
+  }
+  if (fields === null) return null;
+  const shapes: { oid: number; shape: TypeShape | null }[] = [];
+  for (const { typeOid } of fields)
+    shapes.push({ oid: Number(typeOid), shape: await readTypeShape(client, Number(typeOid)) });
+  return shapes.some((field) => field.oid >= firstOwnOid || field.shape !== null)
+    ? { kind: 'composite', fields: shapes }
+    : null;
+}
+
+/** The values of an incoming row, as the target accepts them. Statements must read them by `parameterSql`. */
 export const valuesFor = (
   columns: readonly TargetColumn[],
   row: Pick<RowImage, 'values'>,
@@ -217,11 +223,11 @@ export const valuesFor = (
   row.values.map((value, at) => {
     const { shape, named, name } = columns[at]!;
     if (value === null) return null;
-    if (named === null) return withOids(shape, value);
+    if (named === null) return receivable(shape, value);
     const found = named.get(value.toString());
     if (found === undefined)
       throw new PgquorumError('invariant_broken', `the definition of column ${name} is not known`);
-    return found;
+    return receivable(shape, found);
   });
 
 /**

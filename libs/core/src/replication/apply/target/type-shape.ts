@@ -1,10 +1,16 @@
 /**
- * Replaces type oids inside binary values. The binary value of an array contains the oid of its element type, that of a
- * composite the oids of its field types. User-defined types (enums, types of extensions such as vector) have different
- * oids on each node, and Postgres refuses a value with a wrong oid. Pure. For the formats see array_send and
- * record_send in the source of Postgres.
+ * Changes the binary values of another node so that this node accepts them. For the formats see array_send, record_send
+ * and tsquerysend in the source of Postgres. Two things are replaced:
+ * - Type oids. The binary value of an array contains the oid of its element type, that of a composite the oids of its
+ *   field types. User-defined types (enums, types of extensions such as vector) have different oids on each node.
+ * - An empty tsquery. Postgres sends it in binary format, but accepts it only as text. So it is replaced by a stand-in,
+ *   which `receivedSql` removes on the server. Sending all queries as text would change some: the text of `a & (b & c)`
+ *   has no parentheses, and is read as another value.
  */
+import { randomHex } from '../../../platform/runtime.ts';
+
 export type TypeShape =
+  | { readonly kind: 'tsquery' }
   | { readonly kind: 'array'; readonly elementOid: number; readonly element: TypeShape | null }
   | {
       readonly kind: 'composite';
@@ -14,13 +20,45 @@ export type TypeShape =
 /** Types with lower oids are built in and have the same oid everywhere. */
 export const firstOwnOid = 16_384;
 
-/** Returns the value with the target's oids. If `shape` is null, there is nothing to replace. */
-export function withOids(shape: TypeShape | null, value: Buffer): Buffer {
-  if (shape === null) return value;
-  return shape.kind === 'array' ? arrayWithOids(shape, value) : compositeWithOids(shape, value);
+/**
+ * The only word of the stand-in. It is random, so that no user can write it. Because of its space, the text of an array
+ * or composite has it in quotes. These quotes then enclose the empty query.
+ */
+const standInWord = `empty ${randomHex(16)}`;
+/** One item, which is a word without weights and no prefix. */
+const standIn = Buffer.from(`\0\0\0\x01\x01\0\0${standInWord}\0`);
+
+/** Whether values of the type can contain a tsquery. They must then pass through `receivedSql`, which `copy` cannot do. */
+export function hasQueries(shape: TypeShape | null): boolean {
+  if (shape === null) return false;
+  if (shape.kind === 'tsquery') return true;
+  return shape.kind === 'array'
+    ? hasQueries(shape.element)
+    : shape.fields.some((field) => hasQueries(field.shape));
 }
 
-function arrayWithOids(shape: TypeShape & { kind: 'array' }, value: Buffer): Buffer {
+/** SQL: the value that the origin had. `value` is an expression of the type `sqlType`, for a result of `receivable`. */
+export function receivedSql(shape: TypeShape | null, value: string, sqlType: string): string {
+  if (!hasQueries(shape)) return value;
+  return `case when strpos(${value}::text, '${standInWord}') > 0
+    then replace(${value}::text, '''${standInWord}''', '')::${sqlType} else ${value} end`;
+}
+
+/** Returns the value as this node accepts it. If `shape` is null, there is nothing to replace. */
+export function receivable(shape: TypeShape | null, value: Buffer): Buffer {
+  switch (shape?.kind) {
+    case undefined:
+      return value;
+    case 'tsquery':
+      return value.readInt32BE(0) === 0 ? standIn : value;
+    case 'array':
+      return receivableArray(shape, value);
+    case 'composite':
+      return receivableComposite(shape, value);
+  }
+}
+
+function receivableArray(shape: TypeShape & { kind: 'array' }, value: Buffer): Buffer {
   const dimensions = value.readInt32BE(0);
   const headerBytes = 12 + dimensions * 8;
   const header = Buffer.from(value.subarray(0, headerBytes));
@@ -31,7 +69,7 @@ function arrayWithOids(shape: TypeShape & { kind: 'array' }, value: Buffer): Buf
   return Buffer.concat(parts);
 }
 
-function compositeWithOids(shape: TypeShape & { kind: 'composite' }, value: Buffer): Buffer {
+function receivableComposite(shape: TypeShape & { kind: 'composite' }, value: Buffer): Buffer {
   const parts: Buffer[] = [value.subarray(0, 4)];
   let at = 4;
   for (const field of shape.fields) {
@@ -53,7 +91,7 @@ function copyItem(value: Buffer, at: number, shape: TypeShape | null, parts: Buf
     return at + 4;
   }
   const end = at + 4 + length;
-  const inner = withOids(shape, value.subarray(at + 4, end));
+  const inner = receivable(shape, value.subarray(at + 4, end));
   const size = Buffer.allocUnsafe(4);
   size.writeInt32BE(inner.length, 0);
   parts.push(size, inner);

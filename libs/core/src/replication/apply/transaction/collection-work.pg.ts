@@ -518,12 +518,13 @@ export class CollectionWork {
   }
 
   private get rows(): RowWrites {
-    const { userTriggers, acting } = this.local;
+    const { userTriggers, acting, hasUpdateRule } = this.local;
+    const inPlace = hasUpdateRule ? 'update' : 'upsert';
     return new RowWrites(this.statements, {
       userTriggers,
       // Do not replace rows if foreign keys act: deleting a row, even for a moment, would change the rows that refer to
       // it.
-      replacing: this.writes === 'replace' && !acting,
+      overwrite: this.writes === 'replace' && !acting ? 'replace' : inPlace,
     });
   }
 

@@ -418,7 +418,7 @@ class WriteParts {
         and ${keyEqualsSql(table, 't', (_, { name }) => `r.c${placeOf(name)}`)}`);
     if (write === 'update') return;
     const keeps = write === 'insert' || assignments === '';
-    const name = this.#write(`insert into ${relationOf(table)}
+    const name = this.#write(`insert into ${relationOf(table)} as t
       (${columns.map((column) => quoteName(column.name)).join(', ')}) overriding system value
       select ${columns.map((_, at) => `r.c${at}`).join(', ')} from ${source}
       where ${this.#step} >= ${updates ? Step.add : Step.replace}

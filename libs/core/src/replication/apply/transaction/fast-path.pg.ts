@@ -307,8 +307,9 @@ class Route {
     this.#definition = definition;
     this.#facts = {
       table,
-      // Values that name database objects must be looked up first, which only the slow path does.
-      plain: plain && table.columns.every(({ named }) => named === null),
+      // Values that name database objects must be looked up first, which only the slow path does. A table with a
+      // tsquery is not `copyable`, and needs the slow path too.
+      plain: plain && table.copyable && table.columns.every(({ named }) => named === null),
       sorts: sorts.includes(null) ? null : (sorts as KeySort[]),
     };
     return this.#facts;

@@ -44,6 +44,7 @@ type TableState = [
   horizons: readonly HorizonRow[] | null,
   epoch: string,
   merging: [rules: ConflictRules, ties: string[][], derived: string[]] | null,
+  hasUpdateRule: boolean,
 ];
 
 export class LocalStates {
@@ -57,6 +58,7 @@ export class LocalStates {
   userTriggers = false;
   /** Whether foreign keys with actions, such as `on delete cascade`, refer to this table. */
   acting = false;
+  hasUpdateRule = false;
   /** Null unless the table has counters or merged columns. */
   merging: Merging | null = null;
   private readonly statements: CollectionStatements;
@@ -84,13 +86,15 @@ export class LocalStates {
       this.readTableState([...keys.keys()], places),
     ]);
     this.updateRoles(places, shards.rows);
-    const [columnsFingerprint, userTriggers, acting, losers, horizonRows, epoch, merging] = readTableState;
+    const [columnsFingerprint, userTriggers, acting, losers, horizonRows, epoch, merging, hasUpdateRule] =
+      readTableState;
     if (columnsFingerprint !== table.columnsFingerprint) {
       session.catalog.forget(table.collection);
       throw new ConcurrentLocalWrite(`the columns of table ${table.schema}.${table.table} have changed`);
     }
     this.userTriggers = userTriggers;
     this.acting = acting;
+    this.hasUpdateRule = hasUpdateRule;
     this.merging = merging && mergingOf(table, ...merging);
     const width = table.key.length;
     for (const row of rows.rows) this.present.add(keyText(row as string[]));

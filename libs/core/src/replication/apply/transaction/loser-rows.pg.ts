@@ -22,7 +22,7 @@ import { recordedVersions, unrecordedTries, type KeyPlan, type NewLoser, type Ro
 import type { ApplySession } from '../target/session.pg.ts';
 import { incomingJsonSql, localJsonSql, rowJsonSql } from './statements.ts';
 import { matchColumns, valuesFor } from '../target/target.pg.ts';
-import type { TargetColumn, TargetTable } from '../target/target-table.ts';
+import { parameterSql, type TargetColumn, type TargetTable } from '../target/target-table.ts';
 import { ownColumns } from '../../../model/columns/state.ts';
 
 /** Rows as JSON. `local`: rows of this node, by key. `incoming`: rows that came with the changes. */
@@ -124,7 +124,7 @@ export class LoserRows {
   ): Promise<void> {
     const alone = columns.some((column) => column.goesAlone);
     const text = alone
-      ? `select (${rowJsonSql(columns, (column, at) => `$${at + 1}::${column.sqlType}`)})::text as row`
+      ? `select (${rowJsonSql(columns, (column, at) => parameterSql(column, at + 1))})::text as row`
       : incomingJsonSql(columns);
     const rowValues = images.map((image) => valuesFor(columns, image));
     const values = alone

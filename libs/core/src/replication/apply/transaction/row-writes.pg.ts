@@ -30,15 +30,15 @@ export class RowWrites {
   private readonly statements: CollectionStatements;
   /** Whether a user's trigger or rule could change what is written. */
   private readonly userTriggers: boolean;
-  private readonly replacing: boolean;
+  private readonly overwrite: sql.Overwrite;
 
   constructor(
     statements: CollectionStatements,
-    { userTriggers, replacing }: { readonly userTriggers: boolean; readonly replacing: boolean },
+    { userTriggers, overwrite }: { readonly userTriggers: boolean; readonly overwrite: sql.Overwrite },
   ) {
     this.statements = statements;
     this.userTriggers = userTriggers;
-    this.replacing = replacing;
+    this.overwrite = overwrite;
   }
 
   /**
@@ -125,11 +125,8 @@ export class RowWrites {
       const arrays = arraysOf(rowValues, columns);
       sent.push(
         session.runBulk(
-          this.statements.named(
-            `${this.named(this.replacing ? 'repr' : table.otherUnique ? 'updr' : 'upsr')} ${signature.length} ` +
-              `${shortHash(signature)}`,
-          ),
-          sql.upsertRowsSql(table, columns, this.replacing),
+          this.statements.named(`${this.named(this.overwrite)} ${signature.length} ${shortHash(signature)}`),
+          sql.upsertRowsSql(table, columns, this.overwrite),
           arrays,
         ),
       );
@@ -145,7 +142,7 @@ export class RowWrites {
     for (const batch of inStatements(rowValues, columns)) {
       const values = batch.flat();
       sent.push(
-        session.client.query(sql.upsertValuesSql(table, columns, batch.length, this.replacing), values),
+        session.client.query(sql.upsertValuesSql(table, columns, batch.length, this.overwrite), values),
       );
       if (this.userTriggers)
         sent.push(this.compare(sql.compareValuesSql(table, columns, batch.length), values));

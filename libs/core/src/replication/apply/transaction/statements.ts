@@ -25,7 +25,7 @@ import {
 import { quoteName, quoteTable, quoteText } from '../../../postgres/identifier.ts';
 import { refuseCommitSql } from '../../../postgres/refusal.ts';
 import { epochSql } from '../../../collections/epoch.ts';
-import { missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
+import { missingColumns, parameterSql, type TargetColumn, type TargetTable } from '../target/target-table.ts';
 
 const names = (count: number, prefix: string): string[] =>
   Array.from({ length: count }, (_, at) => `${prefix}${at}`);
@@ -106,8 +106,8 @@ const acting = `g.tgisinternal and g.tgfoid in (${actingFunctions.join(', ')})`;
 /**
  * Reads everything else that is needed for keys $2 of collection $1: whether the columns of the table have changed,
  * whether users' triggers or rules may change what is written, whether foreign keys act on referring rows, the open
- * losers, the purge horizons of shards $3, the epoch, and how columns merge. This is read every time, under the locks:
- * a cached definition could miss a new trigger.
+ * losers, the purge horizons of shards $3, the epoch, how columns merge, and whether the table has a rule on update.
+ * This is read every time, under the locks: a cached definition could miss a new trigger.
  */
 const tableStateSql = (replicaRole: boolean) =>
   perTable(
@@ -121,7 +121,8 @@ const tableStateSql = (replicaRole: boolean) =>
       ${epochSql('$1')}::text,
       (select jsonb_build_array(c.definition -> 'conflicts', pgquorum.planned_ties(${relationSql(table)}),
           pgquorum.embedded_columns(c.definition))
-        from pgquorum.collection c where c.name = $1 and ${mergesSql('c.definition')})
+        from pgquorum.collection c where c.name = $1 and ${mergesSql('c.definition')}),
+      exists (select from pg_rewrite w where w.ev_class = r.oid and w.ev_type = '2')
       from pg_class r where r.oid = ${relationSql(table)}`,
   );
 export const tableStateAsReplicaSql = tableStateSql(true);
@@ -243,6 +244,15 @@ function onConflict(table: TargetTable, columns: readonly TargetColumn[]): strin
 }
 
 /**
+ * How a row that exists is overwritten.
+ * - `upsert`: by `on conflict`.
+ * - `update`: without `on conflict`, which Postgres refuses if the table has a rule on update, even an inactive one. If
+ *   a user inserts the key meanwhile, the statement violates the primary key, and the change is tried again.
+ * - `replace`: by a delete and an insert.
+ */
+export type Overwrite = 'upsert' | 'update' | 'replace';
+
+/**
  * Writes the rows of `source`, whether they exist or not. An upsert that may set a unique column always takes the
  * stronger row lock, which blocks inserts of referring rows. An update takes that lock only if the value changes. So in
  * tables with unique columns, existing rows are written by an update instead. The update runs first, because it may
@@ -254,25 +264,29 @@ function writeRowsSql(
   {
     source,
     order = '',
-    replacing,
-  }: { readonly source: string; readonly order?: string; readonly replacing: boolean },
+    overwrite,
+  }: { readonly source: string; readonly order?: string; readonly overwrite: Overwrite },
 ): string {
   const target = quoteTable({ schema: table.schema, name: table.table });
   const fields = names(columns.length, 'c');
+  const ifPresent = overwrite === 'update' ? '' : onConflict(table, columns);
   const insert = (from: string): string =>
-    `insert into ${target} (${targetList(columns)}) overriding system value
-      select ${fields.map((field) => `u.${field}`).join(', ')} from ${from}${order} ${onConflict(table, columns)}`;
+    `insert into ${target} as t (${targetList(columns)}) overriding system value
+      select ${fields.map((field) => `u.${field}`).join(', ')} from ${from}${order} ${ifPresent}`;
   const set = assignments(table, columns, (_, at) => `u.c${at}`);
   const match = hasSentKeySql(table, columns);
-  if (replacing)
+  if (overwrite === 'replace')
     return `with u(${fields.join(', ')}) as materialized (select * from ${source} u),
       gone as (delete from ${target} t using u where ${match} returning 1)
     insert into ${target} (${targetList(columns)}) overriding system value
     select ${fields.map((field) => `u.${field}`).join(', ')} from u where (select count(*) from gone) >= 0`;
-  if (!table.otherUnique || set.length === 0) return insert(`${source} u(${fields.join(', ')})`);
+  const given = `${source} u(${fields.join(', ')})`;
+  const isAbsent = `not exists (select from ${target} t where ${match})`;
+  if (overwrite === 'upsert' && (!table.otherUnique || set.length === 0)) return insert(given);
+  if (set.length === 0) return insert(`${given} where ${isAbsent}`);
   return `with u(${fields.join(', ')}) as materialized (select * from ${source} u),
     updated as (update ${target} t set ${set.join(', ')} from u where ${match} returning 1)
-    ${insert(`u where not exists (select from ${target} t where ${match}) and (select count(*) from updated) >= 0`)}`;
+    ${insert(`u where ${isAbsent} and (select count(*) from updated) >= 0`)}`;
 }
 
 /**
@@ -294,7 +308,7 @@ export function holdingSql(table: TargetTable, missing: readonly TargetColumn[])
 export function upsertRowsSql(
   table: TargetTable,
   columns: readonly TargetColumn[],
-  replacing: boolean,
+  overwrite: Overwrite,
 ): string {
   const order = table.key
     .map((key) => `u.c${columns.findIndex((column) => column.name === key.name)}${collateOf(key)}`)
@@ -302,7 +316,7 @@ export function upsertRowsSql(
   return writeRowsSql(table, columns, {
     source: `unnest(${parameters(columns.map((column) => column.sqlType))})`,
     order: ` order by ${order}`,
-    replacing,
+    overwrite,
   });
 }
 
@@ -310,7 +324,7 @@ const valuesList = (columns: readonly TargetColumn[], rows: number): string =>
   Array.from(
     { length: rows },
     (_, row) =>
-      `(${columns.map((column, at) => `$${row * columns.length + at + 1}::${column.sqlType}`).join(', ')})`,
+      `(${columns.map((column, at) => parameterSql(column, row * columns.length + at + 1)).join(', ')})`,
   ).join(', ');
 
 /** Inserts new rows that are passed in the binary format of `copy`. */
@@ -322,8 +336,8 @@ export const upsertValuesSql = (
   table: TargetTable,
   columns: readonly TargetColumn[],
   rows: number,
-  replacing: boolean,
-): string => writeRowsSql(table, columns, { source: `(values ${valuesList(columns, rows)})`, replacing });
+  overwrite: Overwrite,
+): string => writeRowsSql(table, columns, { source: `(values ${valuesList(columns, rows)})`, overwrite });
 
 /**
  * Updates only these columns of rows that exist. The other columns keep their stored values. So Postgres does not write

@@ -66,12 +66,12 @@ function upsertsOf({ statements, images }: TableRows): (Part & { readonly compar
     const rowValues = rows.map((row) => valuesFor(columns, row));
     return columns.some(({ goesAlone }) => goesAlone)
       ? {
-          text: sql.upsertValuesSql(table, columns, rowValues.length, false),
+          text: sql.upsertValuesSql(table, columns, rowValues.length, 'upsert'),
           compare: sql.compareValuesSql(table, columns, rowValues.length),
           values: rowValues.flat(),
         }
       : {
-          text: sql.upsertRowsSql(table, columns, false),
+          text: sql.upsertRowsSql(table, columns, 'upsert'),
           compare: sql.compareRowsSql(table, columns),
           values: arraysOf(rowValues, columns).map(({ elementOid, values }) => arrayOf(elementOid, values)),
         };
