@@ -362,6 +362,19 @@ create function pgquorum.tree_of(of_table oid) returns oid[]
   return of_table || array(select p::oid from jsonb_object_keys(pgquorum.partitions_of(of_table)) p);
 comment on function pgquorum.tree_of(oid) is 'The table and its partitions.';
 
+create function pgquorum.why_unfit_identity(of_table oid) returns text
+  language sql stable set search_path = pg_catalog, pg_temp as $$
+  select case when r.relreplident = 'i' and i.indrelid is null then 'has lost the index of its replica identity' else (
+    select format('has the generated column %I in its replica identity, so Postgres 18 refuses to update it', a.attname)
+    from pg_attribute a where a.attrelid = r.oid and a.attgenerated <> '' and not a.attisdropped
+      and (r.relreplident = 'f' or a.attnum = any ((i.indkey::smallint[])[0:i.indnkeyatts - 1]))
+    order by a.attnum limit 1) end || ': use REPLICA IDENTITY DEFAULT'
+  from pg_class r left join pg_index i on i.indrelid = r.oid and i.indisreplident where r.oid = of_table
+$$;
+comment on function pgquorum.why_unfit_identity(oid) is
+  'Why Postgres would refuse updates of a table once it is published. The rule is the same for all versions, because'
+  ' any node may be upgraded.';
+
 create function pgquorum.why_unfit_partition(of_table oid) returns text
   language sql stable set search_path = pg_catalog, pg_temp as $$
   select format('partition %s ', r.oid::regclass) || case
@@ -370,6 +383,7 @@ create function pgquorum.why_unfit_partition(of_table oid) returns text
     when not pg_has_role(r.relowner, 'usage') then 'has an owner whose rights pgquorum lacks: change the owner'
     when row_security_active(r.oid) then 'hides rows from pgquorum: do not force row-level security on the owner'
     when exists (select from pgquorum.collection c where c.relation = r.oid) then 'is a collection: detach that'
+    else pgquorum.why_unfit_identity(r.oid)
   end from pg_class r where r.oid = of_table
 $$;
 comment on function pgquorum.why_unfit_partition(oid) is 'Why a partition cannot be replicated, and how to fix it.';

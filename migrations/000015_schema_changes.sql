@@ -379,6 +379,7 @@ create function pgquorum.why_unfit(of_table regclass) returns text
         'it belongs to an inheritance tree: use plain tables'
     end
     union all select pgquorum.why_unfit_partition(p) from unnest((pgquorum.tree_of(of_table))[2:]) p
+    union all select 'it ' || pgquorum.why_unfit_identity(of_table)
     union all select format('its rule %I would act again on each node: write ENABLE RULE', w.rulename)
     from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', 'R')
     union all
@@ -834,6 +835,21 @@ $$;
 comment on function pgquorum.as_create_table(jsonb) is
   'Turns the event of CREATE TABLE AS or SELECT INTO into that of a plain CREATE TABLE. The other nodes must not run'
   ' the query: they would compute rows of their own. They get the rows when the table gets its key.';
+
+create function pgquorum.check_dependents(event jsonb) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  if event ->> 'tag' = 'DROP INDEX' then
+    perform pgquorum.refuse_schema_change(format('table %s %s', c.relation, w.reason), 'Change the table first.')
+      from pgquorum.collection c join pg_class r on r.oid = c.relation and r.relreplident = 'i',
+        pgquorum.why_unfit_identity(r.oid) w (reason)
+      where w.reason is not null
+        and c.table_schema in (select o ->> 'schema' from jsonb_array_elements(event -> 'objects') o);
+  end if;
+end
+$$;
+comment on function pgquorum.check_dependents(jsonb) is
+  'Refuses a statement that harms a collection without naming its table.';
 
 create function pgquorum.check_indexes(event jsonb, statement text) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -1516,6 +1532,7 @@ begin
   set local session_replication_role = origin;
   if event ->> 'tag' in ('CREATE TABLE AS', 'SELECT INTO') then event := pgquorum.as_create_table(event); end if;
   perform pgquorum.check_statement(event, made);
+  perform pgquorum.check_dependents(event);
   if event ->> 'tag' = 'CREATE SCHEMA' then perform pgquorum.follow_schemas(made); end if;
   moved := array(select c from pgquorum.repartitioned_by_migration() c);
   delete from pgquorum.just_made m where m.transaction <> pg_current_xact_id();

@@ -136,6 +136,20 @@ const cases: readonly Case[] = [
     wayOut: /session_replication_role/,
   },
   {
+    what: 'a generated column in the replica identity',
+    sql: `create table t (id integer primary key, twice integer generated always as (2 * id) stored);
+      alter table t replica identity full`,
+    reason: /has the generated column "twice"/,
+    wayOut: /replica identity default/,
+  },
+  {
+    what: 'a replica identity whose index is gone',
+    sql: `create table t (id integer primary key); create unique index i on t (id);
+      alter table t replica identity using index i; drop index i`,
+    reason: /has lost its index/,
+    wayOut: /replica identity default/,
+  },
+  {
     what: 'an identity that nobody can update',
     sql: 'create table t (id integer primary key, nr bigint generated always as identity)',
     reason: /"nr" is generated always as identity/,

@@ -117,6 +117,49 @@ test('rules act only on the node where the statement runs', async () => {
   });
 });
 
+const longText = `(select string_agg(md5(n::text), '') from generate_series(1, 300) n)`;
+
+test('a replica identity that has a generated column is refused, whichever comes first', async () => {
+  const twice = 'twice int not null generated always as (2 * n)';
+  const table = 'create table doubled (id int primary key, n int';
+  for (const sql of [
+    `${table}, ${twice} stored); alter table doubled replica identity full`,
+    `${table}, ${twice} virtual); alter table doubled replica identity full`,
+    `${table}); alter table doubled replica identity full; alter table doubled add ${twice} stored`,
+    `${table}, ${twice} stored unique); alter table doubled replica identity using index doubled_twice_key`,
+    `${table}, ${twice} stored) partition by hash (id);
+     create table part partition of doubled for values with (modulus 1, remainder 0);
+     alter table part replica identity full`,
+  ])
+    expect(await refusalOf(sql)).toMatch(/^PQ065 .*generated column twice.*REPLICA IDENTITY DEFAULT/);
+  await migrate(`${table}, ${twice} stored, half int generated always as (n / 2) virtual)`);
+  await asApp(cluster, 1, 'insert into doubled values (1, 1); update doubled set n = 2');
+  expect(await equal('doubled')).toEqual(['(1,2,4,1)']);
+});
+
+test.each([
+  ['whole', 'full'],
+  ['coded', 'using index coded_code'],
+])('table %s is replicated with the replica identity %s', async (name, identity) => {
+  await migrate(`create table ${name} (id int primary key, code int not null, note text);
+    create unique index ${name}_code on ${name} (code); alter table ${name} replica identity ${identity}`);
+  await asApp(cluster, 0, `insert into ${name} values (1, 1, ${longText}), (2, 2, 'short')`);
+  await equal(name);
+  for (const change of ['code = code + 10', 'id = id + 10'])
+    await asApp(cluster, 1, `update ${name} set ${change}`);
+  await equal(name);
+  expect(await textsOf(0, `select id, code, length(note) > 100 from ${name}`)).toEqual([
+    '(11,11,t)',
+    '(12,12,f)',
+  ]);
+  later.push({ archived: `update ${name} set code = code + 10`, undone: `delete from ${name}` });
+});
+
+test('the index of a replica identity cannot be dropped, because Postgres would refuse all updates', async () => {
+  expect(await refusalOf('drop index coded_code')).toMatch(/^PQ065 .*REPLICA IDENTITY DEFAULT/);
+  expect(await refusalOf('alter table coded drop code')).toMatch(/^PQ065 .*REPLICA IDENTITY DEFAULT/);
+});
+
 async function everything(): Promise<Record<string, string[]>> {
   const collections = await cluster.query<{ name: string; relation: string }>(
     0,

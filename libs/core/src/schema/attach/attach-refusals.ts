@@ -63,6 +63,7 @@ export function checkAttachable(
       ...partitionNotes(node.table),
       ...rightNotes(node.table, node.role),
       ...keyNotes(node.table),
+      ...replicaIdentityNotes(node.table),
       ...columnNotes(node.table, request),
       ...uniqueNotes(node.table, request),
       ...triggerNotes(node, request),
@@ -242,6 +243,28 @@ function keyNotes(table: ExistingTable): Note[] {
       });
   }
   return notes;
+}
+
+/** The same rules as the SQL function pgquorum.why_unfit_identity. */
+function replicaIdentityNotes(table: ExistingTable): Note[] {
+  return [table, ...table.partitions].flatMap((part) => {
+    const wayOut = `alter table ${quoteTable(part)} replica identity default`;
+    const about = `the replica identity of ${quoteTable(part)}`;
+    const indexed = part === table ? table.identityIndex : [];
+    if (part.replicaIdentity === 'i' && indexed === null)
+      return {
+        reason: `${about} has lost its index: Postgres refuses updates once the table is published`,
+        wayOut,
+      };
+    const column = table.columns.find(
+      ({ name, generated }) => generated !== '' && (part.replicaIdentity === 'f' || indexed?.includes(name)),
+    );
+    if (column === undefined) return [];
+    const reason =
+      `${about} has the generated column ${quoteName(column.name)}: Postgres 18 refuses updates once the table is ` +
+      'published';
+    return { reason, wayOut };
+  });
 }
 
 function columnNotes(table: ExistingTable, { updatedAtColumn }: AttachRequest): Note[] {

@@ -72,6 +72,8 @@ export interface ExistingTable extends TableName {
   /** The partitions of all levels, each after its parent. */
   readonly partitions: readonly Partition[];
   readonly replicaIdentity: string;
+  /** The columns of the index that `replica identity using index` has named. Null if there is no such index. */
+  readonly identityIndex: readonly string[] | null;
   readonly hidesRows: boolean;
   readonly policies: number;
   readonly rules: number;

@@ -97,6 +97,8 @@ const tableSql = `select jsonb_build_object(
   pg_get_userbyid(r.relowner),
   'isPartition', r.relispartition, 'isInherited',
   exists (select from pg_inherits i where i.inhrelid = r.oid or i.inhparent = r.oid), 'replicaIdentity', r.relreplident,
+  'identityIndex', (select array(select ${columnNameSql('r.oid', 'i.indkey[at]')}
+    from generate_series(0, i.indnkeyatts - 1) at) from pg_index i where i.indrelid = r.oid and i.indisreplident),
   'partitionKey', pg_get_partkeydef(r.oid), 'partitions', ${partitionsSql},
   'partitionColumns', array(select distinct ${columnNameSql('p.partrelid', 'c.num')}
     from pg_partitioned_table p cross join unnest(p.partattrs) c(num) where ${inTree('p.partrelid')} order by 1),

@@ -62,7 +62,11 @@ export function fixed(table: ExistingTable): { statements: string[]; table: Exis
   const columns = table.columns.map((column) =>
     always.includes(column) ? { ...column, identity: 'd' } : column,
   );
-  const after = { ...table, replicaIdentity: 'd', columns };
+  const after = {
+    ...table,
+    replicaIdentity: table.replicaIdentity === 'n' ? 'd' : table.replicaIdentity,
+    columns,
+  };
   if (table.key !== null) return { statements, table: after };
   // Include the new key in the returned table. Another node may have that key already from an interrupted job, and the
   // two tables must then compare as equal.
