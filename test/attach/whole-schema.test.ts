@@ -165,7 +165,7 @@ test('all reasons are told at once, and one node can replace the rows of the oth
   await cluster.query(
     0,
     `create table odd (id interval primary key); create table numbered (id int primary key,
-      n int generated always as identity)`,
+      n int generated always as identity); alter table numbered replica identity nothing`,
   );
   await cluster.asSuper(0, 'create table supers (id int primary key)');
   await cluster.asSuper(1, 'drop extension vector');
@@ -173,7 +173,7 @@ test('all reasons are told at once, and one node can replace the rows of the oth
   cluster.edges.startAll();
   const { refusals, nodes } = await plan(cluster, { schemas: ['public'] });
   expect(refusals.map(({ reason }) => reason)).toEqual([
-    expect.stringContaining('generated always as identity'),
+    expect.stringContaining('the replica identity of "public"."numbered" is nothing'),
     expect.stringContaining('has type interval'),
     expect.stringContaining('the rows of public.children differ'),
     expect.stringContaining('the rows of public.parents differ'),

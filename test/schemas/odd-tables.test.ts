@@ -160,6 +160,36 @@ test('the index of a replica identity cannot be dropped, because Postgres would 
   expect(await refusalOf('alter table coded drop code')).toMatch(/^PQ065 .*REPLICA IDENTITY DEFAULT/);
 });
 
+test('a column that is generated always as identity has the value of its origin', async () => {
+  await migrate(`create table ticket (id text primary key, nr bigint generated always as identity unique, note text);
+    create table reply (id int primary key, ticket text references ticket on delete cascade);
+    create table stub (id int primary key, nr int generated always as identity, note text);
+    create table bare (id int generated always as identity primary key); insert into bare default values;
+    alter table bare add nr int generated always as identity`);
+  for (const [name, a, b] of [
+    ['ticket', `'a'`, `'b'`],
+    ['stub', '1', '2'],
+  ] as const) {
+    await asApp(cluster, 0, `insert into ${name} (id, note) values (${a}, ${longText})`);
+    if (name === 'ticket') await asApp(cluster, 0, `insert into reply values (1, 'a')`);
+    await equal(name);
+    // The WAL leaves out the long note of the first update.
+    for (const change of ['nr = default', `note = 'short'`, `nr = default, note = 'other'`]) {
+      await asApp(cluster, 1, `update ${name} set ${change}`);
+      await equal(name);
+    }
+    const insert = `insert into ${name} (id) values (${b})`;
+    await atOnce(cluster, insert, insert);
+    expect(await equal(name)).toHaveLength(2);
+  }
+  expect(await equal('reply')).toEqual(['(1,a)']);
+  expect(await equal('bare')).toHaveLength(1);
+  later.push({
+    archived: `update stub set nr = default; update ticket set nr = default where id = 'a'`,
+    undone: `update stub set nr = default; update ticket set note = 'lost'`,
+  });
+});
+
 async function everything(): Promise<Record<string, string[]>> {
   const collections = await cluster.query<{ name: string; relation: string }>(
     0,

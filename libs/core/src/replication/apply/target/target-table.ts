@@ -18,6 +18,8 @@ export interface TargetColumn extends Column<'name' | 'sqlType' | 'modifier'> {
    */
   readonly goesAlone: boolean;
   readonly generated: boolean;
+  /** `generated always as identity`, outside the key. No update may assign it: see `renumberRowsSql`. */
+  readonly isFixed: boolean;
   /** What to write if the table on the origin lacks this column. */
   readonly missing: Missing;
   /** Set if binary values of this type must be changed for this node. */

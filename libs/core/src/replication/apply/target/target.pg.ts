@@ -153,6 +153,7 @@ export class TargetCatalog {
         send: column.send!,
         goesAlone: ['A', 'C'].includes(column.typeCategory) || hasQueries(shape),
         generated: column.generated !== '',
+        isFixed: column.identity === 'a' && !row.key_columns.includes(column.name),
         missing: row.follows_schema ? whenAdded(column, row.is_rewritten) : whenMissing(column),
         shape,
         named: column.named ? new Map<string, Buffer>() : null,

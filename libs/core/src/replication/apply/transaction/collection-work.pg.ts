@@ -536,8 +536,10 @@ export class CollectionWork {
       const absent = this.order !== null && !this.local.present.has(keyText(winner.work.key));
       if (image !== null) (absent ? fresh : images).push(image);
     }
+    const deltas = [...this.deltas.values()];
+    this.rows.renumberAll([...deltas, ...images], this.local, sent);
     // Updates come first, because an update may free a unique value that a new row needs.
-    this.rows.updateAll([...this.deltas.values()], sent);
+    this.rows.updateAll(deltas, sent);
     this.rows.copyAll(fresh, sent);
     this.rows.upsertAll(images, sent);
   }

@@ -406,16 +406,26 @@ class WriteParts {
     const placeOf = (name: string): number => columns.findIndex((column) => column.name === name);
     const set = (valueOf: (name: string) => string): string =>
       columns
-        .filter(({ name }) => !table.key.some((key) => key.name === name && !key.hasSpellings))
+        .filter(
+          ({ name, isFixed }) => !isFixed && !table.key.some((key) => key.name === name && !key.hasSpellings),
+        )
         .map(({ name }) => `${quoteName(name)} = ${valueOf(name)}`)
         .join(', ');
     const assignments = set((name) => `r.c${placeOf(name)}`);
+    const hasSentKey = keyEqualsSql(table, 't', (_, { name }) => `r.c${placeOf(name)}`);
+    const renumbered = columns.flatMap(({ name, isFixed }, at) =>
+      isFixed ? `t.${quoteName(name)} <> r.c${at}` : [],
+    );
+    if (write !== 'insert' && renumbered.length > 0)
+      this.#branches.push(`when exists (select from ${source}, lateral (select from ${relationOf(table)} t
+        where ${this.#step} = ${Step.replace} and ${hasSentKey} and (${renumbered.join(' or ')}) offset 0) t)
+        then ${refuse(table, 'an identity column has another value')}`);
     // An upsert takes the stronger row lock if it may set a unique column: see writeRowsSql in statements.ts.
     const updates = write === 'update' || (write === 'upsert' && table.otherUnique);
     if (updates && assignments !== '')
       this
         .#write(`update ${relationOf(table)} t set ${assignments} from ${source} where ${this.#step} = ${Step.replace}
-        and ${keyEqualsSql(table, 't', (_, { name }) => `r.c${placeOf(name)}`)}`);
+        and ${hasSentKey}`);
     if (write === 'update') return;
     const keeps = write === 'insert' || assignments === '';
     const name = this.#write(`insert into ${relationOf(table)} as t

@@ -221,7 +221,7 @@ function assignments(
   valueOf: (column: TargetColumn, at: number) => string,
 ): string[] {
   const assigned = columns.flatMap((column, at) =>
-    table.key.some((key) => key.name === column.name && !key.hasSpellings)
+    column.isFixed || table.key.some((key) => key.name === column.name && !key.hasSpellings)
       ? []
       : [`${quoteName(column.name)} = ${valueOf(column, at)}`],
   );
@@ -287,6 +287,25 @@ function writeRowsSql(
   return `with u(${fields.join(', ')}) as materialized (select * from ${source} u),
     updated as (update ${target} t set ${set.join(', ')} from u where ${match} returning 1)
     ${insert(`u where ${isAbsent} and (select count(*) from updated) >= 0`)}`;
+}
+
+/**
+ * Gives existing rows the values of their `isFixed` columns. Postgres lets only an insert set them, so a row with other
+ * values is deleted and inserted again. That is rare: the origin has run `set … = default`, or has another row under the
+ * same key. `columns` are the key and these columns, and are passed as one array each.
+ */
+export function renumberRowsSql(table: TargetTable, columns: readonly TargetColumn[]): string {
+  const target = quoteTable({ schema: table.schema, name: table.table });
+  const stored = table.columns.filter(({ generated }) => !generated);
+  const sent = (column: TargetColumn): string => `u.c${columns.indexOf(column)}`;
+  const present = ({ name }: TargetColumn): string => `t.${quoteName(name)}`;
+  const fixed = columns.filter(({ isFixed }) => isFixed);
+  return `with gone (${names(stored.length, 'c').join(', ')}) as (delete from ${target} t
+      using unnest(${parameters(columns.map(({ sqlType }) => sqlType))}) u(${names(columns.length, 'c').join(', ')})
+      where ${hasSentKeySql(table, columns)} and (${fixed.map(present).join(', ')}) <> (${fixed.map(sent).join(', ')})
+      returning ${stored.map((column) => (fixed.includes(column) ? sent(column) : present(column))).join(', ')})
+    insert into ${target} (${targetList(stored)}) overriding system value
+    select * from gone where (select count(*) from gone) >= 0`;
 }
 
 /**
