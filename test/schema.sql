@@ -600,7 +600,7 @@ begin
       order by c.ordinality)
     from jsonb_array_elements(key) with ordinality c
     join pg_attribute a on a.attrelid = of_table and a.attname = c.value ->> 'name'
-  ) then
+  ) and not pgquorum.with_renamed_key(event) @> jsonb_build_array(jsonb_build_object('id', of_table)) then
     if exists (select from jsonb_path_query(here.definition, '$.*.column') c where not exists (
       select from pg_attribute a where a.attrelid = of_table and a.attname = c #>> '{}')
     ) then
@@ -2320,9 +2320,11 @@ declare
 begin
   select n.nspname::text as schema, r.relname::text as name into place
     from pg_class r join pg_namespace n on n.oid = r.relnamespace where r.oid = of_table;
-  if concat(place.schema, place.name, (select string_agg(k ->> 'name', ' ') from jsonb_array_elements(key) k))
+  if concat(place.schema, place.name, (select string_agg(concat_ws(' ', k ->> 'name', n.nspname, y.typname), ' ')
+    from jsonb_array_elements(key) k join pg_type y on y.oid = to_regtype(k ->> 'type')
+    join pg_namespace n on n.oid = y.typnamespace))
     ~ '["''$\\[:cntrl:]]|pgquorum_(?!id)' then
-    perform pgquorum.refuse_schema_change(format('table %s or a column of its key has an unusual name', of_table),
+    perform pgquorum.refuse_schema_change(format('table %s or a part of its key has an unusual name', of_table),
       'Choose a name without quotes, dollar signs, backslashes and "pgquorum_".');
   end if;
   while name is null loop
@@ -3873,8 +3875,8 @@ begin
   end if;
   if template.statements is null then
     reason := 'its key has other types than smallint, integer, bigint, uuid, text, varchar, char, boolean, date,'
-      ' timestamp, timestamptz, numeric, real, double precision, bytea and inet, or too many columns: choose another'
-      ' key';
+      ' timestamp, timestamptz, numeric, real, double precision, bytea, inet and enums, or too many columns: choose'
+      ' another key';
   end if;
   if reason is not null then
     perform pgquorum.refuse_schema_change(format('table %s cannot be a collection: %s', of_table, reason),
@@ -4648,7 +4650,7 @@ begin
   end loop;
   for one in
     select distinct t.oid, coalesce(r.oid::regclass::text, t.named) as named
-    from jsonb_array_elements(event -> 'objects') o,
+    from jsonb_array_elements((event -> 'objects') || pgquorum.with_renamed_key(event)) o,
     lateral (select case
         when o ->> 'type' in ('table', 'table column') then (o ->> 'id')::oid
         when o ->> 'type' = 'index' then (select i.indrelid from pg_index i where i.indexrelid = (o ->> 'id')::oid)
@@ -4668,7 +4670,7 @@ begin
     entries := pgquorum.follow_table(one.oid, event);
     change.collections := change.collections || entries;
     is_replaced := entries @> '[{"replacesRows": true}]';
-    if event ->> 'tag' in ('ALTER TABLE', 'CREATE INDEX')
+    if event ->> 'tag' in ('ALTER TABLE', 'CREATE INDEX', 'ALTER TYPE')
       and (is_replaced or pgquorum.has_copies(one.oid) and pgquorum.key_of(one.oid) is null)
     then
       change.copies := coalesce(change.copies, '{}') || jsonb_build_object(one.named, is_replaced);
@@ -6608,7 +6610,8 @@ CREATE FUNCTION pgquorum.template_for(key jsonb) RETURNS pgquorum.install_templa
   select t from pgquorum.install_template t where t.key_types = array(
     select case when jsonb_array_length(key) = 1 and k ->> 'type' in ('bigint', 'uuid') then k ->> 'type'
       when k ->> 'type' in ('bigint', 'uuid', 'text', 'bpchar', 'boolean', 'date', 'bytea', 'numeric', 'inet',
-        'real', 'double precision', 'timestamp with time zone', 'timestamp without time zone') then 'any' else '?'
+        'real', 'double precision', 'timestamp with time zone', 'timestamp without time zone') then 'any'
+      when exists (select from pg_type y where y.oid = to_regtype(k ->> 'type') and y.typtype = 'e') then 'any' else '?'
     end from jsonb_array_elements(key) k)
 $$;
 
@@ -7186,6 +7189,10 @@ CREATE FUNCTION pgquorum.why_unfit(of_table regclass) RETURNS text
       when pgquorum.names_large_objects(t.oid) then
         'has a type that names large objects, which are not replicated: use bytea'
       when (a.attnum = any (k.conkey)) is not true then null
+      when t.typtype = 'd' and (select b.typtype = 'e' from pg_type b where b.oid = pgquorum.base_type(t.oid)) then
+        'is part of the key and has a domain over an enum, whose values Postgres cannot compare: use the enum itself'
+      when t.typtype = 'e' and to_regtype('pg_catalog.' || quote_ident(t.typname)) is not null then
+        'is part of the key and has an enum with the name of a built-in type: give the enum another name'
       when a.attgenerated <> '' then 'is generated and part of the key: choose another key'
       when not (select l.collisdeterministic from pg_collation l where l.oid = a.attcollation) then
         'is part of the key and has a nondeterministic collation: use "C"'
@@ -7247,6 +7254,27 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.why_unfit_partition(of_table oid) IS 'Why a partition cannot be replicated, and how to fix it.';
+
+--
+-- Name: with_renamed_key(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.with_renamed_key(event jsonb) RETURNS jsonb
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select coalesce(jsonb_agg(jsonb_build_object('type', 'table', 'id', c.relation::oid, 'schema', c.table_schema)), '[]')
+  from jsonb_array_elements(event -> 'objects') o, pgquorum.collection c
+  where event ->> 'tag' = 'ALTER TYPE' and concat(event ->> 'query', event ->> 'context') ~* '[[:<:]]rename[[:>:]]'
+    and exists (select from pg_attribute a join pg_type t on t.oid = a.atttypid and t.typtype = 'e'
+      where a.attrelid = c.relation and a.attname = any (c.key_columns) and t.oid = (o ->> 'id')::oid)
+$$;
+
+--
+-- Name: FUNCTION with_renamed_key(event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.with_renamed_key(event jsonb) IS 'The tables whose key has an enum that the statement may have renamed, or whose label it may have renamed. That counts as another key: the triggers have the name of the enum, and shards and conflicts depend on its labels.';
 
 --
 -- Name: write_again(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -

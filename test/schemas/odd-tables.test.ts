@@ -6,6 +6,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { keyHash } from '#core/model/placement/key-hash.ts';
 import { eventually } from '#testing/wait.ts';
 import { archivedKeys, scheduleOn } from '../backup/scheduling.ts';
 import type { Cluster } from '../harness/cluster.ts';
@@ -188,6 +189,93 @@ test('a column that is generated always as identity has the value of its origin'
     archived: `update stub set nr = default; update ticket set nr = default where id = 'a'`,
     undone: `update stub set nr = default; update ticket set note = 'lost'`,
   });
+});
+
+test('an enum can be a key, or a part of one', async () => {
+  await migrate(`create type "Role" as enum ('writer', 'admin', 'it''s "odd"');
+    create schema real_estate; create type real_estate.kind as enum ('house', 'flat');
+    create table role (name "Role" primary key, embedding vector(2), note text);
+    create table member (id int, role "Role", kind real_estate.kind, note text, primary key (id, role, kind))`);
+  await asApp(
+    cluster,
+    0,
+    `insert into role select r, null, ${longText} from unnest(enum_range(null::"Role")) r;
+     insert into member select n, r, 'flat' from generate_series(1, 20) n, unnest(enum_range(null::"Role")) r`,
+  );
+  await equal('member');
+  await asApp(cluster, 1, `update role set embedding = '[1,1]'; delete from member where id > 2`);
+  await equal('role');
+  await atOnce(cluster, `update member set note = 'a'`, `update member set note = 'b'`);
+  expect(await equal('member')).toHaveLength(6);
+
+  await migrate(`alter type "Role" add value 'guest' before 'admin'`);
+  await known('role');
+  const vectors = '/v1/collections/role/vectors';
+  await ok('POST', `${vectors}?consistency=all`, { vectors: [{ id: 'guest', embedding: [1, 0] }] });
+  expect(await ok('GET', `${vectors}/guest`)).toMatchObject({ id: 'guest' });
+  expect(await ok('POST', '/v1/collections/role/search', { embedding: [1, 0], k: 1 })).toMatchObject({
+    matches: [{ id: 'guest' }],
+  });
+  const { items } = await ok<{ items: { id: string }[] }>('POST', `${vectors}/list`, {});
+  expect(items.map(({ id }) => id)).toEqual(['writer', 'guest', 'admin', `it's "odd"`]);
+  expect(await cluster.gateway.send('GET', `${vectors}/nobody`)).toMatchObject({ status: 400 });
+  later.push({
+    archived: `update role set embedding = '[2,2]'; insert into member values (9, 'guest', 'house')`,
+    undone: `delete from role; update member set note = 'lost'`,
+  });
+});
+
+test('the enum of a key can be renamed, get other labels, be replaced and be dropped', async () => {
+  await migrate(`create type size as enum ('s', 'm', 'l'); create table shirt (size size primary key, n int, note text);
+    insert into shirt values ('s', 0, ''), ('m', 0, ${longText})`);
+  for (const sql of [
+    `alter type size rename value 's' to 'small'`,
+    'alter type size rename to fit',
+    `create type fit_new as enum ('m', 'small'); alter table shirt alter size type fit_new using size::text::fit_new;
+     alter type fit rename to fit_old; alter type fit_new rename to fit; drop type fit_old`,
+  ]) {
+    await migrate(`update shirt set n = n + 1; ${sql}; update shirt set n = n + 1`);
+    await equal('shirt');
+    await asApp(cluster, 1, 'update shirt set n = n + 1');
+    await equal('shirt');
+    const shards = await cluster.query<{ key: string; shard: number }>(
+      1,
+      'select size::text as key, shard from pgquorum.version_shirt',
+    );
+    expect(shards).toEqual(shards.map(({ key }) => ({ key, shard: keyHash(key) % 4 })));
+  }
+  expect(await textsOf(0, 'select size, n from shirt')).toEqual(['(m,9)', '(small,9)']);
+  expect(await refusalOf('drop type fit cascade')).toMatch(/^PQ064 .*without a primary key/);
+  await migrate('delete from shirt; drop type fit cascade');
+  expect((await cluster.everywhere(`select from pgquorum.collection where name = 'shirt'`)).flat()).toEqual(
+    [],
+  );
+});
+
+test('a domain over an enum is refused as a key, because Postgres cannot compare its values', async () => {
+  expect(await refusalOf('create domain job as "Role"; create table staff (job job primary key)')).toMatch(
+    /^PQ065 .*use the enum itself/,
+  );
+});
+
+test('tables with an enum key and an identity column are attached', async () => {
+  for (const node of [0, 1, 2])
+    await cluster.query(
+      node,
+      `create schema own; create type own.day as enum ('mon', 'tue', 'wed');
+       create type own.odd as enum (${node === 0 ? `'a', 'b'` : `'b', 'a'`});
+       create table own.odd_keys (id own.odd primary key);
+       create table own.shift (day own.day primary key, nr int generated always as identity, note text)`,
+    );
+  await cluster.query(2, 'alter sequence own.shift_nr_seq restart 200');
+  await cluster.query(1, 'alter sequence own.shift_nr_seq restart 100');
+  await cluster.query(0, `insert into own.shift (day) values ('mon'), ('tue')`);
+  await cluster.query(1, `insert into own.shift (day) values ('tue'), ('wed')`);
+  await job('/v1/collections/shift/attach', { table: 'own.shift', merge: 'all', allow: { sequences: true } });
+  await cluster.query(1, 'update own.shift set nr = default');
+  expect(await equal('shift', 'own.shift')).toHaveLength(3);
+  const refused = await cluster.call('POST', '/v1/collections/odd_keys/attach', { table: 'own.odd_keys' });
+  expect(JSON.stringify(refused)).toMatch(/attach_refused.*other labels/);
 });
 
 async function everything(): Promise<Record<string, string[]>> {

@@ -43,14 +43,14 @@ interface Queryable {
  * Key types are read from the version table, because the collection's own table may have been dropped or renamed on the
  * queried node.
  */
-const ofKeySql = (fact: 'type' | 'collationName'): string =>
+const ofKeySql = (fact: 'plainType' | 'collationName'): string =>
   `(select array_agg(a."${fact}" order by k.place) from unnest(c.key_columns) with ordinality k(name, place)
     join ${columnsFrom(fact)} a on a.relation = to_regclass(format('pgquorum.%I', 'version_' || c.name))
       and a.name = pgquorum.version_key_name(k.name)::name)`;
 
 const listSql = `select c.name, c.table_schema, c.table_name, c.key_columns, c.definition, c.created_at,
   (select o.epoch::float8 from pgquorum.reconciled o where o.collection = c.name) as epoch,
-  ${ofKeySql('type')} as key_types, ${ofKeySql('collationName')} as key_collations,
+  ${ofKeySql('plainType')} as key_types, ${ofKeySql('collationName')} as key_collations,
   (select jsonb_object_agg(a.name, a."plainType") from ${columnsFrom('plainType')} a
    where a.relation = c.relation and a.name = any(c.key_columns)) as table_types,
   case when c.definition ? 'attached' then (select jsonb_object_agg(a.name, format_type(a."typeOid", null))

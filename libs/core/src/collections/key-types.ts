@@ -4,13 +4,17 @@
  * without length or precision. So the owner of a table can widen its key at any time, and no object of pgquorum has to
  * change. A key has the same text in the narrow and in the wide type, and therefore the same shard. Postgres can still
  * use an index when it compares two types of one kind. A domain counts as its base type. The function pgquorum.key_type
- * has the same rule. Pure.
+ * has the same rule. An enum is stored as itself, and its text is its label. Pure.
  */
 
 const integers: readonly string[] = ['smallint', 'integer', 'bigint'];
 
+/** Enums are the only key types that are not built in. Their names always have a schema. */
+export const isEnumType = (type: string): boolean => type.includes('.') && !type.startsWith('pg_catalog.');
+
 /** Types are named as `format_type` writes them. */
 export function widestType(type: string): string {
+  if (isEnumType(type)) return type;
   if (integers.includes(type)) return 'bigint';
   if (/^character\(\d+\)$/.test(type)) return 'bpchar';
   return /^character varying(\(\d+\))?$/.test(type) ? 'text' : type.replace(/\([\d,-]+\)/, '');
@@ -19,7 +23,8 @@ export function widestType(type: string): string {
 /** A placeholder for the type of a key column, in the statements of schema/changes/templates.ts. */
 export const anyType = (at: number): string => `pgquorum_type_${at}_`;
 const mayBe = (type: string, name: string): boolean =>
-  type.startsWith('pgquorum_type_') || type.replace(/^pg_catalog\.|"/g, '').startsWith(name);
+  !isEnumType(type) &&
+  (type.startsWith('pgquorum_type_') || type.replace(/^pg_catalog\.|"/g, '').startsWith(name));
 const mayBeFloat = (type: string): boolean =>
   ['float', 'real', 'double precision'].some((name) => mayBe(type, name));
 

@@ -9,7 +9,7 @@ import { textArray } from '../postgres/binary-array.ts';
 import { quoteName, quoteText } from '../postgres/identifier.ts';
 import type { CollectionTable, KeyColumn } from './definition.ts';
 import { keyColumnsSql, keyEqualsSql } from './key-sql.ts';
-import { lengthOf, widestType } from './key-types.ts';
+import { isEnumType, lengthOf, widestType } from './key-types.ts';
 import { keyTextSql } from './trigger.ts';
 
 const partSql = (table: CollectionTable, text: string, at: number): string =>
@@ -127,6 +127,8 @@ export function keyPartProblem(
   { name, type: widest, narrowType: type = widest }: KeyColumn,
   text: string,
 ): string | null {
+  // Only the node knows the labels.
+  if (isEnumType(type)) return text.includes('\0') ? `${quoteName(name)} must be a label of ${type}` : null;
   if (Array.from(text).length > lengthOf(type)) return `${quoteName(name)} must fit the type ${type}`;
   if (/^(numeric|timestamp)/.test(type)) {
     const problem = (type.startsWith('numeric') ? numberProblem : timeProblem)(type, text);

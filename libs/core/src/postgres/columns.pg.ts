@@ -47,9 +47,13 @@ const declared = {
   number: fact<number>('att.attnum'),
   /** The type as SQL writes it under the current search path, with its modifier: `vector(3)`, `text`. */
   type: fact<string>('format_type(att.atttypid, att.atttypmod)'),
-  /** Like `type`, but for a domain its base type, with the length or precision of the domain. */
+  /**
+   * Like `type`, but for a domain its base type, with the length or precision of the domain. The name of an enum always
+   * has its schema.
+   */
   plainType: fact<string>(`case when att.atttypid < 16384 then format_type(att.atttypid, att.atttypmod)
-    else ${underDomains('format_type(u.type, u.modifier)')} end`),
+    else ${underDomains(`case b.typtype when 'e' then format('%s.%I', b.typnamespace::regnamespace, b.typname)
+      else format_type(u.type, u.modifier) end`)} end`),
   /** The type's name without schema. For a domain, the name of its base type, as the replication protocol sends it. */
   baseType: ofType<string>(
     `case typ.typtype when 'd' then ${underDomains('b.typname')} else typ.typname end::text`,
@@ -57,6 +61,11 @@ const declared = {
   /** The type modifier. Negative if there is none. */
   modifier: fact<number>('att.atttypmod'),
   isDomain: ofType<boolean>(`typ.typtype = 'd'`),
+  /** The labels of an enum, or of a domain over one, in their order. Null for other types. */
+  labels: fact<readonly string[] | null>(
+    underDomains(`case b.typtype when 'e' then
+      array(select e.enumlabel::text from pg_enum e where e.enumtypid = b.oid order by e.enumsortorder) end`),
+  ),
   /** The type's binary output function, schema-qualified. Null if the type has none. */
   send: ofType<string | null>(`(select format('%s.%I', f.pronamespace::regnamespace, f.proname) from pg_proc f
     where f.oid = typ.typsend)`),

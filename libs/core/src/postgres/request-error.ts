@@ -137,6 +137,8 @@ export function requestError(cause: unknown, collection?: string): unknown {
         ? make('invalid_vector', 'embedding: has more nonzero elements than an index of the table can store')
         : cause;
     case 'invalid_text_representation':
+      // The gateway does not know the labels of an enum in the key.
+      if ((cause as DatabaseError).routine === 'enum_in') return make('invalid_key', message);
       return message.startsWith('invalid input syntax for type json') ? make(...unstorable) : cause;
     // For example, the type of a key column was widened on other nodes, but not yet on this one.
     case 'string_data_right_truncation':

@@ -336,7 +336,10 @@ export class OriginCatalog {
     const named = await this.nameObjects(relation.columns.map(({ typeOid }) => typeOid));
     // If a key column was renamed or has another type now, the key cannot be read from these rows. The rows of the
     // version table still have the key in its old type, so the rows are read from the table by that key.
-    return !named && keyAt.every((column) => column !== undefined && isKeyType(columns[column]!.type))
+    const builtinNames = new Set(builtin.values());
+    // The type of a key that is not built in is an enum. The catalog cannot confirm that, because it may be dropped.
+    const isReadable = (type: string): boolean => isKeyType(type) || !builtinNames.has(type);
+    return !named && keyAt.every((column) => column !== undefined && isReadable(columns[column]!.type))
       ? { kind: 'rows', table, keyAt }
       : { kind: 'other' };
   }

@@ -2,7 +2,6 @@
 import { numericText } from '../encoding/json-value.ts';
 import { floatText } from '../../model/float-text.ts';
 import { inetText } from '../../postgres/inet-text.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 
 export const readUuid = (value: Buffer): string => {
@@ -59,7 +58,7 @@ function trimmedNumericText(value: Buffer): string {
   return text.includes('.') ? trimmed(trimmed(text, '0'), '.') : text;
 }
 
-/** Types with one canonical text, and the function that reads it. Only these types are accepted for keys. */
+/** Built-in types with one canonical text, and the function that reads it. Keys have these types, or are enums. */
 const keyReaders: Readonly<Record<string, (value: Buffer) => string>> = {
   text: (value) => value.toString('utf8'),
   varchar: (value) => value.toString('utf8'),
@@ -81,13 +80,8 @@ const keyReaders: Readonly<Record<string, (value: Buffer) => string>> = {
 
 export const isKeyType = (type: string): boolean => Object.hasOwn(keyReaders, type);
 
-/** Returns the same text as `keyPartTextSql` in SQL. */
-export function readKeyText(type: string, value: Buffer): string {
-  const read = keyReaders[type];
-  if (read === undefined)
-    throw new PgquorumError(
-      'schema_drift',
-      `a key column has type ${type}, whose values have no unique text form`,
-    );
-  return read(value);
-}
+/**
+ * Returns the same text as `keyPartTextSql` in SQL. A key of any other type is an enum, whose binary format is its label.
+ */
+export const readKeyText = (type: string, value: Buffer): string =>
+  isKeyType(type) ? keyReaders[type]!(value) : value.toString('utf8');

@@ -216,12 +216,22 @@ function keyNotes(table: ExistingTable): Note[] {
     });
   for (const name of table.key.columns) {
     const column = table.columns.find((candidate) => candidate.name === name)!;
-    if (!isKeyType(column.baseType))
+    if (column.labels !== null && column.isDomain)
+      notes.push({
+        reason: `key column ${quoteName(name)} has a domain over an enum, whose values Postgres cannot compare with =`,
+        wayOut: `alter table ${target} alter column ${quoteName(name)} type ${column.plainType}`,
+      });
+    if (column.labels !== null && isKeyType(column.baseType))
+      notes.push({
+        reason: `key column ${quoteName(name)} has an enum with the name of a built-in type: the WAL shows only that name`,
+        wayOut: `alter type ${column.plainType} rename to …`,
+      });
+    if (column.labels === null && !isKeyType(column.baseType))
       notes.push({
         reason: `key column ${quoteName(name)} has type ${column.type}, whose values have no unique text form`,
         wayOut:
           'a key column must be smallint, integer, bigint, uuid, text, varchar, char, boolean, date, timestamp, ' +
-          'timestamptz, numeric, real, double precision, bytea or inet, or a domain over one of these: ' +
+          'timestamptz, numeric, real, double precision, bytea or inet, a domain over one of these, or an enum: ' +
           'alter table … alter column … type …',
       });
     if (column.collation?.deterministic === false)

@@ -144,6 +144,14 @@ export function tableDifferences(a: ExistingTable, b: ExistingTable): string[] {
   for (const { name } of b.columns)
     if (!a.columns.some((column) => column.name === name))
       differences.push(`it has an additional column ${quoteName(name)}`);
+  // Nodes compare ranges of keys, so they must sort them alike.
+  for (const { name, labels } of a.columns.filter((column) => a.key?.columns.includes(column.name))) {
+    const others = b.columns.find((column) => column.name === name)?.labels;
+    if (labels && others && JSON.stringify(labels) !== JSON.stringify(others))
+      differences.push(
+        `the enum of key column ${quoteName(name)} has other labels, or another order of labels`,
+      );
+  }
   const keyOf = (table: ExistingTable) => table.key?.columns.map(quoteName).join(', ') ?? 'none';
   if (keyOf(a) !== keyOf(b)) differences.push(`its key is (${keyOf(b)}), not (${keyOf(a)})`);
   const checks = (table: ExistingTable) =>

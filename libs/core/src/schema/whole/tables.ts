@@ -75,6 +75,7 @@ const addedKey: ExistingColumn = {
   baseType: 'uuid',
   plainType: 'uuid',
   isDomain: false,
+  labels: null,
   send: 'uuid_send',
   modifier: -1,
   notNull: true,

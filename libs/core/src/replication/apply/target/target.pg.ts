@@ -18,7 +18,16 @@ import { firstOwnOid, hasQueries, receivable, type TypeShape } from './type-shap
 /** How long a definition is cached. */
 const freshMs = 30_000;
 
-const typeFacts = ['baseType', 'sqlType', 'typeOid', 'typeCategory', 'modifier', 'collationName'] as const;
+const typeFacts = [
+  'baseType',
+  'plainType',
+  'labels',
+  'sqlType',
+  'typeOid',
+  'typeCategory',
+  'modifier',
+  'collationName',
+] as const;
 const valueFacts = ['notNull', 'generated', 'identity', 'defaultSql', 'added', 'send', 'named'] as const;
 type FoundColumn = Column<(typeof typeFacts | typeof valueFacts)[number] | 'name'>;
 
@@ -77,12 +86,19 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
  * Describes a key column. A key may come from a node on which the column was already widened
  * (collections/key-types.ts). So the type used here has no length limit, and is never a domain.
  */
-const keyColumn = ({ name, baseType: type, collationName: collation, modifier }: FoundColumn) => ({
+const keyColumn = ({
+  name,
+  baseType: type,
+  plainType,
+  labels,
+  collationName: collation,
+  modifier,
+}: FoundColumn) => ({
   name,
   ...(['numeric', 'bpchar', 'float4', 'float8'].includes(type) && modifier < 0
     ? { hasSpellings: true as const }
     : {}),
-  type: `pg_catalog.${type.replace(/^int[24]$/, 'int8')}`,
+  type: labels === null ? `pg_catalog.${type.replace(/^int[24]$/, 'int8')}` : plainType,
   ...(collation === null ? {} : { collation }),
 });
 
