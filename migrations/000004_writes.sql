@@ -398,6 +398,46 @@ $$;
 comment on function pgquorum.guard_partitions(regclass) is
   'Like has_own_triggers, for all partitions. The lock blocks new triggers until the transaction ends.';
 
+create function pgquorum.refuse_moving_merge(of_table oid) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set standard_conforming_strings = on as $$
+declare
+  sent text;
+  assigned name;
+begin
+  get diagnostics sent = pg_context;
+  -- The context has only the name of an SQL function, and EXECUTE only that of its statement.
+  if strpos(sent, 'SQL function "') > 0 then
+    select concat_ws(';', sent, string_agg(concat(p.prosrc, pg_get_function_sqlbody(p.oid)), ';')) into sent
+      from regexp_matches(sent, 'SQL function "([^"]+)"', 'g') m (name) join pg_proc p on p.proname = m.name[1]::name;
+  end if;
+  sent := lower(concat(sent, ';', current_query()));
+  if strpos(sent, 'execute') > 0 then
+    select concat_ws(';', sent, lower(string_agg(s.statement, ';'))) into sent from pg_prepared_statements s
+      where s.from_sql and strpos(sent, lower(s.name)) > 0;
+  end if;
+  if strpos(sent, 'merge') = 0 then return; end if;
+  select a.attname into assigned
+  from regexp_split_to_table(replace(sent, '"', ''), '\mmerge\s+into\s+(only\s+)?') m (statement),
+    regexp_split_to_table(m.statement, '\mwhen\s+(not\s+)?matched\M') w (clause),
+    regexp_matches(substring(w.clause from '\mthen\s+update\s+set\M([^;]*)'),
+      '(?:^|,)\s*(\([^()]*\)|[^=,()]+)\s*=', 'g') s (targets),
+    pg_partitioned_table p join pg_attribute a on a.attrelid = p.partrelid and a.attnum = any (p.partattrs)
+  where p.partrelid = any (pgquorum.tree_of(of_table))
+    and strpos(regexp_replace(' ' || s.targets[1] || ' ', '\W+', ' ', 'g'),
+      regexp_replace(' ' || lower(a.attname::text collate "default") || ' ', '\W+', ' ', 'g')) > 0
+    and exists (select from pg_class r where (r.oid = of_table or r.relkind = 'v')
+      and starts_with(regexp_replace(m.statement, '^[^\s.]+[.]', ''), lower(r.relname::text collate "default")));
+  if found then
+    raise exception 'MERGE cannot assign the partition column % of the replicated table %', assigned, of_table::regclass
+      using errcode = '0A000', detail = 'Postgres hides the rows that MERGE moves to another partition from triggers.',
+      hint = 'Leave this column out of UPDATE SET, or change it with an UPDATE statement.';
+  end if;
+end
+$$;
+comment on function pgquorum.refuse_moving_merge(oid) is
+  'The update trigger of a partitioned table calls this. Postgres treats a row that MERGE moves as deleted and inserted,'
+  ' but fires these two triggers only if MERGE has such actions. Only the text tells MERGE from UPDATE.';
+
 create function pgquorum.truncated_rows(of_table oid, columns text) returns setof record
   language plpgsql set search_path = pg_catalog, pg_temp set row_security = off as $$
 declare

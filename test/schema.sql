@@ -137,6 +137,35 @@ $$;
 COMMENT ON FUNCTION pgquorum.applied_position(of_origin bigint, edges_index bigint) IS 'This node has read all relevant changes that the origin committed before this position. Null during a resync. edges_index is the last decision about the edges of the origin.';
 
 --
+-- Name: as_create_table(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.as_create_table(event jsonb) RETURNS jsonb
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  made pg_class := (select r from pg_class r where r.oid = (event #>> '{objects,0,id}')::oid);
+  columns text := (select string_agg(concat(quote_ident(a.attname), ' ', format_type(a.atttypid, a.atttypmod),
+      ' collate ' || nullif(a.attcollation, t.typcollation)::regcollation), ', ' order by a.attnum)
+    from pg_attribute a join pg_type t on t.oid = a.atttypid where a.attrelid = made.oid and a.attnum > 0);
+begin
+  -- Like an insert, so that pgquorum_ddl.has_written sees it.
+  execute format('lock table %s in row exclusive mode', made.oid::regclass);
+  return jsonb_set(event, '{objects,0,tag}', '"CREATE TABLE"') || jsonb_build_object(
+    'tag', 'CREATE TABLE', 'context', '', 'ordinal', 1,
+    'query', format('create %stable %s (%s)%s', case made.relpersistence when 'u' then 'unlogged ' end,
+      made.oid::regclass, columns, ' with (' || array_to_string(made.reloptions, ', ') || ')'));
+end
+$$;
+
+--
+-- Name: FUNCTION as_create_table(event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.as_create_table(event jsonb) IS 'Turns the event of CREATE TABLE AS or SELECT INTO into that of a plain CREATE TABLE. The other nodes must not run the query: they would compute rows of their own. They get the rows when the table gets its key.';
+
+--
 -- Name: ask_replicas(text, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -657,6 +686,45 @@ $$;
 COMMENT ON FUNCTION pgquorum.changes_between(old_row jsonb, new_row jsonb, counters text[]) IS 'One pair for columns_after. A trigger uses this slower function until it is renewed for the columns that its table has.';
 
 --
+-- Name: check_constants(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_constants(statement text) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET "DateStyle" TO 'ISO, YMD'
+    AS $$
+declare
+  word text := lower(substring(statement from '(?i)''[-+:.0-9[:space:]{[("]*(now|today|tomorrow|yesterday)[[:>:]]'));
+begin
+  if word is null then return; end if;
+  -- The word may be part of a text, or of another statement. So look for its value in the newest definitions.
+  perform pgquorum.refuse_schema_change(format('each node would store another value for %L', word),
+    'In quotes, this word becomes a constant at once. Call the function now or current_date, or write the time itself.')
+  from (
+    select pg_get_expr(f.adbin, f.adrelid) from pg_attrdef f where age(f.xmin) <= 0
+    union all select pg_get_constraintdef(k.oid) from pg_constraint k where age(k.xmin) <= 0
+    union all select pg_get_indexdef(i.indexrelid) from pg_index i where age(i.xmin) <= 0
+    union all select pg_get_ruledef(w.oid) from pg_rewrite w where age(w.xmin) <= 0
+    union all select pg_get_triggerdef(g.oid) from pg_trigger g where age(g.xmin) <= 0
+    union all select pg_get_expr(r.relpartbound, r.oid) from pg_class r where age(r.xmin) <= 0
+    union all select t.typdefault from pg_type t where age(t.xmin) <= 0
+    union all select concat(pg_get_expr(p.polqual, p.polrelid), pg_get_expr(p.polwithcheck, p.polrelid))
+      from pg_policy p where age(p.xmin) <= 0
+    union all select concat(pg_get_function_arguments(p.oid), pg_get_function_sqlbody(p.oid))
+      from pg_proc p where age(p.xmin) <= 0
+  ) d (definition), unnest(array[current_date - 1, current_date, current_date + 1]::text[] || localtime::text) v (value)
+  where strpos(d.definition, v.value) > 0 and strpos(statement, v.value) = 0;
+end
+$$;
+
+--
+-- Name: FUNCTION check_constants(statement text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_constants(statement text) IS 'Refuses a definition in which Postgres has replaced a word such as ''now'' by the time of this transaction.';
+
+--
 -- Name: check_dependents(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -680,6 +748,40 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.check_dependents(event jsonb) IS 'Refuses a statement that harms a collection without naming its table.';
+
+--
+-- Name: check_foreign_keys(oid, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_foreign_keys(of_table oid, before jsonb) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  is_retyped boolean := exists (select from jsonb_each(pgquorum_ddl.outline(of_table) -> 'columns') c
+    where c.value -> 'type' <> before -> 'columns' -> c.key -> 'type');
+  one record;
+begin
+  for one in select k.conname, k.conrelid::regclass as child, k.confrelid::regclass as parent from pg_constraint k
+    where k.contype = 'f' and k.convalidated and k.conparentid = 0
+      and (k.conrelid = of_table and before -> 'constraints' -> k.oid::text is distinct from 'true'
+        or k.confrelid = of_table and is_retyped and age(k.xmin) <= 0)
+      and pgquorum.is_replicated(k.conrelid) and not pgquorum.is_replicated(k.confrelid)
+  loop
+    continue when not pgquorum.has_rows(one.child) or not pgquorum.has_rows(one.parent);
+    perform pgquorum.refuse_schema_change(
+      format('the other nodes would check foreign key %I without the rows of %s, which are not replicated',
+        one.conname, one.parent),
+      format('Give %s a primary key first, or leave the foreign key NOT VALID.', one.parent));
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION check_foreign_keys(of_table oid, before jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_foreign_keys(of_table oid, before jsonb) IS 'Refuses a statement that has checked replicated rows against those of a local table.';
 
 --
 -- Name: check_holders(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -919,9 +1021,6 @@ begin
   if event ->> 'context' <> '' and not starts_with(event ->> 'context', 'SQL statement "') then
     perform pgquorum.refuse_schema_change('Postgres does not tell the text of the statement',
       'Run it by itself, or in PL/pgSQL with lc_messages in English.');
-  elsif tag in ('CREATE TABLE AS', 'SELECT INTO') then
-    perform pgquorum.refuse_schema_change('each node would compute rows of its own',
-      'Use CREATE TABLE with a primary key, and then INSERT ... SELECT.');
   elsif tag like '% FOREIGN %' or tag = 'DROP OWNED' then
     perform pgquorum.refuse_schema_change(tag || ' depends on objects that each node has for itself',
       'Keep such objects in a schema that is not replicated.');
@@ -2171,7 +2270,7 @@ COMMENT ON COLUMN pgquorum.schema_change.schemas IS 'The schemas that it has cre
 -- Name: COLUMN schema_change.copies; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.schema_change.copies IS 'Tables whose rows on the other nodes are only old copies. True: they are deleted, and the new rows follow. False: they are deleted if the statement fails because of them.';
+COMMENT ON COLUMN pgquorum.schema_change.copies IS 'Tables and materialized views whose rows on the other nodes are only old copies. True: they are deleted, and the new rows follow. False: they are deleted if the statement fails because of them.';
 
 --
 -- Name: COLUMN schema_change.index; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -2189,11 +2288,14 @@ CREATE FUNCTION pgquorum.delete_copies(change pgquorum.schema_change, is_replace
     SET row_security TO 'off'
     AS $$
 declare
-  one regclass;
+  one pg_class;
 begin
   -- The session is one of replication, so foreign keys do not act.
-  for one in select to_regclass(c.key) from jsonb_each(change.copies) c where c.value = to_jsonb(is_replaced) loop
-    if one is not null then execute format('delete from %s', one); end if;
+  for one in select r.* from jsonb_each(change.copies) c join pg_class r on r.oid = to_regclass(c.key)
+    where c.value = to_jsonb(is_replaced)
+  loop
+    execute format(case one.relkind when 'm' then 'refresh materialized view %s with no data' else 'delete from %s' end,
+      one.oid::regclass);
   end loop;
 end
 $$;
@@ -2545,6 +2647,34 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.ended_collection(here pgquorum.collection, reason text) IS 'The entry of pgquorum.schema_change.collections for a table that stops being a collection.';
+
+--
+-- Name: evaluated_code(jsonb, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.evaluated_code(event jsonb, statement text) RETURNS text
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select string_agg(c.code, ' ') from (
+    select statement where event -> 'rewritten' = 'true' or event ->> 'tag' = 'ALTER DOMAIN'
+    union all select e.code from jsonb_array_elements(event -> 'objects') o,
+      lateral (select (o ->> 'id')::oid, event -> 'before' -> (o ->> 'id')) t (id, before), lateral (
+        select concat(format_type(a.atttypid, null), ' ', pg_get_expr(f.adbin, f.adrelid))
+        from pg_attribute a left join pg_attrdef f on f.adrelid = a.attrelid and f.adnum = a.attnum
+        where a.attrelid = t.id and a.attnum > 0 and not a.attisdropped and not t.before -> 'columns' ? a.attnum::text
+        union all select pg_get_constraintdef(k.oid) from pg_constraint k
+        where k.conrelid = t.id and k.contype = 'c' and k.convalidated
+          and t.before -> 'constraints' -> k.oid::text is distinct from 'true'
+      ) e (code) where o ->> 'type' = 'table' and t.before is not null
+  ) c (code)
+$$;
+
+--
+-- Name: FUNCTION evaluated_code(event jsonb, statement text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.evaluated_code(event jsonb, statement text) IS 'What a statement has computed or checked for existing rows. Only the settings of this code go to the other nodes, because others may be secret.';
 
 --
 -- Name: event_horizon(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2959,13 +3089,7 @@ begin
       from pgquorum.collection c, pgquorum.why_not_merged(c.relation, c.definition -> 'conflicts') w (reason)
       where c.name = whole and w.reason is not null;
   end if;
-  -- The other nodes would check the new rows of this table against their old rows of that one.
-  perform pgquorum.refuse_schema_change(
-    format('foreign key %I refers to %s, which has no primary key now', k.conname, k.confrelid::regclass),
-    'Add the primary key first.') from pg_constraint k join pgquorum.keyless_table l on l.relation = k.confrelid
-    where whole is not null and k.conrelid = of_table and k.convalidated and l.filled_on is null
-      and before -> 'constraints' -> k.oid::text is distinct from 'true' and before is not null
-      and pgquorum.key_of(k.confrelid) is null;
+  if before is not null then perform pgquorum.check_foreign_keys(of_table, before); end if;
   if here.name is not null then entry := pgquorum.changed_collection(here, event); end if;
   -- Nothing is under way for a table that is no collection. If it is empty here, a tool is still building it.
   if exists_now and (whole is not null or pgquorum.has_rows(of_table)) then
@@ -2977,7 +3101,8 @@ begin
     entries := entries || entry;
   end if;
   if is_new or exists_now and entry -> 'live' = 'null'
-    or here.name is null and before -> 'hasKey' = 'false' and pgquorum.key_of(of_table) is not null
+    or here.name is null and pgquorum.key_of(of_table) is not null and (before -> 'hasKey' = 'false'
+      or before -> 'isLogged' = 'false' and pgquorum_ddl.outline(of_table) -> 'isLogged' = 'true')
   then
     entry := pgquorum.new_collection(of_table);
     if entry is not null then
@@ -3415,6 +3540,23 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.is_planned_plain(of_table regclass, columns_fingerprint text) IS 'Like is_plain, but costs nothing once a statement is planned. Postgres plans again whenever the table is altered.';
+
+--
+-- Name: is_replicated(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.is_replicated(of_table oid) RETURNS boolean
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select exists (select from pgquorum.collection c where c.relation = coalesce(pg_partition_root(of_table), of_table))
+$$;
+
+--
+-- Name: FUNCTION is_replicated(of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.is_replicated(of_table oid) IS 'Whether a table is a collection, or a partition of one.';
 
 --
 -- Name: keep_floor(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3866,7 +4008,7 @@ declare
   reason text := pgquorum.why_unfit(of_table);
 begin
   select * into r from pg_class c where c.oid = of_table;
-  if exists (select from pgquorum.collection c where c.relation = pg_partition_root(of_table)) then return null; end if;
+  if r.relispartition and pgquorum.is_replicated(of_table) then return null; end if;
   if key is null or r.relpersistence = 'u' or r.relispartition then
     raise warning 'the rows of table % stay on the node where they are written, because it %', of_table,
       case when r.relispartition then 'is a partition of such a table' when key is null then 'has no primary key yet'
@@ -4635,6 +4777,7 @@ begin
   perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
   -- The foreign keys of our own tables must act. The setting ends with the refresh in which this runs.
   set local session_replication_role = origin;
+  if event ->> 'tag' in ('CREATE TABLE AS', 'SELECT INTO') then event := pgquorum.as_create_table(event); end if;
   perform pgquorum.check_statement(event, made);
   perform pgquorum.check_dependents(event);
   if event ->> 'tag' = 'CREATE SCHEMA' then perform pgquorum.follow_schemas(made); end if;
@@ -4644,7 +4787,14 @@ begin
   select coalesce(nullif(substr(event ->> 'context', length('SQL statement "') + 1), ''), event ->> 'query'),
     event ->> 'context' <> '', event ->> 'ordinal', event -> 'settings', pgquorum.new_sequences(event), made
     into change.query, change.nested, change.ordinal, change.settings, change.sequences, change.schemas;
+  -- This node has checked the body of a function. It may name a temporary table, which the other nodes lack.
+  change.settings := change.settings || '{"check_function_bodies": "off"}'
+    || coalesce(pgquorum.settings_read_by(pgquorum.evaluated_code(event, change.query)), '{}');
+  perform pgquorum.check_constants(change.query);
   change.index := pgquorum.check_indexes(event, change.query);
+  select jsonb_build_object(r.oid::regclass::text, false) into change.copies from pg_class r
+    where r.relkind = 'm' and r.oid = to_regclass(quote_ident(change.index ->> 'schema') || '.'
+      || quote_ident(change.index ->> 'table'));
   foreach here in array moved loop
     change.collections := change.collections || pgquorum.repartition(here);
   end loop;
@@ -4863,6 +5013,56 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.refuse_hidden(collection text) IS 'The triggers check as the table''s owner whether a row exists. Row-level security that is forced on the table applies to the owner too.';
+
+--
+-- Name: refuse_moving_merge(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.refuse_moving_merge(of_table oid) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET standard_conforming_strings TO 'on'
+    AS $$
+declare
+  sent text;
+  assigned name;
+begin
+  get diagnostics sent = pg_context;
+  -- The context has only the name of an SQL function, and EXECUTE only that of its statement.
+  if strpos(sent, 'SQL function "') > 0 then
+    select concat_ws(';', sent, string_agg(concat(p.prosrc, pg_get_function_sqlbody(p.oid)), ';')) into sent
+      from regexp_matches(sent, 'SQL function "([^"]+)"', 'g') m (name) join pg_proc p on p.proname = m.name[1]::name;
+  end if;
+  sent := lower(concat(sent, ';', current_query()));
+  if strpos(sent, 'execute') > 0 then
+    select concat_ws(';', sent, lower(string_agg(s.statement, ';'))) into sent from pg_prepared_statements s
+      where s.from_sql and strpos(sent, lower(s.name)) > 0;
+  end if;
+  if strpos(sent, 'merge') = 0 then return; end if;
+  select a.attname into assigned
+  from regexp_split_to_table(replace(sent, '"', ''), '\mmerge\s+into\s+(only\s+)?') m (statement),
+    regexp_split_to_table(m.statement, '\mwhen\s+(not\s+)?matched\M') w (clause),
+    regexp_matches(substring(w.clause from '\mthen\s+update\s+set\M([^;]*)'),
+      '(?:^|,)\s*(\([^()]*\)|[^=,()]+)\s*=', 'g') s (targets),
+    pg_partitioned_table p join pg_attribute a on a.attrelid = p.partrelid and a.attnum = any (p.partattrs)
+  where p.partrelid = any (pgquorum.tree_of(of_table))
+    and strpos(regexp_replace(' ' || s.targets[1] || ' ', '\W+', ' ', 'g'),
+      regexp_replace(' ' || lower(a.attname::text collate "default") || ' ', '\W+', ' ', 'g')) > 0
+    and exists (select from pg_class r where (r.oid = of_table or r.relkind = 'v')
+      and starts_with(regexp_replace(m.statement, '^[^\s.]+[.]', ''), lower(r.relname::text collate "default")));
+  if found then
+    raise exception 'MERGE cannot assign the partition column % of the replicated table %', assigned, of_table::regclass
+      using errcode = '0A000', detail = 'Postgres hides the rows that MERGE moves to another partition from triggers.',
+      hint = 'Leave this column out of UPDATE SET, or change it with an UPDATE statement.';
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION refuse_moving_merge(of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.refuse_moving_merge(of_table oid) IS 'The update trigger of a partitioned table calls this. Postgres treats a row that MERGE moves as deleted and inserted, but fires these two triggers only if MERGE has such actions. Only the text tells MERGE from UPDATE.';
 
 --
 -- Name: refuse_old_writer(text, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5556,6 +5756,9 @@ begin
   end if;
   -- The foreign keys of our own tables must act when a collection is dropped.
   if change.collections @> '[{"live": null}]' then set local session_replication_role = origin; end if;
+  -- This node notes its partitions later. So one that has come and gone since then does not count as moved.
+  perform pgquorum.place_partition_triggers(c.relation) from pgquorum.collection c
+    join pg_partitioned_table p on p.partrelid = c.relation where change.query ~* 'detach';
   perform pgquorum.place_moved_triggers();
   perform pgquorum.follow_collection(e.value) from jsonb_array_elements(change.collections) e;
   if was_replica then set local session_replication_role = replica; end if;
@@ -6207,6 +6410,35 @@ END;
 --
 
 COMMENT ON FUNCTION pgquorum.set_remove(collection text, key text, field text, element text) IS 'Removes an element from an or-set of a row. Returns the elements that are left.';
+
+--
+-- Name: settings_read_by(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.settings_read_by(code text) RETURNS jsonb
+    LANGUAGE sql STABLE STRICT
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  with recursive reached (code) as (
+    select settings_read_by.code collate "default"
+    union select d.code from reached r, lateral (
+      select p.proname, concat(p.prosrc, pg_get_function_sqlbody(p.oid)) collate "default" from pg_proc p
+      where p.oid >= 16384 and p.probin is null and p.pronamespace::regnamespace::text !~ '^pgquorum'
+      union all select t.typname, concat(t.typdefault, pg_get_constraintdef(k.oid)) collate "default"
+      from pg_type t left join pg_constraint k on k.contypid = t.oid where t.oid >= 16384 and t.typtype = 'd'
+    ) d (name, code) where strpos(lower(r.code), lower(d.name::text collate "default")) > 0
+  ) select jsonb_object_agg(m.name[1], current_setting(m.name[1], true))
+  from reached r,
+    regexp_matches(r.code, 'current_setting[[:space:]]*[(][[:space:]]*''([^''.]+[.][^'']+)''', 'gi') m (name)
+  where m.name[1] !~* '^pgquorum' and not exists (select from pg_settings s where s.name = lower(m.name[1]))
+    and current_setting(m.name[1], true) is not null
+$$;
+
+--
+-- Name: FUNCTION settings_read_by(code text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.settings_read_by(code text) IS 'The custom settings that this code names, or the functions and domains that it names. Postgres has no list of them.';
 
 --
 -- Name: shard_lease(text, bigint, jsonb, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -7174,7 +7406,8 @@ CREATE FUNCTION pgquorum.why_unfit(of_table regclass) RETURNS text
       when k.condeferrable then 'its primary key is deferrable: leave that out'
       when not pg_has_role(r.relowner, 'usage') then 'pgquorum lacks the rights of its owner: keep the owner'
       when r.relforcerowsecurity and row_security_active(r.oid) then
-        'row-level security would hide rows from pgquorum: do not force it on the owner'
+        'row-level security would hide rows from pgquorum: do not force it on the owner, or give pgquorum''s role'
+        ' the attribute bypassrls on every node'
       when r.relkind = 'r' and not r.relispartition
         and exists (select from pg_inherits i where r.oid in (i.inhrelid, i.inhparent)) then
         'it belongs to an inheritance tree: use plain tables'

@@ -255,6 +255,28 @@ test('a table that is attached and detached at once is a collection again', asyn
   expect(await equal('twig')).toEqual(['(41,1)', '(42,1)']);
 });
 
+test('MERGE may not move a row to another partition, however it is sent, and may do all else', async () => {
+  const merge = (set: string) => `merge into public.tree t using (values (1), (2)) s (id) on t.id = s.id
+    when matched then update set ${set} when not matched then insert (id, parent) values (s.id, 1)`;
+  await run('insert into tree values (5, 1)', merge('parent = coalesce(t.id, 1)'));
+  const moving = merge('parent = 1, "id" = t.id + 10 * (t.id - 1)');
+  for (const sql of [
+    moving,
+    merge('(parent, id) = (1, t.id + 10 * (t.id - 1))'),
+    `do $$ begin ${moving}; end $$`,
+    'select pg_temp.moves()',
+    'execute moving',
+  ]) {
+    const prepare = `prepare moving as ${moving};
+      create function pg_temp.moves() returns void language sql as $$ ${moving} $$`;
+    expect(await outcome(run(prepare, sql))).toMatch(
+      /^0A000 MERGE cannot assign the partition column id of the replicated table public.tree/,
+    );
+  }
+  await run('update tree set id = 15 where id = 5');
+  expect(await equal('tree')).toEqual(['(1,1)', '(11,1)', '(15,1)', '(2,1)', '(21,1)', '(31,1)']);
+});
+
 test('a foreign key to a local table is accepted where the other nodes need not check rows', async () => {
   await run(
     `create table country (code text not null unique); insert into country values ('de');

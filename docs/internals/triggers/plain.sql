@@ -336,6 +336,7 @@ begin
   if not pgquorum.has_its_key('posts', '"public"."posts"'::regclass) then
     perform pgquorum.refuse_changed_key('posts');
   end if;
+  if pg_partition_root(tg_relid) is not null then perform pgquorum.refuse_moving_merge(tg_relid); end if;
 
   -- The trigger also fires for a statement that has touched no row.
   select k."id" into __key_0 from new_rows k;

@@ -147,6 +147,7 @@ function triggerFunction(trigger: Trigger): string {
       ${refuseReadOnly(trigger)}
       ${refusePortWrite(trigger)}
       ${refusePartialWrite(trigger)}
+      ${onlyIf(event === 'update', refuseMovingMerge)}
 
       ${event === 'truncate' ? checkTruncate(trigger) : readFirstKey(trigger)}
       ${requireWriterLease(trigger)}
@@ -221,6 +222,10 @@ const assignsCounters = `__request is not null and current_setting('pgquorum.rev
 /*
  * 2. The write is checked.
  */
+
+/** The transition tables of an update lack the rows that a `merge` has moved to another partition. */
+const refuseMovingMerge =
+  'if pg_partition_root(tg_relid) is not null then perform pgquorum.refuse_moving_merge(tg_relid); end if;';
 
 const refuseReadOnly = ({ table }: Trigger): string =>
   onlyIf(table.isReadOnly === true, `perform pgquorum.refuse_read_only(${collectionName(table)});`);
