@@ -869,9 +869,11 @@ begin
     raise exception 'this node is still building an index of table %', busy using errcode = '55P03',
       hint = 'Try again later, or run the statement on the node where the index was created.';
   end if;
-  perform pgquorum.refuse_schema_change(format('only this node has the invalid index %s', named::regclass),
+  perform pgquorum.refuse_schema_change(format('only this node has the invalid index %s', r.oid::regclass),
     'Drop the index, and create it again.') from pg_index i join pg_class r on r.oid = i.indexrelid
-    where r.oid = named and r.relkind = 'i' and not i.indisvalid
+    -- The statement names the index, or has made it a part of a partitioned index.
+    where r.relkind = 'i' and not i.indisvalid
+      and (r.oid = named or exists (select from pg_inherits h where h.inhrelid = r.oid and age(h.xmin) <= 0))
       and r.oid not in (select u.index from pgquorum.unbuilt_index u);
   return case event ->> 'tag' when 'CREATE INDEX' then pgquorum.describe_index(named) end;
 end
@@ -1248,7 +1250,8 @@ create function pgquorum.with_renamed_key(event jsonb) returns jsonb
   language sql stable set search_path = pg_catalog, pg_temp as $$
   select coalesce(jsonb_agg(jsonb_build_object('type', 'table', 'id', c.relation::oid, 'schema', c.table_schema)), '[]')
   from jsonb_array_elements(event -> 'objects') o, pgquorum.collection c
-  where event ->> 'tag' = 'ALTER TYPE' and concat(event ->> 'query', event ->> 'context') ~* '[[:<:]]rename[[:>:]]'
+  where event ->> 'tag' = 'ALTER TYPE'
+    and concat(event ->> 'query', event ->> 'context') ~* '[[:<:]](rename|set[[:space:]]+schema)[[:>:]]'
     and exists (select from pg_attribute a join pg_type t on t.oid = a.atttypid and t.typtype = 'e'
       where a.attrelid = c.relation and a.attname = any (c.key_columns) and t.oid = (o ->> 'id')::oid)
 $$;
@@ -1265,6 +1268,9 @@ declare
   named text := format('%I.%I', here.table_schema, here.table_name);
   entry jsonb;
 begin
+  perform pgquorum.refuse_schema_change(format('it moves the replicated table %s to another schema', named),
+    'Create the table in that schema with LIKE ... INCLUDING ALL, copy the rows, and drop this one.')
+    from pg_class r where r.oid = of_table and r.relnamespace <> to_regnamespace(quote_ident(here.table_schema));
   if not here.definition ? 'attached' and (exists_now or event ->> 'tag' <> 'DROP SCHEMA') then
     if exists (select from pgquorum.changed_table t where t.collection = here.name) or key is null
       or (select count(*) from pg_attribute a where a.attrelid = of_table

@@ -277,6 +277,24 @@ test('MERGE may not move a row to another partition, however it is sent, and may
   expect(await equal('tree')).toEqual(['(1,1)', '(11,1)', '(15,1)', '(2,1)', '(21,1)', '(31,1)']);
 });
 
+test('an index that a failed build has left on one node cannot become part of a partitioned index', async () => {
+  await run(`create table ratio (a int, b int) partition by range (a); create table ratio_1 partition of ratio default;
+    insert into ratio values (1, 0)`);
+  expect(await outcome(run('create index concurrently broken on ratio_1 ((a / b))'))).toMatch(/^22012/);
+  for (const sql of [
+    'create index on ratio ((a / b))',
+    'create index whole on only ratio ((a / b)); alter index whole attach partition broken',
+  ])
+    expect(await outcome(run(sql))).toMatch(/^PQ065 .* only this node has the invalid index public.broken/);
+  await run('drop table ratio');
+  await repeated();
+});
+
+test('a local table may lose its last column', async () => {
+  await run('create table bare (n int); insert into bare values (1)', 'alter table bare drop n');
+  expect(await agreed(`select pgquorum.table_fingerprint('bare')`)).toHaveLength(1);
+});
+
 test('a foreign key to a local table is accepted where the other nodes need not check rows', async () => {
   await run(
     `create table country (code text not null unique); insert into country values ('de');
@@ -289,6 +307,7 @@ test('a foreign key to a local table is accepted where the other nodes need not 
 });
 
 test.each([
+  ['create schema other; alter table bulk set schema other', /moves the replicated table public.bulk/],
   ['create table old_bulk () inherits (bulk)', /inherit from the replicated table public.bulk/],
   ['create temp table old_bulk () inherits (bulk)', /inherit from the replicated table/],
   [

@@ -101,8 +101,8 @@ $$;`;
 const helpers = `-- What a table is like, as far as it decides whether a change only adds.
 create or replace function pgquorum_ddl.outline(of_table oid) returns jsonb language sql stable ${pinned} as $$
   select jsonb_build_object('name', r.relname, 'schema', r.relnamespace,
-    'columns', (select jsonb_object_agg(a.attnum, jsonb_build_object('name', a.attname, 'notNull', a.attnotnull,
-        'type', array[a.atttypid::bigint, a.atttypmod, a.attcollation::bigint]))
+    'columns', (select coalesce(jsonb_object_agg(a.attnum, jsonb_build_object('name', a.attname,
+        'notNull', a.attnotnull, 'type', array[a.atttypid::bigint, a.atttypmod, a.attcollation::bigint])), '{}')
       from pg_attribute a where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped),
     'constraints', (select jsonb_object_agg(k.oid, k.convalidated) from pg_constraint k where k.conrelid = r.oid),
     'indexes', (select jsonb_agg(i.indexrelid) from pg_index i where i.indrelid = r.oid),
