@@ -31,6 +31,34 @@ create function pgquorum.key_type(of_type oid) returns oid
 comment on function pgquorum.key_type(oid) is
   'The type in which version tables hold a key column of this type: the widest one of its kind.';
 
+create function pgquorum.types_inside(of_type oid) returns table (type oid, in_range boolean)
+  language sql stable rows 3 set search_path = pg_catalog, pg_temp as $$
+  with recursive inside (type, in_range) as (
+    select of_type, false
+    union select part.type, i.in_range or t.typtype = 'r' from inside i join pg_type t on t.oid = i.type, lateral (
+      select t.typbasetype union all select t.typelem
+      union all select a.atttypid from pg_attribute a where a.attrelid = t.typrelid and a.attnum > 0
+      union all select g.rngsubtype from pg_range g where g.rngtypid = t.oid
+      union all select g.rngtypid from pg_range g where g.rngmultitypid = t.oid
+    ) part (type) where part.type <> 0
+  ) table inside
+$$;
+comment on function pgquorum.types_inside(oid) is 'The type, and those in its arrays, domains, composites and ranges.';
+
+create function pgquorum.is_unreadable(of_type oid) returns boolean
+  language sql stable set search_path = pg_catalog, pg_temp as $$
+  select exists (select from pgquorum.types_inside(of_type) i join pg_type t on t.oid = i.type
+    where t.typsend = 0 or t.typreceive = 0
+      -- Postgres reads no value of its internal types.
+      or t.typcategory = 'Z' and t.oid < 16384 and t.oid <> '"char"'::regtype
+      -- It does not read empty vectors, or the names of overloaded functions and operators.
+      or t.oid = any ('{int2vector,oidvector,regproc,regoper}'::regtype[])
+      -- The stand-in for an empty query could change the order of the bounds.
+      or i.in_range and t.oid = 'tsquery'::regtype)
+$$;
+comment on function pgquorum.is_unreadable(oid) is
+  'Whether some values of the type cannot pass from one node to another (libs/core/src/postgres/columns.pg.ts).';
+
 create function pgquorum.names_large_objects(of_type oid) returns boolean
   language sql stable set search_path = pg_catalog, pg_temp
   return (select 'oid'::regtype in (t.oid, pgquorum.base_type(t.typelem)) from pg_type t

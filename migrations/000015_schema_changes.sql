@@ -385,7 +385,7 @@ create function pgquorum.why_unfit(of_table regclass) returns text
     from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', 'R')
     union all
     select format('column %I ', a.attname) || case
-      when t.typsend = 0 then 'has a type that Postgres cannot send in binary format: use text'
+      when pgquorum.is_unreadable(t.oid) then 'has a type that Postgres cannot send or receive reliably: use text'
       when pgquorum.names_large_objects(t.oid) then
         'has a type that names large objects, which are not replicated: use bytea'
       when (a.attnum = any (k.conkey)) is not true then null
@@ -842,7 +842,34 @@ comment on function pgquorum.as_create_table(jsonb) is
 
 create function pgquorum.check_dependents(event jsonb) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  -- The changed types, and the row types of changed tables, that something else is made of.
+  changed oid[] := array(
+    select t.oid from jsonb_array_elements(event -> 'objects') o join pg_type t on t.oid in (
+      (o ->> 'id')::oid, (select r.reltype from pg_class r where r.oid = (o ->> 'id')::oid))
+    where event ->> 'tag' in ('ALTER TYPE', 'ALTER DOMAIN', 'ALTER TABLE') and t.typtype in ('c', 'd')
+      and exists (select from pg_depend d where d.refclassid = 'pg_type'::regclass and d.refobjid in (t.oid, t.typarray)
+        and d.deptype = 'n'));
+  one record;
 begin
+  for one in select c.relation, a.attname, a.atttypid::regtype as type
+    from pgquorum.collection c join pg_attribute a on a.attrelid = c.relation and a.atttypid >= 16384
+    where changed <> '{}' and exists (select from pgquorum.types_inside(a.atttypid) i where i.type = any (changed))
+  loop
+    perform pgquorum.refuse_schema_change(
+      format('column %I of %s then has a type that Postgres cannot send or receive reliably', one.attname,
+        one.relation), 'Use text.') where pgquorum.is_unreadable(one.type);
+    perform pgquorum.require_quiesced(format('it may change the type of a column of %s', one.relation));
+    continue when not exists (select from pg_constraint k where k.contypid = any (changed) and not k.convalidated);
+    -- Every update sends the whole row, and the other nodes check each value that they receive.
+    begin
+      execute format('select count(%I::text::%s) from %s', one.attname, one.type, one.relation);
+    exception when check_violation then
+      perform pgquorum.refuse_schema_change(
+        format('values in column %I of %s violate the constraint, so no node could receive them', one.attname,
+          one.relation), 'Correct these rows first.');
+    end;
+  end loop;
   if event ->> 'tag' = 'DROP INDEX' then
     perform pgquorum.refuse_schema_change(format('table %s %s', c.relation, w.reason), 'Change the table first.')
       from pgquorum.collection c join pg_class r on r.oid = c.relation and r.relreplident = 'i',
@@ -1843,6 +1870,7 @@ comment on function pgquorum.run_schema_change(jsonb, text) is
   'Runs the statement of another node''s schema change as the migration role. Returns false if it has run here before.';
 
 revoke execute on function pgquorum.place_wait_triggers, pgquorum.require_quiesced, pgquorum.has_rows,
+  pgquorum.check_dependents,
   pgquorum.await_permit, pgquorum.require_keys, pgquorum.as_create_table, pgquorum.check_foreign_keys,
   pgquorum.open_range, pgquorum.renew_sequence, pgquorum.drop_leftover_indexes, pgquorum.queue_index_build,
   pgquorum.step_sequences, pgquorum.new_sequences, pgquorum.place_moved_triggers, pgquorum.repartition,

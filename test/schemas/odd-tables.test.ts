@@ -7,10 +7,12 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { keyHash } from '#core/model/placement/key-hash.ts';
+import { quoteName, quoteText } from '#core/postgres/identifier.ts';
 import { eventually } from '#testing/wait.ts';
 import { archivedKeys, scheduleOn } from '../backup/scheduling.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { asApp, atOnce, outcome, startApplication } from './application.ts';
+import { edgeValues } from './edge-values.ts';
 import { checksOf } from './table-checks.ts';
 
 let cluster: Cluster;
@@ -276,6 +278,207 @@ test('tables with an enum key and an identity column are attached', async () => 
   expect(await equal('shift', 'own.shift')).toHaveLength(3);
   const refused = await cluster.call('POST', '/v1/collections/odd_keys/attach', { table: 'own.odd_keys' });
   expect(JSON.stringify(refused)).toMatch(/attach_refused.*other labels/);
+});
+
+/** The built-in types of which a column can be, without arrays. Without libxml, Postgres has no values of `xml`. */
+async function builtInTypes(): Promise<string[]> {
+  const types = await cluster.query<{ name: string }>(
+    0,
+    `select t.typname as name from pg_type t where t.typnamespace = 'pg_catalog'::regnamespace
+       and t.typtype not in ('p', 'c') and not exists (select from pg_type e where e.typarray = t.oid) order by 1`,
+  );
+  const lacksXml = (await refusalOf(`select xml '<a/>'`)).startsWith('0A000');
+  return types.map(({ name }) => name).filter((name) => name !== 'xml' || !lacksXml);
+}
+
+test('each built-in type without edge values is refused, also inside other types', async () => {
+  const accepted: string[] = [];
+  for (const name of (await builtInTypes()).filter((name) => !(name in edgeValues)))
+    for (const type of name === 'oid' ? [name] : [name, 'wrapped[]']) {
+      const answer = await refusalOf(
+        `create type wrapped as (value ${name}); create table unfit (id int primary key, value ${type}); select 1 / 0`,
+      );
+      if (!/^PQ065 .*column value has a type.*: use \w+/.test(answer))
+        accepted.push(`${name} in ${type}: ${answer}`);
+    }
+  expect(accepted).toEqual([]);
+  expect(
+    await refusalOf(
+      'create type span as range (subtype = tsquery); create table unfit (id int primary key, s span)',
+    ),
+  ).toMatch(/^PQ065 .*column s has a type/);
+});
+
+test('such a type cannot get into a column through its composite type', async () => {
+  await migrate(`create table address (id int primary key);
+    create table letter (id int primary key, rank ranked, address address)`);
+  for (const sql of [
+    'alter type ranked add attribute rights aclitem',
+    'alter table address add rights aclitem[]',
+  ])
+    expect(await refusalOf(sql)).toMatch(/^PQ065 .*has a type/);
+});
+
+test('the edge values of all other built-in types arrive, also in arrays, domains and composites', async () => {
+  const names = (await builtInTypes()).filter((name) => name in edgeValues);
+  // Tables with names of database objects or with a tsquery take other paths, so they must not hide the usual one.
+  const tables = Map.groupBy(names, (name) => /^(reg|tsquery)/.exec(name)?.[0] ?? 'usual');
+  await migrate('create table marker (id int primary key)');
+  for (const [kind, types] of tables) {
+    const typeOf = (name: string): string => `pg_catalog.${quoteName(name)}`;
+    const columns = (suffix: string) => types.map((name) => `"${name}" ${typeOf(name)}${suffix}`).join(', ');
+    await migrate(`create table plain_${kind} (id int primary key, n int, ${columns('')});
+      create type all_${kind} as (${columns('')}); create domain some_${kind} as all_${kind};
+      create table nested_${kind} (id int primary key, n int, ${columns('[]')}, whole some_${kind}[])`);
+    const count = Math.max(...types.map((name) => edgeValues[name]!.length));
+    const rowOf = (id: number, wrap: (value: string, type: string) => string): string =>
+      types
+        .map((name) =>
+          wrap(
+            `${quoteText(edgeValues[name]![id % edgeValues[name]!.length]!)}::${typeOf(name)}`,
+            typeOf(name),
+          ),
+        )
+        .join(', ');
+    const insert = (id: number): string => {
+      const values = rowOf(id, (value) => value);
+      const arrays = rowOf(id, (value, type) =>
+        id === 0 ? `'{}'::${type}[]` : `array_fill(${value}, '{2,1}', '{-3,7}')`,
+      );
+      return `insert into plain_${kind} values (${id}, 0, ${values});
+        insert into nested_${kind} values (${id}, 0, ${arrays}, array[row(${values})::some_${kind}, null])`;
+    };
+    const inserts = (first: number, length: number): string =>
+      Array.from({ length }, (_, at) => insert(first + at)).join(';');
+    const both = (sql: string): string =>
+      ['plain', 'nested'].map((form) => sql.replace('%', `${form}_${kind}`)).join(';');
+    // A small transaction is applied by an insert, a large one by `copy`.
+    await asApp(cluster, 0, inserts(0, count));
+    await asApp(cluster, 0, inserts(count, 20));
+    for (const form of ['plain', 'nested']) expect(await equal(`${form}_${kind}`)).toHaveLength(count + 20);
+    await atOnce(cluster, both('update % set n = 1'), both('update % set n = 2'));
+    for (const form of ['plain', 'nested']) await equal(`${form}_${kind}`);
+    later.push({ archived: both('update % set n = 3'), undone: both('delete from %') });
+  }
+});
+
+test('a check of a domain is refused as not valid if rows violate it, because no node could receive them', async () => {
+  await migrate(`create domain amount as int; create table stock (id int primary key, amounts amount[]);
+    insert into stock values (1, '{-1}')`);
+  expect(await refusalOf('alter domain amount add check (value > 0) not valid')).toMatch(/^PQ065 .*stock/);
+  await migrate('alter domain amount add check (value > -5) not valid');
+});
+
+/** Aliases, variables and column names in our statements, keywords, and characters that need care. */
+const hostileNames = [
+  ...'excluded new old t v u k r n c o g s found tg_op new_rows old_rows gone given steps part0 updated'.split(
+    ' ',
+  ),
+  ...'k0 c0 ord place step key value text row select user table default null C id_ before count'.split(' '),
+  ...['a b', 'A.b', '%s %I', '100%', '--', '/*', 'a;b', '?', ':a', '日本語', 'ü'.repeat(31), 'x'.repeat(63)],
+];
+/** Replicated schema changes refuse these for tables, schemas and keys. */
+const quotingNames = [`it's`, 'a"b', '$1', '$body$', '$$', 'a\\b', 'a\nb', `$&$'`];
+
+const collectionOf = async (table: string): Promise<string> =>
+  (
+    await cluster.query<{ name: string }>(
+      0,
+      'select name from pgquorum.collection where relation = $1::regclass',
+      [table],
+    )
+  )[0]!.name;
+
+interface TextTable {
+  /** Quoted. */
+  readonly table: string;
+  /** All have the type text. The first is in the key. */
+  readonly columns: readonly string[];
+}
+
+const createSql = ({ table, columns }: TextTable, keyLength: number): string =>
+  `create table ${table} (${columns.map((name) => `${quoteName(name)} text`).join()},
+     primary key (${columns.slice(0, keyLength).map(quoteName).join()}))`;
+
+/** Writes the tables in every way, and waits after each step until the nodes agree. */
+async function exercise(tables: readonly TextTable[]): Promise<void> {
+  const each = (sqlOf: (table: string, first: string, last: string, values: string) => string): string =>
+    tables
+      .map(({ table, columns }) =>
+        sqlOf(table, quoteName(columns[0]!), quoteName(columns.at(-1)!), columns.map(() => 'i').join()),
+      )
+      .join(';');
+  const insert = (from: number, to: number): string =>
+    each(
+      (table, _, __, values) =>
+        `insert into ${table} select ${values} from generate_series(${from}, ${to}) i`,
+    );
+  const set = (value: string, key: string): string =>
+    each((table, first, last) => `update ${table} set ${last} = ${value} where ${first} = '${key}'`);
+  const agree = async (): Promise<void> => {
+    for (const { table } of tables) await equal(await collectionOf(table), table);
+  };
+  await asApp(cluster, 0, insert(1, 1));
+  await asApp(cluster, 0, insert(2, 20));
+  await asApp(cluster, 0, set(`'changed'`, '3'));
+  await asApp(
+    cluster,
+    0,
+    each((table, first) => `delete from ${table} where ${first} = '2'`),
+  );
+  await agree();
+  await atOnce(cluster, set(`'a'`, '4'), set(`'b'`, '4'));
+  await agree();
+  later.push({
+    archived: `${insert(21, 21)}; ${set(`'c'`, '5')}`,
+    undone: each((table) => `truncate ${table}`),
+  });
+}
+
+test('tables, schemas, types and columns may have the names that our statements use', async () => {
+  const keyLength = 6;
+  const tables: TextTable[] = [];
+  for (let at = 0; at < hostileNames.length; at += keyLength) {
+    const names = [...hostileNames.slice(at), ...hostileNames.slice(0, at)];
+    const table = `${quoteName(names[1]!)}.${quoteName(names[2]!)}`;
+    tables.push({ table, columns: [...names, ...quotingNames, '__request', '__key_0', '__me'] });
+    await migrate(`create schema ${quoteName(names[1]!)}; ${createSql(tables.at(-1)!, keyLength)}`);
+  }
+  await exercise(tables);
+  const type = quoteName(`a "%s' $1`);
+  await migrate(`create type ${type} as enum ('a'); create type "interval" as enum ('month');
+    create table plan (id int primary key, a ${type}, b ${type}[], c public."interval");
+    insert into plan values (1, 'a', '{a}', 'month')`);
+  expect(await equal('plan')).toEqual(['(1,a,{a},month)']);
+  for (const name of quotingNames.map(quoteName))
+    for (const sql of [
+      `create table ${name} (id int primary key)`,
+      `create table odd (${name} int primary key)`,
+    ])
+      expect(await refusalOf(sql)).toMatch(/^PQ065 .*unusual name/s);
+});
+
+test('a table may have only its key, or as many columns as Postgres allows', async () => {
+  const narrow = { table: 'narrow', columns: ['id'] };
+  const broad = { table: 'broad', columns: Array.from({ length: 1600 }, (_, at) => `c${at}`) };
+  await migrate(`${createSql(narrow, 1)}; ${createSql(broad, 1)}`);
+  await exercise([narrow, broad]);
+});
+
+test('an attached table may also have names with quotes', async () => {
+  const tables = quotingNames.map((name) => ({ table: `own.${quoteName(name)}`, columns: [name, 'note'] }));
+  for (const node of [0, 1, 2])
+    await cluster.query(
+      node,
+      `${tables.map((table) => createSql(table, 1)).join(';')};
+       grant usage on schema own to shop; grant all on all tables in schema own to shop`,
+    );
+  const unfit = tables.find(({ table }) => table.includes('$body$'))!;
+  const refused = await cluster.call('POST', '/v1/collections/unfit/attach', { table: unfit.table });
+  expect(JSON.stringify(refused)).toMatch(/attach_refused.*would end the text/);
+  const fit = tables.filter((table) => table !== unfit);
+  for (const [at, { table }] of fit.entries()) await job(`/v1/collections/quoted_${at}/attach`, { table });
+  await exercise(fit);
 });
 
 async function everything(): Promise<Record<string, string[]>> {

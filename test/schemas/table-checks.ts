@@ -15,7 +15,7 @@ export function checksOf(cluster: () => Cluster) {
   }
 
   const textsOf = async (node: number, select: string): Promise<string[]> =>
-    (await cluster().query<{ line: string }>(node, `select t::text as line from (${select}) t`))
+    (await cluster().query<{ line: string }>(node, `select row(t.*)::text as line from (${select}) t`))
       .map(({ line }) => line)
       .toSorted();
 

@@ -22,20 +22,41 @@ const underDomains = (sql: string): string =>
     ) select ${sql} from under u join pg_type b on b.oid = u.type and b.typtype <> 'd')`;
 
 /**
- * SQL: whether a value of the type contains the oid of a catalog object (`regclass`, `regconfig` …), directly or inside
- * an array, domain, composite or range. The same oid means another object on another node. So these values are sent as
- * text, which contains the object's name.
+ * SQL: whether the condition holds for the type, or for a type inside it: in an array, domain, composite or range. The
+ * condition reads the row `n` of pg_type, and `i.in_range`. The function pgquorum.types_inside finds the same types.
  */
-export const namesObjectsSql = (typeOid: string): string =>
+const containsSql = (typeOid: string, condition: string): string =>
   `(with recursive inside as (
-     select ${typeOid} as oid
-     union select part.oid from inside i join pg_type y on y.oid = i.oid cross join lateral (
+     select ${typeOid} as oid, false as in_range
+     union select part.oid, i.in_range or y.typtype = 'r'
+     from inside i join pg_type y on y.oid = i.oid cross join lateral (
        select y.typbasetype as oid union all select y.typelem union all select f.atttypid from pg_attribute f
        where f.attrelid = y.typrelid and f.attnum > 0 and not f.attisdropped
-       union all select g.rngsubtype from pg_range g where y.oid in (g.rngtypid, g.rngmultitypid)) part
+       union all select g.rngsubtype from pg_range g where y.oid = g.rngtypid
+       union all select g.rngtypid from pg_range g where y.oid = g.rngmultitypid) part
        where part.oid <> 0
-   ) select exists (select from inside i join pg_type n on n.oid = i.oid
-   where n.typnamespace = 'pg_catalog'::regnamespace and n.typtype = 'b' and n.typname like 'reg%'))`;
+   ) select exists (select from inside i join pg_type n on n.oid = i.oid where ${condition}))`;
+
+/**
+ * SQL: whether a value of the type contains the oid of a catalog object (`regclass`, `regconfig` …). The same oid means
+ * another object on another node. So these values are sent as text, which contains the object's name.
+ */
+export const namesObjectsSql = (typeOid: string): string =>
+  containsSql(
+    typeOid,
+    `n.typnamespace = 'pg_catalog'::regnamespace and n.typtype = 'b' and n.typname like 'reg%'`,
+  );
+
+/**
+ * SQL: reads such a text with the input function of the type. The cast from `text` to `regclass` is another function,
+ * which refuses `-` and the number of a dropped table.
+ */
+export const fromTextSql = (text: string, type: string): string => `${text}::pg_catalog.bpchar::${type}`;
+
+/** The function pgquorum.is_unreadable has the same rule, and the reasons. */
+const isUnreadableSql = `n.typsend = 0 or n.typreceive = 0 or i.in_range and n.oid = 'tsquery'::regtype
+  or n.typcategory = 'Z' and n.oid < 16384 and n.oid <> '"char"'::regtype
+  or n.oid = any ('{int2vector,oidvector,regproc,regoper}'::regtype[])`;
 
 /** The position (from 1) of the element in the binary format of an array that has one element. */
 const elementAt = 25;
@@ -69,6 +90,8 @@ const declared = {
   /** The type's binary output function, schema-qualified. Null if the type has none. */
   send: ofType<string | null>(`(select format('%s.%I', f.pronamespace::regnamespace, f.proname) from pg_proc f
     where f.oid = typ.typsend)`),
+  /** Whether some values of the type cannot pass from one node to another. */
+  unreadable: fact<boolean>(containsSql('att.atttypid', isUnreadableSql)),
   /** Null for types without a collation. */
   collation: ofType<Readonly<{ name: string; deterministic: boolean; isTypes: boolean }> | null>(
     ofCollation(`jsonb_build_object('name', ${collationName}, 'deterministic', l.collisdeterministic,

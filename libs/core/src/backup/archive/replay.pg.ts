@@ -6,7 +6,7 @@
 import type pg from 'pg';
 import { readKeyText } from '../../changelog/index.ts';
 import { versionKeyName } from '../../collections/key-sql.ts';
-import { describeTable, type Column } from '../../postgres/columns.pg.ts';
+import { describeTable, fromTextSql, type Column } from '../../postgres/columns.pg.ts';
 import { keyText, type KeyTexts, type RowDelta, type TableImage } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
@@ -217,7 +217,7 @@ class TableReplay {
         `it changes the row with key ${lacking.rows[0]!.key}, which the dump does not have`,
       );
     const values = columns.map(({ type, named, shape }, at) => {
-      const staged = named ? `s.c${at}::${type}` : receivedSql(shape, `s.c${at}`, type);
+      const staged = named ? fromTextSql(`s.c${at}`, type) : receivedSql(shape, `s.c${at}`, type);
       return `case when substr(s.kept, ${at + 1}, 1) = 'k' then p.${names[at]} else ${staged} end`;
     });
     const others = names.filter((name) => !keys.includes(name)).map((name) => `${name} = excluded.${name}`);

@@ -202,6 +202,13 @@ function keyNotes(table: ExistingTable): Note[] {
       },
     ];
   const notes: Note[] = [];
+  const keyColumns = table.columns.filter(({ name }) => table.key!.columns.includes(name));
+  const names = [table.schema, table.name, ...keyColumns.flatMap(({ name, plainType }) => [name, plainType])];
+  for (const name of names.filter((candidate) => candidate.includes('$body$')))
+    notes.push({
+      reason: `the name ${quoteName(name)} contains $body$, which would end the text of pgquorum's trigger functions`,
+      wayOut: 'rename it',
+    });
   if (table.key.deferrable)
     notes.push({
       reason: `the primary key of ${target} is deferrable: insert … on conflict does not support deferrable keys`,
@@ -285,9 +292,9 @@ function columnNotes(
   const notes: Note[] = [];
   for (const column of table.columns) {
     const isKey = table.key?.columns.includes(column.name) ?? false;
-    if (column.send === null)
+    if (column.unreadable)
       notes.push({
-        reason: `column ${quoteName(column.name)} has type ${column.type}, which Postgres cannot send in binary format`,
+        reason: `column ${quoteName(column.name)} has type ${column.type}, which Postgres cannot send or receive reliably`,
         wayOut: `alter table ${target} alter column ${quoteName(column.name)} type text`,
       });
     if (namesLargeObjects(column.baseType))

@@ -76,6 +76,7 @@ const addedKey: ExistingColumn = {
   plainType: 'uuid',
   isDomain: false,
   labels: null,
+  unreadable: false,
   send: 'uuid_send',
   modifier: -1,
   notNull: true,

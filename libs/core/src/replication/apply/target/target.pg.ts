@@ -11,7 +11,7 @@ import type { RangePartitioning } from '../../../model/placement/partitioning.ts
 import { columnsFingerprintSql } from '../../../postgres/expressions.ts';
 import { operatorSql } from '../../../collections/foreign-keys.ts';
 import { epochSql } from '../../../collections/epoch.ts';
-import { columnNameSql, describeTableSql, type Column } from '../../../postgres/columns.pg.ts';
+import { columnNameSql, describeTableSql, fromTextSql, type Column } from '../../../postgres/columns.pg.ts';
 import { whenAdded, whenMissing, type TargetColumn, type TargetTable } from './target-table.ts';
 import { firstOwnOid, hasQueries, receivable, type TypeShape } from './type-shape.ts';
 
@@ -269,7 +269,7 @@ export async function lookUpNamedObjects(
     }
     if (texts.size === 0) continue;
     const found = await client.query<{ text: string; value: Buffer }>(
-      `select u.text, ${column.send}(u.text::${column.sqlType}) as value from unnest($1::text[]) u(text)`,
+      `select u.text, ${column.send}(${fromTextSql('u.text', column.sqlType)}) as value from unnest($1::text[]) u(text)`,
       [[...texts]],
     );
     for (const { text, value } of found.rows) column.named.set(text, value);
