@@ -81,7 +81,8 @@ const keyReaders: Readonly<Record<string, (value: Buffer) => string>> = {
 export const isKeyType = (type: string): boolean => Object.hasOwn(keyReaders, type);
 
 /**
- * Returns the same text as `keyPartTextSql` in SQL. A key of any other type is an enum, whose binary format is its label.
+ * Returns the same text as `keyPartTextSql` in SQL. A key of any other type is an enum, whose binary format is its
+ * label.
  */
 export const readKeyText = (type: string, value: Buffer): string =>
   isKeyType(type) ? keyReaders[type]!(value) : value.toString('utf8');

@@ -230,7 +230,7 @@ function keyNotes(table: ExistingTable): Note[] {
       });
     if (column.labels !== null && isKeyType(column.baseType))
       notes.push({
-        reason: `key column ${quoteName(name)} has an enum with the name of a built-in type: the WAL shows only that name`,
+        reason: `key column ${quoteName(name)} has an enum that the WAL does not tell from a built-in type`,
         wayOut: `alter type ${column.plainType} rename to …`,
       });
     if (column.labels === null && !isKeyType(column.baseType))
@@ -294,7 +294,7 @@ function columnNotes(
     const isKey = table.key?.columns.includes(column.name) ?? false;
     if (column.unreadable)
       notes.push({
-        reason: `column ${quoteName(column.name)} has type ${column.type}, which Postgres cannot send or receive reliably`,
+        reason: `column ${quoteName(column.name)} has type ${column.type}, which Postgres cannot send reliably`,
         wayOut: `alter table ${target} alter column ${quoteName(column.name)} type text`,
       });
     if (namesLargeObjects(column.baseType))

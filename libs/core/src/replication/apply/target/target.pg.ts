@@ -269,7 +269,8 @@ export async function lookUpNamedObjects(
     }
     if (texts.size === 0) continue;
     const found = await client.query<{ text: string; value: Buffer }>(
-      `select u.text, ${column.send}(${fromTextSql('u.text', column.sqlType)}) as value from unnest($1::text[]) u(text)`,
+      `select u.text, ${column.send}(${fromTextSql('u.text', column.sqlType)}) as value
+        from unnest($1::text[]) u(text)`,
       [[...texts]],
     );
     for (const { text, value } of found.rows) column.named.set(text, value);

@@ -28,7 +28,7 @@ const standInWord = `empty ${randomHex(16)}`;
 /** One item, which is a word without weights and no prefix. */
 const standIn = Buffer.from(`\0\0\0\x01\x01\0\0${standInWord}\0`);
 
-/** Whether values of the type can contain a tsquery. They must then pass through `receivedSql`, which `copy` cannot do. */
+/** Whether values of the type can contain a tsquery. They then need `receivedSql`, so `copy` cannot write them. */
 export function hasQueries(shape: TypeShape | null): boolean {
   if (shape === null) return false;
   if (shape.kind === 'tsquery') return true;

@@ -76,8 +76,8 @@ export class RowWrites {
   }
 
   /**
-   * Writes the columns that no update may assign. Call it before the other columns are written. If foreign keys act, the
-   * transaction fails instead of changing a value, because they would treat that as a delete.
+   * Writes the columns that no update may assign. Call it before the other columns are written. If foreign keys act,
+   * the transaction fails instead of changing a value, because they would treat that as a delete.
    */
   renumberAll(
     rows: readonly RowDelta[],

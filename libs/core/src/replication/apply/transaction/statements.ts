@@ -291,8 +291,8 @@ function writeRowsSql(
 
 /**
  * Gives existing rows the values of their `isFixed` columns. Postgres lets only an insert set them, so a row with other
- * values is deleted and inserted again. That is rare: the origin has run `set … = default`, or has another row under the
- * same key. `columns` are the key and these columns, and are passed as one array each.
+ * values is deleted and inserted again. That is rare: the origin has run `set … = default`, or has another row under
+ * the same key. `columns` are the key and these columns, and are passed as one array each.
  */
 export function renumberRowsSql(table: TargetTable, columns: readonly TargetColumn[]): string {
   const target = quoteTable({ schema: table.schema, name: table.table });
