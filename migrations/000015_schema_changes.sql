@@ -1283,8 +1283,8 @@ create function pgquorum.with_renamed_key(event jsonb) returns jsonb
       where a.attrelid = c.relation and a.attname = any (c.key_columns) and t.oid = (o ->> 'id')::oid)
 $$;
 comment on function pgquorum.with_renamed_key(jsonb) is
-  'The tables whose key has an enum that the statement may have renamed, or whose label it may have renamed. That counts'
-  ' as another key: the triggers have the name of the enum, and shards and conflicts depend on its labels.';
+  'The tables whose key has an enum that the statement may have renamed, or whose label it may have renamed. That'
+  ' counts as another key: the triggers have the name of the enum, and shards and conflicts depend on its labels.';
 
 create function pgquorum.changed_collection(here pgquorum.collection, event jsonb) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
