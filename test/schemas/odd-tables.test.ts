@@ -494,7 +494,7 @@ async function everything(): Promise<Record<string, string[]>> {
 test('a node that joins gets all rows, a resync changes nothing, and verification finds no difference', async () => {
   const before = await everything();
   const { name, url, zone } = cluster.nodes[2]!;
-  await job('/v1/replication/replicas', { name, url, zone });
+  await job('/v1/replication/replicas', { name, url, zone, allow: { sequences: true } });
   cluster.places = [0, 1, 2];
   await job(`/v1/replication/replicas/${cluster.nodes[1]!.name}/sync`);
   expect(await everything()).toEqual(before);

@@ -118,8 +118,10 @@ export class RowDecoder {
       if (this.#names.size > namesMax) this.#names.clear();
       if (!this.#names.has(key)) {
         const shape = await this.#shapeOf(named);
+        // A restore has no search path, so the name must have its schema.
         const { rows } = await this.#client.query<{ name: string }>(
-          `select (${receivedSql(shape, `$1::${named}`, named)})::text as name`,
+          `select case when set_config('search_path', 'pg_catalog', true) is not null
+             then (${receivedSql(shape, `$1::${named}`, named)})::text end as name`,
           [receivable(shape, value)],
         );
         this.#names.set(key, Buffer.from(rows[0]!.name, 'utf8'));
