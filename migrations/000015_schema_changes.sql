@@ -1278,7 +1278,8 @@ create function pgquorum.with_renamed_key(event jsonb) returns jsonb
   select coalesce(jsonb_agg(jsonb_build_object('type', 'table', 'id', c.relation::oid, 'schema', c.table_schema)), '[]')
   from jsonb_array_elements(event -> 'objects') o, pgquorum.collection c
   where event ->> 'tag' = 'ALTER TYPE'
-    and concat(event ->> 'query', event ->> 'context') ~* '[[:<:]](rename|set[[:space:]]+schema)[[:>:]]'
+    and concat(event ->> 'query', event ->> 'context')
+      ~* 'alter[[:space:]]+type[[:space:]][^;]*[[:<:]](rename|set[[:space:]]+schema)[[:>:]]'
     and exists (select from pg_attribute a join pg_type t on t.oid = a.atttypid and t.typtype = 'e'
       where a.attrelid = c.relation and a.attname = any (c.key_columns) and t.oid = (o ->> 'id')::oid)
 $$;
