@@ -57,6 +57,7 @@ const commands = {
   },
   bench,
   soak,
+  regress,
   /** The arguments go to Jest: `-t Airflow` chooses one application, and `-t 'the port'` the failovers. */
   'soak:applications': async (args) => {
     await buildIfStale();
@@ -122,6 +123,41 @@ async function soak(args) {
     PGQUORUM_TEST_SEED: values.seed,
   };
   return runHere(projectNode, ['node_modules/jest/bin/jest.js', 'test/soak/soak.test.ts'], { env });
+}
+
+/** Plays the regression suites of Postgres and pgvector through the SQL port: docs/internals/testing.md. */
+async function regress(args) {
+  const options = {
+    results: { type: 'string', default: join(projectRoot, '.cache/regress') },
+    sources: { type: 'string' },
+    mode: { type: 'string' },
+    again: { type: 'string' },
+    consistency: { type: 'string', default: 'quorum' },
+    jobs: { type: 'string', default: '2' },
+    page: { type: 'boolean' },
+  };
+  const allowed = {
+    mode: /^(keyed|unchanged)$/,
+    again: /^(faulty|unequal|outdated|all)$/,
+    consistency: /^(one|quorum|all)$/,
+    jobs: /^[1-9]\d*$/,
+  };
+  const { values, positionals } = parseArgs({ args, options, strict: false });
+  const isValid = ([name, value]) => typeof value === options[name]?.type && (allowed[name] ?? /./).test(value);
+  if (!Object.entries(values).every(isValid)) {
+    process.stderr.write(`usage: npm run regress -- [file…] [--mode keyed|unchanged] [--again faulty|unequal|outdated|all]
+  [--results <folder>] [--sources <folder>] [--consistency one|quorum|all] [--jobs 2] [--page]\n`);
+    return 2;
+  }
+  await buildIfStale();
+  const env = {
+    PGQUORUM_TEST_WAIT_MS: String(5 * 60_000),
+    ...process.env,
+    REGRESS_OPTIONS: JSON.stringify({ ...values, files: positionals }),
+  };
+  const jest = ['node_modules/jest/bin/jest.js', '--runInBand', '--reporters=summary'];
+  // Without the usual setup, which would raise the priority of this run for hours.
+  return runHere(projectNode, [...jest, '--globalSetup=', 'test/soak/regress.test.ts'], { env });
 }
 
 async function announced(name) {
