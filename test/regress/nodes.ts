@@ -9,7 +9,7 @@ import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { portRole, testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { portUrl, sqlPortEnv, writerPlace } from '../harness/sql-port.ts';
+import { patientEnv, portUrl } from '../harness/sql-port.ts';
 import { objectsSql, tablesSql, type Described, type Table } from './catalog.ts';
 import { createOwnerSql, serverSettings } from './plain.ts';
 import { Psql } from './psql.ts';
@@ -88,8 +88,7 @@ export class Nodes implements AsyncDisposable {
         originPrivileges: true,
         children: 'all',
         started: 'nodes',
-        // No node fails here, so a busy machine must not move the writer.
-        env: { ...sqlPortEnv, PGQUORUM_FAILURE_TIMEOUT_MS: '60000' },
+        env: patientEnv,
       }),
     );
     for (const [place, { url }] of cluster.nodes.entries()) {
@@ -97,9 +96,14 @@ export class Nodes implements AsyncDisposable {
       await cluster.asSuper(place, `${createOwnerSql}; ${script}`);
     }
     await Promise.all([cluster.replicator.start(), cluster.gateways[0]!.start()]);
-    const writer = await writerPlace(cluster);
+    // The cluster chooses a writer for the first session.
+    await using owner = await eventually('the port opens', () => cluster.session(portUrl(cluster)));
+    const writer = await eventually('the port has a writer', async () => {
+      const { writer: found } = await cluster.client().cluster.health();
+      return found?.open === true && cluster.nodes.findIndex(({ name }) => name === found.node);
+    });
     await eventually('schema changes are replicated', () =>
-      cluster.client().cluster.replicateSchemaChanges({ schemas: ['public'], node: cluster.nodes[writer]!.name }),
+      cluster.client().replication.replicateSchemaChanges({ schemas: ['public'], node: cluster.nodes[writer]!.name }),
     );
     await cluster.ready();
     const observers = [];
@@ -110,7 +114,6 @@ export class Nodes implements AsyncDisposable {
       observers.push({ name, client, lastOwnOid: rows[0]!.oid });
     }
     const nodes = new Nodes(cluster, writer, observers);
-    await using owner = await cluster.session(portUrl(cluster));
     await owner.query('create sequence probe');
     const drawn = `select nextval('probe')::int as first, (- currval('probe') + nextval('probe'))::int as step`;
     nodes.sequences = (await owner.query<Nodes['sequences']>(drawn)).rows[0]!;
