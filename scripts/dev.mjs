@@ -134,6 +134,7 @@ async function regress(args) {
     again: { type: 'string' },
     consistency: { type: 'string', default: 'quorum' },
     jobs: { type: 'string', default: '2' },
+    permit: { type: 'boolean' },
     page: { type: 'boolean' },
   };
   const allowed = {
@@ -146,7 +147,7 @@ async function regress(args) {
   const isValid = ([name, value]) => typeof value === options[name]?.type && (allowed[name] ?? /./).test(value);
   if (!Object.entries(values).every(isValid)) {
     process.stderr.write(`usage: npm run regress -- [file…] [--mode keyed|unchanged] [--again faulty|unequal|outdated|all]
-  [--results <folder>] [--sources <folder>] [--consistency one|quorum|all] [--jobs 2] [--page]\n`);
+  [--results <folder>] [--sources <folder>] [--consistency one|quorum|all] [--permit] [--jobs 2] [--page]\n`);
     return 2;
   }
   await buildIfStale();

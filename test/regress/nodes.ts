@@ -5,6 +5,7 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import type pg from 'pg';
 import { edgesIndexSql, hasAppliedSql } from '#core/replication/apply/reached.ts';
+import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { portRole, testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -73,6 +74,7 @@ export class Nodes implements AsyncDisposable {
   /** The differences that have been judged, so that each is reported once. */
   readonly #judged = new Set<string>();
   #emptySchema = '';
+  #releasePermit: (() => Promise<unknown>) | undefined;
 
   private constructor(cluster: Cluster, writer: number, observers: readonly Observer[]) {
     this.cluster = cluster;
@@ -122,6 +124,24 @@ export class Nodes implements AsyncDisposable {
     nodes.#emptySchema = await nodes.#schemas();
     stack.move();
     return nodes;
+  }
+
+  /** Closes the other nodes until the cluster ends, as `pgquorum migrate` does. No statement has to ask for that then. */
+  async holdPermit(): Promise<void> {
+    const held = Promise.withResolvers<void>();
+    const released = Promise.withResolvers<void>();
+    const options = { node: this.cluster.nodes[this.writer]!.name, without: [], waitMs: silenceMsMax };
+    const work = (): Promise<void> => {
+      held.resolve();
+      return released.promise;
+    };
+    // Ending the permit fails, because the servers are gone by then. It would wait for a node that has stopped.
+    const holding = whileQuiesced(this.cluster.addresses(), options, work).catch(held.reject);
+    this.#releasePermit = () => {
+      released.resolve();
+      return holding;
+    };
+    await held.promise;
   }
 
   /** `consistency` is the level of its commits. */
@@ -260,6 +280,7 @@ export class Nodes implements AsyncDisposable {
     // A program would wait for the commits that hang.
     for (const program of [...this.cluster.gateways, this.cluster.replicator]) await program.kill();
     await this.cluster[Symbol.asyncDispose]();
+    await this.#releasePermit?.();
   }
 }
 

@@ -37,18 +37,28 @@ const destroys = ({ text }: Step): boolean => /^(drop|truncate)\b/i.test(text);
 const end: Step = { line: 0, kind: 'setup', text: 'the end of the file' };
 const keptCharacters = 2000;
 
+/** How the statements wait. The defaults are what an application gets, and the other choices are faster. */
+export interface Pace {
+  readonly consistency: string;
+  /** Whether the other nodes stay closed all the time, as under `pgquorum migrate`. */
+  readonly permit?: boolean | undefined;
+}
+
 export class Player implements AsyncDisposable {
-  readonly #consistency: string;
+  readonly #pace: Pace;
   #plain: PlainPostgres | undefined;
   #nodes: Nodes | undefined;
 
-  constructor(consistency = 'quorum') {
-    this.#consistency = consistency;
+  constructor(pace: Pace = { consistency: 'quorum' }) {
+    this.#pace = pace;
   }
 
   /** The cluster on which the next file begins. */
   async nodes(): Promise<Nodes> {
-    return (this.#nodes ??= await Nodes.start());
+    if (this.#nodes !== undefined) return this.#nodes;
+    this.#nodes = await Nodes.start();
+    if (this.#pace.permit === true) await this.#nodes.holdPermit();
+    return this.#nodes;
   }
 
   async play(file: readonly Step[]): Promise<Outcome> {
@@ -78,7 +88,7 @@ export class Player implements AsyncDisposable {
       outcome.faults.push({ kind, line: current.line, statement: current.text, why });
     try {
       await using session = new AsyncDisposableStack();
-      const psql = session.use(await nodes.psql(this.#consistency));
+      const psql = session.use(await nodes.psql(this.#pace.consistency));
       let comparedAt = 0;
       for (const [at, step] of steps.entries()) {
         current = step;

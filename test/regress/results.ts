@@ -3,16 +3,15 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, writeFile
 import { join } from 'node:path';
 import { classes, type Class } from './answers.ts';
 import { leftOut, type Mode } from './files.ts';
-import type { Fault, Outcome } from './player.ts';
+import type { Fault, Outcome, Pace } from './player.ts';
 
 export interface Play {
   readonly file: string;
   readonly mode: Mode;
 }
 
-export interface Result extends Play, Outcome {
+export interface Result extends Play, Pace, Outcome {
   readonly commit: string;
-  readonly consistency: string;
   readonly seconds: number;
 }
 
@@ -108,7 +107,7 @@ ${table(
 Few tables of the suites have a primary key, so the rows of most stay on one node. That is why a file is played again
 with a key column added to its tables, and with permanent tables for temporary ones, unless that changes nothing.
 
-${wrapped(`The suites are those of ${versions}. The files were played on these commits of pgquorum: ${listOf(({ commit }) => commit)}. Their level of consistency was ${listOf(({ consistency }) => consistency)}.`)}
+${wrapped(`The suites are those of ${versions}. The files were played on these commits of pgquorum: ${listOf(({ commit }) => commit)}. The options were ${listOf(({ consistency, permit }) => `--consistency=${consistency}${permit === true ? ' --permit' : ''}`)}.`)}
 
 ## Faults
 

@@ -9,17 +9,16 @@ import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { classes } from '../regress/answers.ts';
 import { fileNames, modes, scriptOf, stepsOf } from '../regress/files.ts';
-import { Player } from '../regress/player.ts';
+import { Player, type Pace } from '../regress/player.ts';
 import { pageOf, readResults, shareOf, writeResult, type Play, type Result } from '../regress/results.ts';
 import { fetchSuites } from '../regress/sources.ts';
 
-interface Options {
+interface Options extends Pace {
   readonly files: readonly string[];
   readonly results: string;
   readonly sources?: string;
   readonly mode?: string;
   readonly again?: 'faulty' | 'unequal' | 'outdated' | 'all';
-  readonly consistency: string;
   readonly jobs: string;
   readonly page?: boolean;
 }
@@ -62,15 +61,15 @@ function isDue(result: Result | undefined): boolean {
 
 /** Plays from the queue until it is empty. Returns the plays that could not be judged, which have no result. */
 async function work(sources: string, queue: Play[]): Promise<string[]> {
-  const { consistency } = options;
+  const pace = { consistency: options.consistency, permit: options.permit };
   let play: Play | undefined;
   try {
-    await using player = new Player(consistency);
+    await using player = new Player(pace);
     while ((play = queue.shift()) !== undefined) {
       const beganMs = performance.now();
       const outcome = await player.play(stepsOf(sources, play.file, play.mode)!);
       const seconds = Math.round((performance.now() - beganMs) / 1000);
-      writeResult(options.results, { ...play, commit, consistency, seconds, ...outcome });
+      writeResult(options.results, { ...play, ...pace, commit, seconds, ...outcome });
       print(`${play.file}, ${play.mode}: ${shareOf([outcome])} equal, in ${seconds} s; ${queue.length} left`);
       for (const [kind, faults] of Map.groupBy(outcome.faults, (fault) => fault.kind))
         print(`  ${kind}, ${faults.length} times, first at line ${faults[0]!.line}: ${faults[0]!.why.slice(0, 200)}`);
