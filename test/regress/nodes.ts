@@ -90,7 +90,8 @@ export class Nodes implements AsyncDisposable {
         originPrivileges: true,
         children: 'all',
         started: 'nodes',
-        env: patientEnv,
+        // Anti-entropy would repair a difference before it is noticed.
+        env: { ...patientEnv, PGQUORUM_VERIFY_ROWS_PER_S: '0' },
       }),
     );
     for (const [place, { url }] of cluster.nodes.entries()) {
@@ -208,9 +209,9 @@ export class Nodes implements AsyncDisposable {
         return rows.map(({ name, definition }) => ({ name: `rows of ${name}`, definition }));
       }),
     );
-    // A warning about the rows of a table, or the numbers of a sequence, does not excuse another definition.
-    const aboutObjects = warnings.filter((warning) => !/\b(rows|sequence)\b/.test(warning));
-    const silent = objects.filter(({ name }) => !mentions(aboutObjects, /([^\s.]+?)(\(.*)?$/.exec(name)![1]!));
+    // Such a warning names only the kind of object, with which its name begins here.
+    const localKinds = warnings.flatMap((text) => /^[A-Z]+ ([A-Z ]+) is not replicated/.exec(text)?.[1] ?? []);
+    const silent = objects.filter(({ name }) => !localKinds.some((kind) => name.toUpperCase().startsWith(kind)));
     for (const difference of this.#differences(digests)) {
       const table = tables.flat().find(({ name }) => difference.name === `rows of ${name}`)!;
       if (table.isReplicated || !(await this.#isReportedAsLocal(table, warnings))) silent.push(difference);

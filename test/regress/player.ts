@@ -61,7 +61,8 @@ export class Player implements AsyncDisposable {
     return this.#nodes;
   }
 
-  async play(file: readonly Step[]): Promise<Outcome> {
+  /** `onBreach` is called at once, because a file can take minutes. */
+  async play(file: readonly Step[], onBreach?: (fault: Fault) => void): Promise<Outcome> {
     const plain = (this.#plain ??= await PlainPostgres.start());
     const outcome: Outcome = { counts: {}, faults: [], differences: [], times: {} };
     const setup = file.filter(({ kind }) => kind === 'setup');
@@ -71,7 +72,10 @@ export class Player implements AsyncDisposable {
       const steps = [...setup, ...rest].slice(0, expected.length);
       const nodes = await this.nodes();
       const stepping = stepSequencesSql(nodes.sequences);
-      const answers = await this.#throughPort(nodes, steps, outcome);
+      const answers = await this.#throughPort(nodes, steps, outcome, (fault) => {
+        outcome.faults.push(fault);
+        onBreach?.(fault);
+      });
       await judge({ steps: steps.slice(0, answers.length), answers, expected, plain, stepping }, outcome);
       if (answers.length <= setup.length) throw new Error(`the setup has halted: ${outcome.faults.at(-1)?.why}`);
       rest = steps.slice(answers.length);
@@ -80,12 +84,12 @@ export class Player implements AsyncDisposable {
   }
 
   /** Returns the answers up to a halt. A statement that has not ended has none. */
-  async #throughPort(nodes: Nodes, steps: readonly Step[], outcome: Outcome): Promise<(Answer | undefined)[]> {
+  async #throughPort(nodes: Nodes, steps: readonly Step[], outcome: Outcome, report: (fault: Fault) => void): Promise<(Answer | undefined)[]> {
     const answers: (Answer | undefined)[] = [];
     const warnings: string[] = [];
     let current = end;
     const note = ({ kind, why }: Breach) =>
-      outcome.faults.push({ kind, line: current.line, statement: current.text, why });
+      report({ kind, line: current.line, statement: current.text, why });
     try {
       await using session = new AsyncDisposableStack();
       const psql = session.use(await nodes.psql(this.#pace.consistency));

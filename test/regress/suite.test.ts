@@ -33,7 +33,7 @@ afterAll(() => player[Symbol.asyncDispose]());
 async function plant(sql: string): Promise<void> {
   const nodes = await player.nodes();
   await nodes.caughtUp();
-  await nodes.cluster.asSuper((nodes.writer + 1) % 3, `set session_replication_role = replica; ${sql}`);
+  await nodes.cluster.asSuper((nodes.writer + 1) % 3, `set event_triggers = off; ${sql}`);
 }
 
 test('the judge finds a row and a definition that differ on a node, but not the rows of a local table', async () => {
@@ -44,7 +44,7 @@ test('the judge finds a row and a definition that differ on a node, but not the 
   for (const step of split(script)) expect((await psql.play(step)).error).toBeUndefined();
   expect(await nodes.compare([], () => true)).toEqual([]);
 
-  await plant('alter table kept disable trigger user; update kept set n = 2; alter table kept alter n set default 3');
+  await plant('set pgquorum.apply = on; update kept set n = 2; alter table kept alter n set default 3');
   const [breach] = await nodes.compare([], () => true);
   expect(breach?.kind).toBe('silent difference');
   expect(breach?.why).toMatch(/^default value for public\.kept\.n: .* has 3/m);

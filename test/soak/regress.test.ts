@@ -67,12 +67,14 @@ async function work(sources: string, queue: Play[]): Promise<string[]> {
     await using player = new Player(pace);
     while ((play = queue.shift()) !== undefined) {
       const beganMs = performance.now();
-      const outcome = await player.play(stepsOf(sources, play.file, play.mode)!);
+      const name = `${play.file}, ${play.mode}`;
+      const outcome = await player.play(stepsOf(sources, play.file, play.mode)!, ({ kind, line, why }) =>
+        print(`${name}: ${kind} at ${line === 0 ? 'the end' : `line ${line}`}: ${why.slice(0, 1000)}`),
+      );
       const seconds = Math.round((performance.now() - beganMs) / 1000);
       writeResult(options.results, { ...play, ...pace, commit, seconds, ...outcome });
-      print(`${play.file}, ${play.mode}: ${shareOf([outcome])} equal, in ${seconds} s; ${queue.length} left`);
-      for (const [kind, faults] of Map.groupBy(outcome.faults, (fault) => fault.kind))
-        print(`  ${kind}, ${faults.length} times, first at line ${faults[0]!.line}: ${faults[0]!.why.slice(0, 200)}`);
+      const faults = [...Map.groupBy(outcome.faults, ({ kind }) => kind)].map(([kind, { length }]) => `; ${kind}: ${length}`);
+      print(`${name}: ${shareOf([outcome])} equal, in ${seconds} s${faults.join('')}; ${queue.length} left`);
     }
     return [];
   } catch (cause) {
