@@ -144,9 +144,11 @@ async function regress(args) {
     jobs: /^[1-9]\d*$/,
   };
   const { values, positionals } = parseArgs({ args, options, strict: false });
-  const isValid = ([name, value]) => typeof value === options[name]?.type && (allowed[name] ?? /./).test(value);
+  const isValid = ([name, value]) =>
+    typeof value === options[name]?.type && (allowed[name] ?? /./).test(value);
   if (!Object.entries(values).every(isValid)) {
-    process.stderr.write(`usage: npm run regress -- [file…] [--mode keyed|unchanged] [--again faulty|unequal|outdated|all]
+    process.stderr
+      .write(`usage: npm run regress -- [file…] [--mode keyed|unchanged] [--again faulty|unequal|outdated|all]
   [--results <folder>] [--sources <folder>] [--consistency one|quorum|all] [--permit] [--jobs 2] [--page]\n`);
     return 2;
   }

@@ -10,7 +10,10 @@ const message = (code: string, more: Partial<Message> = {}): Message => ({
   routine: 'ExecInsert',
   ...more,
 });
-const failing = (code: string, more?: Partial<Message>): Answer => ({ ...rows(''), error: message(code, more) });
+const failing = (code: string, more?: Partial<Message>): Answer => ({
+  ...rows(''),
+  error: message(code, more),
+});
 const inOurs = { context: 'PL/pgSQL function pgquorum.follow() line 3 at RAISE' };
 const raised = { ...inOurs, routine: 'exec_stmt_raise' };
 
@@ -26,7 +29,13 @@ psql:step:3: error: invalid command \\.
 `;
   expect(answerOf('', printed)).toMatchObject({
     notices: [{ severity: 'WARNING', text: 'careful' }],
-    error: { code: 'PQ065', text: 'refused', hint: 'Do this.', context: 'one\ntwo', routine: 'exec_stmt_raise' },
+    error: {
+      code: 'PQ065',
+      text: 'refused',
+      hint: 'Do this.',
+      context: 'one\ntwo',
+      routine: 'exec_stmt_raise',
+    },
   });
 });
 
@@ -52,17 +61,24 @@ test.each<[Class, string, Case]>([
   ['another error', 'an error of Postgres', { port: failing('42P01') }],
   ['another error', 'a plan that fails', { port: failing('42P01'), text: 'explain select 1' }],
   ['follows a refusal', 'an error after one', { port: failing('42P01'), refusing: failing('42P01') }],
-  ['follows a refusal', 'a refusal and the step', { port: rows('21'), refusing: rows('2'), stepping: rows('21') }],
+  [
+    'follows a refusal',
+    'a refusal and the step',
+    { port: rows('21'), refusing: rows('2'), stepping: rows('21') },
+  ],
   ['sequence step', 'the step alone', { port: rows('21'), stepping: rows('21') }],
   ['varies', 'a random number', { port: rows('2'), refusing: rows('3'), stepping: rows('4') }],
   ['plan', 'another plan', { port: rows('2'), text: 'EXPLAIN select 1' }],
   ['locks', 'a further lock', { port: rows('2'), text: 'select count(*) from pg_locks' }],
   ['catalog', 'a further trigger', { port: rows('2'), text: 'select count(*) from pg_trigger' }],
-])('the class is "%s" for %s', async (expected, _, { port, text = 'select', plain = rows('1'), ...replays }) => {
-  const { refusing = plain, stepping = refusing } = replays;
-  const answers = { port, plain, refusing: async () => refusing, stepping: async () => stepping };
-  expect(await classOf({ line: 1, kind: 'statement', text }, answers)).toBe(expected);
-});
+])(
+  'the class is "%s" for %s',
+  async (expected, _, { port, text = 'select', plain = rows('1'), ...replays }) => {
+    const { refusing = plain, stepping = refusing } = replays;
+    const answers = { port, plain, refusing: async () => refusing, stepping: async () => stepping };
+    expect(await classOf({ line: 1, kind: 'statement', text }, answers)).toBe(expected);
+  },
+);
 
 test('a refusal needs a hint and a short context', () => {
   expect(flawsOf(message('PQ065', { hint: 'Do this.', ...inOurs }))).toEqual([]);

@@ -32,7 +32,11 @@ export function answerOf(rows: string, printed: string): Answer {
   });
   // After a `copy` has failed, psql takes its input for statements. Only the first error is the answer.
   const error = messages.find(({ severity }) => /^(error|fatal|panic)$/i.test(severity));
-  return { rows, error, notices: messages.filter(({ severity }) => /^(INFO|NOTICE|WARNING)$/.test(severity)) };
+  return {
+    rows,
+    error,
+    notices: messages.filter(({ severity }) => /^(INFO|NOTICE|WARNING)$/.test(severity)),
+  };
 }
 
 /** Whether the message comes from the gateway, or from a function of pgquorum. */
@@ -48,7 +52,11 @@ const isRefusal = (error: Message): boolean =>
 
 /** Without `order by`, the order of rows follows from the plan. Each session has another temporary schema. */
 const comparable = (text: string): string =>
-  text.replaceAll(/\bpg_(toast_)?temp_\d+/g, 'pg_temp').split('\n').toSorted().join('\n');
+  text
+    .replaceAll(/\bpg_(toast_)?temp_\d+/g, 'pg_temp')
+    .split('\n')
+    .toSorted()
+    .join('\n');
 
 const noticesOf = ({ notices }: Answer): string =>
   comparable(notices.flatMap((notice) => (isOurs(notice) ? [] : notice.text)).join('\n'));
@@ -65,12 +73,18 @@ function isSame(a: Answer, b: Answer): boolean {
 export const classes = {
   equal: { counts: 'equal', meaning: 'the same rows, command tag and notices' },
   refused: { counts: 'unequal', meaning: 'pgquorum has refused the statement' },
-  'follows a refusal': { counts: 'unequal', meaning: 'Postgres answers the same if the refused statements fail' },
+  'follows a refusal': {
+    counts: 'unequal',
+    meaning: 'Postgres answers the same if the refused statements fail',
+  },
   unanswered: { counts: 'unequal', meaning: 'replication had stopped, and the statement did not end' },
   'internal error': { counts: 'unequal', meaning: 'the SQL of pgquorum itself has failed' },
   'another error': { counts: 'unequal', meaning: 'fails only through the port, with an error of Postgres' },
   'no error': { counts: 'unequal', meaning: 'fails only on the plain Postgres' },
-  catalog: { counts: 'unequal', meaning: 'reads catalogs or statistics, which also show the objects of pgquorum' },
+  catalog: {
+    counts: 'unequal',
+    meaning: 'reads catalogs or statistics, which also show the objects of pgquorum',
+  },
   'other notices': { counts: 'unequal', meaning: 'the same rows, but other notices of Postgres' },
   'other rows': { counts: 'unequal', meaning: 'any other difference' },
   'sequence step': { counts: 'not', meaning: 'Postgres answers the same if its sequences have our step' },
@@ -95,7 +109,8 @@ export async function classOf({ text }: Step, { port, plain, ...replays }: Answe
   if (port.error !== undefined && plain.error !== undefined)
     return plain.error.code === '42501' ? 'needs rights' : 'fails on both';
   if (isSame(port, plain)) return 'equal';
-  if (port.error !== undefined && isOurs(port.error)) return isRefusal(port.error) ? 'refused' : 'internal error';
+  if (port.error !== undefined && isOurs(port.error))
+    return isRefusal(port.error) ? 'refused' : 'internal error';
   const succeeds = port.error === undefined && plain.error === undefined;
   // Some files call `explain` through functions that have the word in their names.
   if (succeeds && /^explain\b|\bexplain_\w+\(|_explain\w*\(/i.test(text)) return 'plan';

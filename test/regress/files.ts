@@ -54,12 +54,18 @@ function forOwner(sources: string, script: string): Step[] {
     }
     const path = join(sources, 'postgres', file);
     if (!/^copy\b[^]*\bfrom\s+:'filename'/i.test(text) || file === '' || !existsSync(path)) return step;
-    return { ...step, text: text.replace(`:'filename'`, 'stdin'), input: `${readFileSync(path, 'utf8')}\\.\n` };
+    return {
+      ...step,
+      text: text.replace(`:'filename'`, 'stdin'),
+      input: `${readFileSync(path, 'utf8')}\\.\n`,
+    };
   });
 }
 
 const subjectOf = ({ text }: Step): string | undefined =>
-  /^(?:create (?:table|type|function|index \w+ on)|insert into|copy|vacuum(?: analyze)?) (\w+)/i.exec(text)?.[1];
+  /^(?:create (?:table|type|function|index \w+ on)|insert into|copy|vacuum(?: analyze)?) (\w+)/i.exec(
+    text,
+  )?.[1];
 
 /**
  * The statements of the suite's setup for the objects that a script names, and for those that they need. The indexes of

@@ -17,7 +17,8 @@ export function withKeys(steps: readonly Step[]): Step[] | undefined {
     if (step.kind !== 'statement') return step;
     const [copy, copied] = /^copy\s+([\w.]+)(?=\s+from\b)/i.exec(step.text) ?? [];
     const columns = columnsOf.get(copied?.toLowerCase() ?? '');
-    if (columns !== undefined) return { ...step, text: step.text.replace(copy!, `$& (${columns.join(', ')})`) };
+    if (columns !== undefined)
+      return { ...step, text: step.text.replace(copy!, `$& (${columns.join(', ')})`) };
     const text = permanent(step.text);
     const table = definitionIn(text);
     if (table === undefined) return { ...step, text };
@@ -26,7 +27,10 @@ export function withKeys(steps: readonly Step[]): Step[] | undefined {
     if (addition === undefined) return { ...step, text };
     const names = table.elements.map((element) => element.split(/\s/)[0]!);
     const isConstraint = (name: string) => /^(constraint|unique|check|foreign|exclude|not)\b/i.test(name);
-    columnsOf.set(table.name, names.filter((name) => !isConstraint(name)));
+    columnsOf.set(
+      table.name,
+      names.filter((name) => !isConstraint(name)),
+    );
     const comma = table.elements.length > 0 ? ', ' : '';
     return { ...step, text: `${text.slice(0, table.end)}${comma}${addition}${text.slice(table.end)}` };
   });

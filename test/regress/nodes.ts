@@ -106,7 +106,9 @@ export class Nodes implements AsyncDisposable {
       return found?.open === true && cluster.nodes.findIndex(({ name }) => name === found.node);
     });
     await eventually('schema changes are replicated', () =>
-      cluster.client().replication.replicateSchemaChanges({ schemas: ['public'], node: cluster.nodes[writer]!.name }),
+      cluster
+        .client()
+        .replication.replicateSchemaChanges({ schemas: ['public'], node: cluster.nodes[writer]!.name }),
     );
     await cluster.ready();
     const observers = [];
@@ -180,7 +182,11 @@ export class Nodes implements AsyncDisposable {
     const [barrier] = await this.cluster.query(this.writer, barrierSql);
     const deadline = performance.now() + silenceMsMax;
     for (const place of this.cluster.places.filter((other) => other !== this.writer))
-      for (let polls = 1; (await this.cluster.query(place, hasAllSql, Object.values(barrier!))).length === 0; polls++) {
+      for (
+        let polls = 1;
+        (await this.cluster.query(place, hasAllSql, Object.values(barrier!))).length === 0;
+        polls++
+      ) {
         await delay(Math.min(5 * polls, watchEveryMs));
         if (polls > 10) await this.#assertRunning(deadline);
       }
@@ -201,7 +207,8 @@ export class Nodes implements AsyncDisposable {
     await this.caughtUp();
     const objects = this.#differences(await this.#objects());
     const tables = await this.#everywhere<Table>(tablesSql, 'tables');
-    const isChosen = (table: Table) => table.words.some(isTouched) && !this.#judged.has(`rows of ${table.name}`);
+    const isChosen = (table: Table) =>
+      table.words.some(isTouched) && !this.#judged.has(`rows of ${table.name}`);
     const digests = await Promise.all(
       this.#observers.map(async ({ client }, place) => {
         const sql = tables[place]!.filter(isChosen).map(({ digestSql }) => digestSql);
@@ -210,14 +217,23 @@ export class Nodes implements AsyncDisposable {
       }),
     );
     // Such a warning names only the kind of object, with which its name begins here.
-    const localKinds = warnings.flatMap((text) => /^[A-Z]+ ([A-Z ]+) is not replicated/.exec(text)?.[1] ?? []);
-    const silent = objects.filter(({ name }) => !localKinds.some((kind) => name.toUpperCase().startsWith(kind)));
+    const localKinds = warnings.flatMap(
+      (text) => /^[A-Z]+ ([A-Z ]+) is not replicated/.exec(text)?.[1] ?? [],
+    );
+    const silent = objects.filter(
+      ({ name }) => !localKinds.some((kind) => name.toUpperCase().startsWith(kind)),
+    );
     for (const difference of this.#differences(digests)) {
       const table = tables.flat().find(({ name }) => difference.name === `rows of ${name}`)!;
       if (table.isReplicated || !(await this.#isReportedAsLocal(table, warnings))) silent.push(difference);
     }
     if (silent.length === 0) return [];
-    return [{ kind: 'silent difference', why: silent.map(({ name, definition }) => `${name}: ${definition}`).join('\n') }];
+    return [
+      {
+        kind: 'silent difference',
+        why: silent.map(({ name, definition }) => `${name}: ${definition}`).join('\n'),
+      },
+    ];
   }
 
   async #isReportedAsLocal({ words, root }: Table, warnings: readonly string[]): Promise<boolean> {
@@ -227,7 +243,9 @@ export class Nodes implements AsyncDisposable {
       return localTables.some(({ table }) => table === root);
     };
     // Health keeps its answer for a moment.
-    return eventually(`health lists ${root}`, isListed, { withinMs: 15_000, everyMs: 250 }).catch(() => false);
+    return eventually(`health lists ${root}`, isListed, { withinMs: 15_000, everyMs: 250 }).catch(
+      () => false,
+    );
   }
 
   /** The names whose definition is not the same on all nodes, each with what the nodes have. */

@@ -13,7 +13,13 @@ export const createOwnerSql = `create role ${portRole} login password '${portPas
 export const serverSettings = { autovacuum: 'off', jit: 'off', full_page_writes: 'off' };
 
 /** Makes each new sequence draw the numbers that it draws on the writer. */
-export const stepSequencesSql = ({ first, step }: { first: number; step: number }): string => `create schema stepping;
+export const stepSequencesSql = ({
+  first,
+  step,
+}: {
+  first: number;
+  step: number;
+}): string => `create schema stepping;
   create function stepping.step() returns event_trigger language plpgsql security definer as $$
   declare
     one pg_sequence;

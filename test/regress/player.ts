@@ -77,14 +77,20 @@ export class Player implements AsyncDisposable {
         onBreach?.(fault);
       });
       await judge({ steps: steps.slice(0, answers.length), answers, expected, plain, stepping }, outcome);
-      if (answers.length <= setup.length) throw new Error(`the setup has halted: ${outcome.faults.at(-1)?.why}`);
+      if (answers.length <= setup.length)
+        throw new Error(`the setup has halted: ${outcome.faults.at(-1)?.why}`);
       rest = steps.slice(answers.length);
     }
     return outcome;
   }
 
   /** Returns the answers up to a halt. A statement that has not ended has none. */
-  async #throughPort(nodes: Nodes, steps: readonly Step[], outcome: Outcome, report: (fault: Fault) => void): Promise<(Answer | undefined)[]> {
+  async #throughPort(
+    nodes: Nodes,
+    steps: readonly Step[],
+    outcome: Outcome,
+    report: (fault: Fault) => void,
+  ): Promise<(Answer | undefined)[]> {
     const answers: (Answer | undefined)[] = [];
     const warnings: string[] = [];
     let current = end;
@@ -164,7 +170,11 @@ async function judge({ steps, answers, expected, plain, stepping }: Played, outc
   const refusingSteps = steps.map((step, at): Step => {
     const error = answers[at]?.error;
     if (error === undefined || !isOurs(error)) return step;
-    return { line: step.line, kind: step.kind, text: /^(commit|end)\b/i.test(step.text) ? 'abort;' : 'select 1 / 0;' };
+    return {
+      line: step.line,
+      kind: step.kind,
+      text: /^(commit|end)\b/i.test(step.text) ? 'abort;' : 'select 1 / 0;',
+    };
   });
   let refused: Answer[] | undefined;
   let stepped: Answer[] | undefined;
@@ -186,7 +196,12 @@ async function judge({ steps, answers, expected, plain, stepping }: Played, outc
       for (const kind of found === 'refused' ? flawsOf(port!.error!) : [found])
         outcome.faults.push({ kind, ...place, why: `${port!.error!.code}: ${port!.error!.text}` });
     if (classes[found].counts === 'unequal' || (classes[found].counts === 'not' && !port?.error))
-      outcome.differences.push({ class: found, ...place, port: port && short(port), plain: short(expected[at]!) });
+      outcome.differences.push({
+        class: found,
+        ...place,
+        port: port && short(port),
+        plain: short(expected[at]!),
+      });
   }
 }
 

@@ -55,7 +55,10 @@ export const withoutNames = (message: string): string =>
   message
     .replace('pgquorum cannot replicate this schema change: ', '')
     .replaceAll(/"[^"]*"|\b\w*[_.\d][\w.]*\w|\b\w*\d\b/g, '…')
-    .replaceAll(/\b(table|column|sequence|index|view|collection) (?!(?:is|has|of|that|with|as|and|or|in)\b)\w+/g, '$1 …');
+    .replaceAll(
+      /\b(table|column|sequence|index|view|collection) (?!(?:is|has|of|that|with|as|and|or|in)\b)\w+/g,
+      '$1 …',
+    );
 
 const table = (head: readonly string[], rows: readonly (readonly (string | number)[])[]): string =>
   [head, head.map(() => '---'), ...rows].map((cells) => `| ${cells.join(' | ')} |`).join('\n');
@@ -65,12 +68,15 @@ const wrapped = (text: string): string => text.replaceAll(/(?=.{121})(.{1,120}) 
 function refusalRows(results: readonly Result[]): [string, number][] {
   const refusals = results.flatMap(({ differences }) => differences.filter((one) => one.class === 'refused'));
   const groups = Map.groupBy(refusals, ({ port }) => withoutNames(port!.error!.text).slice(0, 105));
-  return [...groups].map(([text, { length }]): [string, number] => [text, length]).toSorted((a, b) => b[1] - a[1]);
+  return [...groups]
+    .map(([text, { length }]): [string, number] => [text, length])
+    .toSorted((a, b) => b[1] - a[1]);
 }
 
 /** `plays` are all that the suites have, and `versions` names the suites. */
 export function pageOf(results: readonly Result[], plays: readonly Play[], versions: string): string {
-  const inMode = <T extends Play>(list: readonly T[], mode: Mode): T[] => list.filter((one) => one.mode === mode);
+  const inMode = <T extends Play>(list: readonly T[], mode: Mode): T[] =>
+    list.filter((one) => one.mode === mode);
   const modeRow = (title: string, mode: Mode) => {
     const own = inMode(results, mode);
     return [title, `${own.length} of ${inMode(plays, mode).length}`, shareOf(own)];

@@ -53,7 +53,12 @@ async function debianMirror(): Promise<string> {
   if (!/^ID=debian$/m.test(system)) throw new Error('this machine does not run Debian');
   const release = /^VERSION_CODENAME=(\w+)/m.exec(system)?.[1];
   const format = ['--no-release-info', '--format', '$(REPO_URI)'];
-  const found = await outputOf('apt-get', ['indextargets', ...format, `Release: ${release}`, 'Component: main']);
+  const found = await outputOf('apt-get', [
+    'indextargets',
+    ...format,
+    `Release: ${release}`,
+    'Component: main',
+  ]);
   const [mirror] = found.split('\n');
   if (!mirror) throw new Error(`apt has no mirror for the release ${release}`);
   return mirror;
@@ -88,12 +93,18 @@ async function unpack(work: string): Promise<string> {
   const unpacked = join(work, 'suites');
   const versions = [];
   for (const { name, source, folder } of suites) {
-    const archive = readdirSync(work).find((file) => new RegExp(`^${source}_.*\\.orig\\.tar\\.\\w+$`).test(file));
+    const archive = readdirSync(work).find((file) =>
+      new RegExp(`^${source}_.*\\.orig\\.tar\\.\\w+$`).test(file),
+    );
     if (archive === undefined) throw new Error(`the package ${source} has no archive of its sources`);
     mkdirSync(join(unpacked, name), { recursive: true });
     const depth = `--strip-components=${folder.split('/').length + 1}`;
     const members = ['--wildcards', '--no-wildcards-match-slash', `*/${folder}`];
-    await outputOf('tar', ['-xf', join(work, archive), '--no-same-owner', depth, ...members], join(unpacked, name));
+    await outputOf(
+      'tar',
+      ['-xf', join(work, archive), '--no-same-owner', depth, ...members],
+      join(unpacked, name),
+    );
     versions.push(archive.replace(/\.orig\..*/, '').replace('_', ' '));
   }
   writeFileSync(join(unpacked, 'versions'), versions.join(' and '));

@@ -40,7 +40,8 @@ class Reader {
   }
 
   get line(): number {
-    for (; this.#countedTo < this.#at; this.#countedTo++) if (this.#script[this.#countedTo] === '\n') this.#line++;
+    for (; this.#countedTo < this.#at; this.#countedTo++)
+      if (this.#script[this.#countedTo] === '\n') this.#line++;
     return this.#line;
   }
 
@@ -56,7 +57,7 @@ class Reader {
   token(): string | undefined {
     const token = this.take(tokens);
     if (token !== '/*') return token?.startsWith('--') ? ' ' : token;
-    for (let depth = 1; depth > 0; ) depth += this.take(/[^]*?(\/\*|\*\/|$)/y)!.endsWith('/*') ? 1 : -1;
+    for (let depth = 1; depth > 0;) depth += this.take(/[^]*?(\/\*|\*\/|$)/y)!.endsWith('/*') ? 1 : -1;
     return ' ';
   }
 }

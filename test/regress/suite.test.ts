@@ -58,6 +58,8 @@ test('the judge finds a stop, and plays the rest of the file on a new cluster', 
     drop function taken;
     select 1;`;
   const { faults, counts } = await player.play(split(script));
-  expect(faults).toEqual([expect.objectContaining({ kind: 'stop', why: expect.stringContaining('already exists') })]);
+  expect(faults).toEqual([
+    expect.objectContaining({ kind: 'stop', why: expect.stringContaining('already exists') }),
+  ]);
   expect(counts.equal).toBe(2);
 });

@@ -40,7 +40,9 @@ function allPlays(sources: string): Play[] {
   const changesIn = (file: string) => scriptOf(sources, file).match(/^(create|alter|drop)\b/gim)?.length ?? 0;
   const changes = new Map(fileNames(sources).map((file) => [file, changesIn(file)]));
   const files = [...changes.keys()].toSorted((a, b) => changes.get(b)! - changes.get(a)!);
-  return modes.flatMap((mode) => files.filter((file) => stepsOf(sources, file, mode)).map((file) => ({ file, mode })));
+  return modes.flatMap((mode) =>
+    files.filter((file) => stepsOf(sources, file, mode)).map((file) => ({ file, mode })),
+  );
 }
 
 function isDue(result: Result | undefined): boolean {
@@ -51,7 +53,9 @@ function isDue(result: Result | undefined): boolean {
     case 'faulty':
       return result.faults.length > 0;
     case 'unequal':
-      return result.faults.length > 0 || result.differences.some((one) => classes[one.class].counts === 'unequal');
+      return (
+        result.faults.length > 0 || result.differences.some((one) => classes[one.class].counts === 'unequal')
+      );
     case 'outdated':
       return result.commit !== commit;
     case 'all':
@@ -73,7 +77,9 @@ async function work(sources: string, queue: Play[]): Promise<string[]> {
       );
       const seconds = Math.round((performance.now() - beganMs) / 1000);
       writeResult(options.results, { ...play, ...pace, commit, seconds, ...outcome });
-      const faults = [...Map.groupBy(outcome.faults, ({ kind }) => kind)].map(([kind, { length }]) => `; ${kind}: ${length}`);
+      const faults = [...Map.groupBy(outcome.faults, ({ kind }) => kind)].map(
+        ([kind, { length }]) => `; ${kind}: ${length}`,
+      );
       print(`${name}: ${shareOf([outcome])} equal, in ${seconds} s${faults.join('')}; ${queue.length} left`);
     }
     return [];
@@ -96,7 +102,9 @@ test(
       results.find(({ file, mode }) => file === play.file && mode === play.mode);
     const earlier = readResults(options.results);
     const queue = options.page ? [] : chosen.filter((play) => isDue(resultOf(earlier, play)));
-    const unjudged = await Promise.all(Array.from({ length: Number(options.jobs) }, () => work(sources, queue)));
+    const unjudged = await Promise.all(
+      Array.from({ length: Number(options.jobs) }, () => work(sources, queue)),
+    );
 
     const results = readResults(options.results);
     print(`${shareOf(results)} statements are equal, in ${results.length} of ${plays.length} plays`);
