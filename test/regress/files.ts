@@ -34,6 +34,10 @@ export function scriptOf(sources: string, name: string): string {
   return readFileSync(join(sources, suite, 'sql', `${name.replace(vectorPrefix, '')}.sql`), 'utf8');
 }
 
+/** Whether the mode `keyed` changes anything in the file. */
+export const takesKeys = (sources: string, name: string): boolean =>
+  withKeys(split(scriptOf(sources, name))) !== undefined;
+
 /** Returns undefined for the mode `keyed` if it changes nothing in the file. */
 export function stepsOf(sources: string, name: string, mode: Mode): Step[] | undefined {
   const script = scriptOf(sources, name);

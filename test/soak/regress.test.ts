@@ -8,7 +8,7 @@ import { join, resolve } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { classes } from '../regress/answers.ts';
-import { fileNames, modes, scriptOf, stepsOf } from '../regress/files.ts';
+import { fileNames, modes, scriptOf, stepsOf, takesKeys } from '../regress/files.ts';
 import { Player, type Pace } from '../regress/player.ts';
 import { pageOf, readResults, shareOf, writeResult, type Play, type Result } from '../regress/results.ts';
 import { fetchSuites } from '../regress/sources.ts';
@@ -41,7 +41,7 @@ function allPlays(sources: string): Play[] {
   const changes = new Map(fileNames(sources).map((file) => [file, changesIn(file)]));
   const files = [...changes.keys()].toSorted((a, b) => changes.get(b)! - changes.get(a)!);
   return modes.flatMap((mode) =>
-    files.filter((file) => stepsOf(sources, file, mode)).map((file) => ({ file, mode })),
+    files.filter((file) => mode === 'unchanged' || takesKeys(sources, file)).map((file) => ({ file, mode })),
   );
 }
 
