@@ -88,7 +88,7 @@ export const classes = {
   'other notices': { counts: 'unequal', meaning: 'the same rows, but other notices of Postgres' },
   'other rows': { counts: 'unequal', meaning: 'any other difference' },
   'sequence step': { counts: 'not', meaning: 'Postgres answers the same if its sequences have our step' },
-  locks: { counts: 'not', meaning: 'reads `pg_locks`' },
+  locks: { counts: 'not', meaning: 'reads `pg_locks`, or a view on it' },
   plan: { counts: 'not', meaning: 'shows a plan' },
   varies: { counts: 'not', meaning: 'each run on the plain Postgres has another answer too' },
   'needs rights': { counts: 'not', meaning: 'fails on both sides, because an owner lacks the right' },
@@ -120,7 +120,7 @@ export async function classOf({ text }: Step, { port, plain, ...replays }: Answe
   if (isSame(port, stepping)) return isSame(plain, refusing) ? 'sequence step' : 'follows a refusal';
   if (!succeeds) return port.error === undefined ? 'no error' : 'another error';
   if (!isSame(plain, refusing) && !isSame(refusing, stepping) && !isSame(plain, stepping)) return 'varies';
-  if (/\bpg_locks\b/i.test(text)) return 'locks';
+  if (/\w_locks\b/i.test(text)) return 'locks';
   if (hasSameRows(port, plain)) return 'other notices';
   return /\b(pg_[a-z]\w+|information_schema)\b/i.test(text) ? 'catalog' : 'other rows';
 }

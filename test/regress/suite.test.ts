@@ -7,7 +7,23 @@ import { fetchSuites } from './sources.ts';
 import { split } from './steps.ts';
 
 /** Short files in which the long run has found no fault. */
-const holding = ['pgvector.copy'];
+const holding = [
+  'boolean',
+  'pgvector.copy',
+  'varchar',
+  'select_having',
+  'macaddr8',
+  'pgvector.btree',
+  'select_implicit',
+  'pg_lsn',
+  'timetz',
+  'pgvector.hnsw_bit',
+  'circle',
+  'case',
+  'inet',
+  'pgvector.ivfflat_halfvec',
+  'uuid',
+];
 const filesPerRun = 3;
 
 const sources = await fetchSuites();
