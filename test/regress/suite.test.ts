@@ -60,7 +60,9 @@ test('the judge finds a row and a definition that differ on a node, but not the 
   for (const step of split(script)) expect((await psql.play(step)).error).toBeUndefined();
   expect(await nodes.compare([], () => true)).toEqual([]);
 
-  await plant('set pgquorum.apply = on; update kept set n = 2; alter table kept alter n set default 3');
+  // No peer reads the changes of a session that has a replication origin.
+  await plant(`select pg_replication_origin_create('planted'); select pg_replication_origin_session_setup('planted');
+    alter table kept disable trigger user; update kept set n = 2; alter table kept alter n set default 3`);
   const [breach] = await nodes.compare([], () => true);
   expect(breach?.kind).toBe('silent difference');
   expect(breach?.why).toMatch(/^default value for public\.kept\.n: .* has 3/m);
