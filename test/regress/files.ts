@@ -1,7 +1,7 @@
 /**
  * Reads the files of the suites, and makes each playable by itself for an ordinary owner.
  *
- * Nearly half of the files have some statement that needs a superuser. So no file is left out for that reason. Such a
+ * Many files have some statement that needs a superuser. So no file is left out for that reason. Such a
  * statement fails on the plain Postgres too, and is not counted.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs';

@@ -129,7 +129,7 @@ export class Nodes implements AsyncDisposable {
     return nodes;
   }
 
-  /** Closes the other nodes until the cluster ends, as `pgquorum migrate` does. No statement has to ask for that then. */
+  /** Closes the other nodes until the cluster ends, as `pgquorum migrate` does. Then no statement has to ask. */
   async holdPermit(): Promise<void> {
     const held = Promise.withResolvers<void>();
     const released = Promise.withResolvers<void>();

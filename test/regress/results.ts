@@ -51,7 +51,7 @@ const faultMeanings: Readonly<Record<Fault['kind'], string>> = {
 };
 
 /** Replaces the names of the suites' objects, so that the refusals of one kind have one message. */
-export const withoutNames = (message: string): string =>
+const withoutNames = (message: string): string =>
   message
     .replace('pgquorum cannot replicate this schema change: ', '')
     .replaceAll(/"[^"]*"|\b\w*[_.\d][\w.]*\w|\b\w*\d\b/g, '…')
@@ -67,7 +67,9 @@ const wrapped = (text: string): string => text.replaceAll(/(?=.{121})(.{1,120}) 
 
 function refusalRows(results: readonly Result[]): [string, number][] {
   const refusals = results.flatMap(({ differences }) => differences.filter((one) => one.class === 'refused'));
-  const groups = Map.groupBy(refusals, ({ port }) => withoutNames(port!.error!.text).slice(0, 105));
+  const groups = Map.groupBy(refusals, ({ port }) =>
+    withoutNames(port!.error!.text).replace(/^(?=.{106})(.{1,103}) .*/, '$1 …'),
+  );
   return [...groups]
     .map(([text, { length }]): [string, number] => [text, length])
     .toSorted((a, b) => b[1] - a[1]);
@@ -92,6 +94,12 @@ export function pageOf(results: readonly Result[], plays: readonly Play[], versi
   ]);
   const listOf = (valueOf: (result: Result) => string): string =>
     [...Map.groupBy(results, valueOf)].map(([value, { length }]) => `\`${value}\` (${length})`).join(', ');
+  const optionsOf = ({ consistency, permit }: Result): string =>
+    `--consistency=${consistency}${permit === true ? ' --permit' : ''}`;
+  const provenance =
+    `The suites are those of ${versions}. ` +
+    `The files were played on these commits of pgquorum: ${listOf(({ commit }) => commit)}. ` +
+    `The options were ${listOf(optionsOf)}.`;
   return `# Postgres's test suite through the SQL port
 
 A statement that an owner may run on Postgres is replicated, refused before it commits, or reported as local. The
@@ -113,7 +121,7 @@ ${table(
 Few tables of the suites have a primary key, so the rows of most stay on one node. That is why a file is played again
 with a key column added to its tables, and with permanent tables for temporary ones, unless that changes nothing.
 
-${wrapped(`The suites are those of ${versions}. The files were played on these commits of pgquorum: ${listOf(({ commit }) => commit)}. The options were ${listOf(({ consistency, permit }) => `--consistency=${consistency}${permit === true ? ' --permit' : ''}`)}.`)}
+${wrapped(provenance)}
 
 ## Faults
 
