@@ -663,6 +663,7 @@ begin
   if change.schemas is not null then perform pgquorum.follow_schemas(change.schemas); end if;
   perform pgquorum.drop_leftover_indexes();
   if pgquorum.place_moved_triggers() or change.collections <> '[]' then perform pgquorum.place_wait_triggers(); end if;
+  perform pgquorum.place_local_triggers(array(select to_regclass(f) from jsonb_object_keys(change.fingerprint) f));
   if change.tag = 'SETVAL' then
     perform pgquorum.skip_numbers(s, u.value::numeric)
       from jsonb_each_text(change.sequences) u join pg_sequence s on s.seqrelid = to_regclass(u.key);

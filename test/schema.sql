@@ -2874,6 +2874,7 @@ begin
   if change.schemas is not null then perform pgquorum.follow_schemas(change.schemas); end if;
   perform pgquorum.drop_leftover_indexes();
   if pgquorum.place_moved_triggers() or change.collections <> '[]' then perform pgquorum.place_wait_triggers(); end if;
+  perform pgquorum.place_local_triggers(array(select to_regclass(f) from jsonb_object_keys(change.fingerprint) f));
   if change.tag = 'SETVAL' then
     perform pgquorum.skip_numbers(s, u.value::numeric)
       from jsonb_each_text(change.sequences) u join pg_sequence s on s.seqrelid = to_regclass(u.key);
@@ -4124,6 +4125,27 @@ $$;
 COMMENT ON FUNCTION pgquorum.next_schema_change(tag text) IS 'An empty schema change. The caller has the collections lock.';
 
 --
+-- Name: note_outdated_views(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.note_outdated_views() RETURNS void
+    LANGUAGE sql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    AS $$
+  delete from pgquorum.outdated_view;
+  insert into pgquorum.outdated_view (relation, version)
+    select r.oid, r.xmin from pg_class r join pg_namespace n on n.oid = r.relnamespace
+    where r.relkind = 'm' and n.nspname::text in (select s.name from pgquorum.whole_schema s) on conflict do nothing
+$$;
+
+--
+-- Name: FUNCTION note_outdated_views(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.note_outdated_views() IS 'Runs when this node opens as the writer after another node.';
+
+--
 -- Name: now_hlc(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4268,6 +4290,51 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.pause_since(began timestamp with time zone) IS 'Sleeps between two checks of a wait that began at this time.';
+
+--
+-- Name: place_local_triggers(oid[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.place_local_triggers(among oid[] DEFAULT NULL::oid[]) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET plan_cache_mode TO 'force_custom_plan'
+    SET jit TO 'off'
+    AS $_$
+declare
+  one record;
+begin
+  if to_regnamespace('pgquorum_ddl') is null then return; end if;
+  for one in
+    select coalesce(w.relation, g.tgrelid)::regclass as relation, w.relation is not null as is_wanted
+    from (select t.relation from pgquorum.local_table t
+      where (among is null or t.relation = any (among)) and t.kind <> 'm' and t.is_owned and not t.is_declared
+        and t.schema in (select s.name from pgquorum_ddl.replicated_schema s)
+        -- On a joining node, all tables are local at first.
+        and not exists (select from pgquorum.node n where n.joining_since is not null)) w
+    full join (select g.tgrelid from pg_trigger g where (among is null or g.tgrelid = any (among))
+      and g.tgname = 'pgquorum_local' and g.tgfoid = 'pgquorum.warn_local'::regproc) g on g.tgrelid = w.relation
+    -- The server has room for only so many locks.
+    where g.tgrelid is null or w.relation is null order by 1 limit 500
+  loop
+    begin
+      execute format(case when one.is_wanted then
+        'lock table only %1$s in share row exclusive mode nowait;
+        create or replace trigger pgquorum_local before insert or update or delete or truncate on %1$s
+          for each statement execute function pgquorum.warn_local()'
+      else 'lock table only %1$s nowait; drop trigger if exists pgquorum_local on %1$s' end, one.relation);
+    exception when lock_not_available or undefined_table or syntax_error or insufficient_privilege then
+      null; -- the table is busy, or was dropped and has only a number now, or its owner has revoked its own privileges
+    end;
+  end loop;
+end
+$_$;
+
+--
+-- Name: FUNCTION place_local_triggers(among oid[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.place_local_triggers(among oid[]) IS 'Puts warn_local on the local tables of replicated schemas that are not declared local, and on no other table.';
 
 --
 -- Name: place_moved_triggers(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5941,6 +6008,45 @@ $$;
 COMMENT ON FUNCTION pgquorum.search_index(plan pgquorum.search_plan, target text, k integer, passing text, effort double precision, OUT ids text[], OUT distances double precision[]) IS 'Ranks the rows that an index of pgvector finds. An effort of 1 gives the defaults of the gateway.';
 
 --
+-- Name: seems_filled(pg_class); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.seems_filled(leaf pg_class) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET row_security TO 'off'
+    AS $$
+declare
+  -- Where only deleted rows are left, the search for a row ends after so many pages.
+  pages constant integer := 1000;
+  is_filled boolean;
+begin
+  begin
+    if not pg_has_role(leaf.relowner, 'usage') then raise insufficient_privilege; end if;
+    execute format('lock table only %s in access share mode nowait', leaf.oid::regclass);
+    if pg_relation_size(leaf.oid) = 0 then
+      is_filled := false;
+    else
+      execute format('select true from only %s where ctid < %L limit 1', leaf.oid::regclass, format('(%s,0)', pages))
+        into is_filled;
+      if pg_relation_size(leaf.oid) <= pages * current_setting('block_size')::bigint then
+        is_filled := is_filled is true;
+      end if;
+    end if;
+    raise no_data_found; -- this releases the lock
+  exception when no_data_found or lock_not_available or insufficient_privilege or undefined_table or syntax_error then
+    return coalesce(is_filled, pg_stat_get_live_tuples(leaf.oid) > 0 or leaf.reltuples > 0);
+  end;
+end
+$$;
+
+--
+-- Name: FUNCTION seems_filled(leaf pg_class); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.seems_filled(leaf pg_class) IS 'Whether a table has a row. If it is locked, or pgquorum may not read it, the statistics decide.';
+
+--
 -- Name: sees_row(pgquorum.search_plan, text, bigint, text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -7251,6 +7357,70 @@ $$;
 COMMENT ON FUNCTION pgquorum.wait_while_closed() IS 'Makes writers wait while a schema change has closed this node.';
 
 --
+-- Name: warn_local(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.warn_local() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET standard_conforming_strings TO 'on'
+    AS $_$
+declare
+  warned constant text := 'pgquorum.warned_' || tg_relid;
+begin
+  if current_setting('pgquorum.port', true) is null or current_setting(warned, true) = 'on' then return null; end if;
+  perform set_config(warned, 'on', false);
+  -- A busy table keeps this trigger for a while after it was declared local.
+  if exists (select from pgquorum.local_table t where t.relation = tg_relid and not t.is_declared) then
+    raise warning 'table % is not replicated, so a failover loses its rows', tg_relid::regclass using hint = format(
+      'To replicate it, run: pgquorum attach %1$s --fix. If that is intended, run: pgquorum keep-local %1$s',
+      regexp_replace(replace(tg_relid::regclass::text, '''', '''\'''''), '^.*[^a-z0-9_.].*$', '''\&'''));
+  end if;
+  return null;
+end
+$_$;
+
+--
+-- Name: FUNCTION warn_local(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.warn_local() IS 'Warns a session of the SQL port at its first write to a local table.';
+
+--
+-- Name: watch_local_tables(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.watch_local_tables() RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    SET lock_timeout TO '50'
+    AS $$
+declare
+  filled oid[] := array(
+    with local as materialized (
+      select t.relation, t.kind from pgquorum.local_table t
+      where t.kind <> 'm' and not t.is_declared and t.schema in (select s.name from pgquorum.whole_schema s)
+        and not exists (select from pgquorum.node n where n.joining_since is not null))
+    select t.relation from local t where exists (
+      select from pg_class r
+      where r.oid = any (case t.kind when 'p' then pgquorum.tree_of(t.relation) else array[t.relation] end)
+        and case when r.relkind = 'r' then pgquorum.seems_filled(r) end));
+begin
+  delete from pgquorum.filled_table f where f.relation <> all (filled);
+  insert into pgquorum.filled_table (relation) select unnest(filled)
+    except select f.relation from pgquorum.filled_table f on conflict do nothing;
+  perform pgquorum.place_local_triggers();
+end
+$$;
+
+--
+-- Name: FUNCTION watch_local_tables(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.watch_local_tables() IS 'For housekeeping: renews pgquorum.filled_table and the triggers.';
+
+--
 -- Name: why_no_counter(oid, text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -8388,6 +8558,21 @@ CREATE UNLOGGED TABLE pgquorum.fenced (
 COMMENT ON TABLE pgquorum.fenced IS 'Always empty. Inserting a row makes a transaction check these leases at its commit.';
 
 --
+-- Name: filled_table; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.filled_table (
+    relation oid NOT NULL,
+    since timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+);
+
+--
+-- Name: TABLE filled_table; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.filled_table IS 'The local tables that have rows on this node, and are not declared local.';
+
+--
 -- Name: floor; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
@@ -8926,6 +9111,50 @@ CREATE VIEW pgquorum.leftover_index AS
 COMMENT ON VIEW pgquorum.leftover_index IS 'The second indexes that REINDEX CONCURRENTLY uses, and leaves if it fails. Rewriting the table makes them valid.';
 
 --
+-- Name: topology_part; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.topology_part (
+    kind text NOT NULL COLLATE pg_catalog."C",
+    name text NOT NULL COLLATE pg_catalog."C",
+    value jsonb NOT NULL
+);
+
+--
+-- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
+
+--
+-- Name: local_table; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.local_table AS
+ SELECT r.oid AS relation,
+    ((n.nspname)::text COLLATE "C") AS schema,
+    r.relkind AS kind,
+    pg_has_role(r.relowner, 'usage'::text) AS is_owned,
+    (((n.nspname)::text, (r.relname)::text) IN ( SELECT (d.value ->> 'schema'::text),
+            (d.value ->> 'name'::text)
+           FROM pgquorum.topology_part p,
+            LATERAL jsonb_array_elements((p.value -> 'value'::text)) d(value)
+          WHERE ((p.kind = 'settings'::text) AND (p.name = 'local-tables'::text)))) AS is_declared
+   FROM (pg_class r
+     JOIN pg_namespace n ON ((n.oid = r.relnamespace)))
+  WHERE ((r.relkind = ANY (ARRAY['r'::"char", 'p'::"char", 'm'::"char"])) AND (NOT r.relispartition) AND (NOT (EXISTS ( SELECT
+           FROM pgquorum.collection c
+          WHERE ((c.relation)::oid = r.oid)))) AND (NOT (EXISTS ( SELECT
+           FROM pg_depend d
+          WHERE ((d.classid = ('pg_class'::regclass)::oid) AND (d.objid = r.oid) AND (d.deptype = 'e'::"char"))))));
+
+--
+-- Name: VIEW local_table; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.local_table IS 'The tables and materialized views of all schemas that are neither collections nor parts of an extension.';
+
+--
 -- Name: lock; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -9193,6 +9422,28 @@ CREATE VIEW pgquorum.open_shard AS
 --
 
 COMMENT ON VIEW pgquorum.open_shard IS 'The rows of pgquorum.shard_writer that fit their collection as it is now.';
+
+--
+-- Name: outdated_view; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.outdated_view (
+    relation oid NOT NULL,
+    version xid NOT NULL,
+    since timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+);
+
+--
+-- Name: TABLE outdated_view; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.outdated_view IS 'The materialized views that this node had when it last took over as the writer.';
+
+--
+-- Name: COLUMN outdated_view.version; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.outdated_view.version IS 'The xmin of its row in pg_class. The view is outdated while that stays the same: every REFRESH updates the row.';
 
 --
 -- Name: parked; Type: TABLE; Schema: pgquorum; Owner: -
@@ -10247,22 +10498,6 @@ COMMENT ON COLUMN pgquorum.topology.applied IS 'How far the member was when it l
 COMMENT ON COLUMN pgquorum.topology.leader IS 'Out of date while no process runs the member of this node.';
 
 --
--- Name: topology_part; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.topology_part (
-    kind text NOT NULL COLLATE pg_catalog."C",
-    name text NOT NULL COLLATE pg_catalog."C",
-    value jsonb NOT NULL
-);
-
---
--- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
-
---
 -- Name: topology_alias; Type: VIEW; Schema: pgquorum; Owner: -
 --
 
@@ -10932,6 +11167,26 @@ CREATE TABLE pgquorum.watched (
 COMMENT ON TABLE pgquorum.watched IS 'The state of each node (origin = target) and edge in the last event about it. So each change of state makes one event, whichever process notices it.';
 
 --
+-- Name: whole_schema; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.whole_schema AS
+ SELECT c.table_schema AS name
+   FROM pgquorum.collection c
+  WHERE ((c.definition #> '{attached,withSchema}'::text[]) = 'true'::jsonb)
+UNION
+ SELECT s.name
+   FROM pgquorum.topology_part p,
+    LATERAL jsonb_array_elements_text((p.value #> '{value,schemas}'::text[])) s(name)
+  WHERE ((p.kind = 'settings'::text) AND (p.name = 'schema-changes'::text));
+
+--
+-- Name: VIEW whole_schema; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.whole_schema IS 'The schemas that were attached as a whole, or whose changes are replicated.';
+
+--
 -- Name: writer_note; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -11102,6 +11357,13 @@ ALTER TABLE ONLY pgquorum.event
     ADD CONSTRAINT event_pkey PRIMARY KEY (xid, arrival);
 
 --
+-- Name: filled_table filled_table_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.filled_table
+    ADD CONSTRAINT filled_table_pkey PRIMARY KEY (relation);
+
+--
 -- Name: former_table former_table_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -11268,6 +11530,13 @@ ALTER TABLE ONLY pgquorum.node
 
 ALTER TABLE ONLY pgquorum.nonce
     ADD CONSTRAINT nonce_pkey PRIMARY KEY (nonce);
+
+--
+-- Name: outdated_view outdated_view_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.outdated_view
+    ADD CONSTRAINT outdated_view_pkey PRIMARY KEY (relation);
 
 --
 -- Name: parked parked_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

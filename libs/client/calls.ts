@@ -16,6 +16,7 @@ export const routes = {
   detachTable: { method: 'POST', path: '/v1/collections/{name}/detach', repeatable: false },
   planSchemas: { method: 'POST', path: '/v1/attach/plan', repeatable: true },
   attachSchemas: { method: 'POST', path: '/v1/attach', repeatable: false },
+  declareLocal: { method: 'POST', path: '/v1/local-tables', repeatable: true },
   listAliases: { method: 'GET', path: '/v1/aliases', repeatable: true },
   putAlias: { method: 'PUT', path: '/v1/aliases/{alias}', repeatable: true },
   deleteAlias: { method: 'DELETE', path: '/v1/aliases/{alias}', repeatable: true },
@@ -188,6 +189,11 @@ export class CollectionsCalls extends Calls {
   /** Makes all tables of these schemas collections. Other nodes get the objects that they lack. */
   attachSchemas(body: Api.SchemaRequest, options?: CallOptions): Promise<Api.StartedJob> {
     return this.transport.json(requestTo(routes.attachSchemas, {}, { body }), options);
+  }
+
+  /** Declares that each node may have its own rows in these tables, so that health does not report them. */
+  declareLocal(body: Api.LocalTablesRequest, options?: CallOptions): Promise<void> {
+    return this.transport.json(requestTo(routes.declareLocal, {}, { body }), options);
   }
 }
 

@@ -439,7 +439,9 @@ export interface DetachRequest {
 export interface SchemaRequest {
   /** Their names as the catalog has them, without quotes. */
   readonly schemas: readonly string[];
-  /** schema.table: tables that stay local. The other nodes get them without rows. */
+  /** schema.table: attaches only these local tables of attached schemas, also if they are declared local. */
+  readonly tables?: readonly string[];
+  /** schema.table: tables that are declared local. The other nodes get them without rows. */
   readonly exclude?: readonly string[];
   /** The node whose objects the others get. Default: the one with the most tables. */
   readonly from?: string;
@@ -495,6 +497,13 @@ export interface PlanRefusal {
   readonly node: string | null;
   readonly reason: string;
   readonly wayOut: string;
+}
+
+export interface LocalTablesRequest {
+  /** schema.table: tables or materialized views. */
+  readonly tables: readonly string[];
+  /** Takes the declaration back. */
+  readonly undo?: boolean;
 }
 
 export interface AliasPage {
@@ -2155,6 +2164,8 @@ export interface HealthProblem {
     | 'node_closed'
     | 'table_changed'
     | 'table_inherited'
+    | 'local_rows'
+    | 'views_outdated'
     | 'large_objects'
     | 'merge_unfit'
     | 'schemas_differ'
@@ -2252,6 +2263,8 @@ export interface InDoubtSummary {
 export interface LocalTable {
   readonly table: string;
   readonly reason: 'no_key' | 'unlogged' | 'materialized' | 'foreign' | 'extension' | 'not_attached';
+  /** Whether it is declared local. */
+  readonly isDeclared: boolean;
   readonly nodes: readonly string[];
 }
 

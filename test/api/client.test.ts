@@ -284,6 +284,7 @@ test('there is a method for every route', async () => {
     () => client.collections.previewAttach('nobody', { table: 'public.nobody' }),
     () => client.collections.planSchemas({ schemas: ['nobody'] }),
     () => client.collections.attachSchemas({ schemas: ['nobody'] }),
+    () => client.collections.declareLocal({ tables: ['public.nobody'] }),
     () => client.collections.detach('nobody', { losers: 'public.losers' }),
     () => client.collections.drop('nobody'),
     () => client.aliases.list(),

@@ -147,7 +147,9 @@ test('the plan lists every table, and the job gives empty databases all objects 
   expect(others).toEqual([source, source]);
   const decisions = `select from pgquorum.topology_history where what like 'attach collection%'`;
   expect(await cluster.query(0, decisions)).toHaveLength(1);
-  const again = await plan(cluster, request);
+  // The exclusion has declared its table local.
+  const again = await plan(cluster, { schemas: request.schemas });
+  expect(actionsOf(again)).toMatchObject({ 'public.drafts': ['local', 'declared local'] });
   expect(again.nodes.map(({ creates, script }) => [creates, script])).toEqual(
     [0, 1, 2].map(() => [[], null]),
   );

@@ -264,6 +264,23 @@ tests:
       - { eval_time: 13m, alertname: PgquorumProblem, exp_alerts: [] }
       - { eval_time: 14m, alertname: PgquorumWritesLost, exp_alerts: [] }
 
+  - name: rows in local tables raise one alert, at once
+    interval: 1m
+    input_series:
+      - series: pgquorum_problem_info{cluster="a", instance="g", code="local_rows", cause="other"}
+        values: _ 1x12 stale
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: PgquorumLocalData
+        exp_alerts:
+          - exp_labels: { cluster: a, code: local_rows, severity: warning }
+            exp_annotations:
+              summary: Cluster a has rows in tables that are not replicated, which a failover loses.
+              description: The command pgquorum status names them, and says how to repair each one.
+              runbook_url: docs/guides/local-tables.md
+      - { eval_time: 13m, alertname: PgquorumProblem, exp_alerts: [] }
+      - { eval_time: 14m, alertname: PgquorumLocalData, exp_alerts: [] }
+
   - name: a cluster whose last process falls silent is named
     interval: 1m
     input_series:

@@ -6,6 +6,7 @@ import { randomUUID } from 'node:crypto';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { freePorts } from '#embedded/ports.ts';
+import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { createResolved, race } from '../conflicts/resolving.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -13,6 +14,7 @@ import type { Program } from '../harness/program.ts';
 import { Authority } from '../security/authority.ts';
 import { metricsPortIn } from '../support/metric-lines.ts';
 import { buildNextRelease } from '../upgrade/next-release.ts';
+import { attachSchema } from '../writer/writer.ts';
 import { jobFor, Prometheus } from './prometheus.ts';
 import { available } from './tools.ts';
 
@@ -28,7 +30,11 @@ import { available } from './tools.ts';
       collections: ['docs', 'differing', 'locked'],
       children: 'replicators',
       started: 'gateways',
-      env: { PGQUORUM_LOST_WRITES_MAX: '0', PGQUORUM_FAILURE_TIMEOUT_MS: '20000' },
+      env: {
+        PGQUORUM_PG_BIN: (await testInstallation(18)).folder,
+        PGQUORUM_LOST_WRITES_MAX: '0',
+        PGQUORUM_FAILURE_TIMEOUT_MS: '20000',
+      },
       replicatorEnv: { PGQUORUM_METRICS_PORT: '0' },
       tuning: { verifyIntervalMs: 3000, transactionInDoubtMaxMs: 1000 },
     });
@@ -68,6 +74,9 @@ import { available } from './tools.ts';
     await cluster.query(0, `insert into differing values ('k', '[1,2,3]')`);
     await cluster.converged('differing');
 
+    await cluster.query(0, 'create schema shop; create table shop.item (id int primary key)');
+    await attachSchema(cluster, 'shop');
+    await cluster.query(0, 'create table shop.log as select 1');
     await cluster.query(1, 'create table child () inherits (locked)');
     for (const name of ['docs', 'resolved']) await race(cluster, name, 'k', ['n1', 'n2']);
     await cluster.query(
@@ -84,9 +93,14 @@ import { available } from './tools.ts';
         summary: `Node n2 of cluster ${cluster.name} has the problem table_inherited (other).`,
         description: /^Collection locked\. Reported by 127\S+ 127\S+\.$/,
       }),
+      prometheus.fires('LocalData', {
+        code: 'local_rows',
+        summary: /has rows in tables that are not replicated/,
+      }),
       prometheus.fires('LoopFails', { summary: /"housekeeping n3" at 127/ }),
       prometheus.fires('ProcessDown', { instance: `127.0.0.1:${nextPort}` }),
     ]);
+    await cluster.query(0, 'drop table shop.log');
     await cluster.query(1, 'drop table child');
     await cluster.query(2, 'alter table pgquorum.misplaced rename to gateway_request');
   });

@@ -10,6 +10,9 @@ import { parse } from '../../apps/cli/src/program.ts';
 
 const names: Partial<Record<string, string[]>> = {
   attach: ['docs', `"my schema"."it's"`],
+  replicateTable: ['my schema', `"my schema"."it's"`],
+  replicateAllRows: ['public', 'public.log'],
+  replicateRowsOf: ['public', 'public.log', 'n2'],
   job: ['0b0e4c6e-8d0a-4a53-9a0c-5f0d2f6f6a11'],
   resolveTransaction: ['01936f4e-8d0a-7a53-9a0c-5f0d2f6f6a11'],
   replay: ['n2.17'],
@@ -35,7 +38,9 @@ function parsed(line: string) {
 
 test.each(all)('the command line accepts $command', ({ command, input = {} }) => {
   const { given } = parsed(command);
-  const values = Object.values(input).flatMap((value) =>
+  // The command line takes the schema from the name of the table.
+  const { schemas: _, ...stated } = input;
+  const values = Object.values(stated).flatMap((value) =>
     typeof value === 'object' ? Object.values(value!) : value,
   );
   expect(Object.values(given).flat()).toEqual(expect.arrayContaining(values));

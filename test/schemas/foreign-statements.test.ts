@@ -366,7 +366,7 @@ test('a schema and an extension arrive, although the role owns no database', asy
   });
   await asSuper(1, 'create schema mine; create table mine.log (id int primary key)');
   expect((await healthOf(cluster.gateway)).localTables).toEqual([
-    { table: 'mine.log', reason: 'not_attached', nodes: ['n2'] },
+    { table: 'mine.log', reason: 'not_attached', isDeclared: false, nodes: ['n2'] },
   ]);
 });
 

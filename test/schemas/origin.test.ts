@@ -280,7 +280,7 @@ test('the command runs another one, admits no second, and leaves nothing closed 
   expect(await outcome(asApp(cluster, 0, withoutAsking('alter table thing drop price')))).toMatch(/^PQ064/);
 });
 
-test('the command names the new tables without a key, and its statement replicates them', async () => {
+test('the command names the new tables without a key, and the command that replicates them', async () => {
   await asApp(cluster, 0, 'create table older (n int)');
   const sql = 'create table joined (a int, b int); insert into joined values (1, 2), (1, 2)';
   const script = `const c = new (require('pg').Client)(process.argv[1]);
@@ -293,9 +293,10 @@ test('the command names the new tables without a key, and its statement replicat
     },
   );
   expect({ code, stderr }).toEqual({ code: 0, stderr: expect.any(String) });
-  const named = [...stderr.matchAll(/new table (\S+) has no primary key.*migrate: (.*)/g)];
+  const named = [...stderr.matchAll(/new table (\S+) has no primary key.*run: pgquorum (.*)/g)];
   expect(named.map(([, table]) => table)).toEqual(['public.joined']);
-  await quietly(cluster, () => asApp(cluster, 0, named[0]![2]!));
+  const env = { ...cluster.env(), PGQUORUM_URL: cluster.gateways[0]!.url };
+  expect(await runCli(named[0]![2]!.split(' '), { env })).toMatchObject({ code: 0 });
   await schemasConverged(cluster);
   expect(await asApp(cluster, 2, 'select from joined')).toHaveLength(2);
   await quietly(cluster, () => asApp(cluster, 0, 'drop table joined, older'));

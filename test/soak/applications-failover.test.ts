@@ -5,9 +5,7 @@
  * A pause is the longest time between two acknowledgements, so it includes a login and a write. The limits are wall
  * times, which need an idle machine: `npm run soak:applications -- -t 'the port'`.
  */
-import { readFileSync, writeFileSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
-import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { eventually, longWait } from '#testing/wait.ts';
@@ -16,6 +14,7 @@ import { freeze } from '../harness/faults/processes.ts';
 import type { Heal } from '../harness/run.ts';
 import { sqlPortEnv } from '../harness/sql-port.ts';
 import { appUrl, asApp, migrationRole } from '../schemas/application.ts';
+import { admitToPort } from '../schemas/port-application.ts';
 import { plainClient, plainTableSql, prepareGitea, prepareQueue, type Client } from './port-clients.ts';
 import { pgquorum, startRegions } from './regions.ts';
 
@@ -61,14 +60,7 @@ async function startNear(): Promise<Cluster> {
     shape: () => undefined,
     env,
   });
-  for (const [place, { dataDir }] of cluster.servers.entries()) {
-    const access = join(dataDir, 'pg_hba.conf');
-    writeFileSync(
-      access,
-      `host all ${migrationRole} 127.0.0.1/32 scram-sha-256\n${readFileSync(access, 'utf8')}`,
-    );
-    await cluster.asSuper(place, 'select pg_reload_conf()');
-  }
+  await admitToPort(cluster);
   cluster.gateways.push(cluster.program('gateway', { beside: home }));
   await cluster.gateways[0]!.start();
   return cluster;

@@ -3,13 +3,12 @@
  * hour, so it runs with `npm run soak:applications`. The statements that once failed here are small cases in
  * test/schemas/foreign-statements.test.ts.
  */
-import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { asApp, schemasConverged } from '../schemas/application.ts';
 import { applications, type Application, type Version } from './applications.ts';
-import { pgBin, pgquorum, shell, startRegions } from './regions.ts';
+import { pgquorum, shell, startRegions } from './regions.ts';
 
 const testMs = 3_600_000;
 
@@ -17,10 +16,8 @@ const testMs = 3_600_000;
 async function migrate(cluster: Cluster, { migrate: command }: Version): Promise<void> {
   const words = ['migrate', '--wait-ms', '900000', '--'];
   const { stderr } = await pgquorum(cluster, ...words, 'sh', '-ec', command);
-  const keys = stderr.match(/(?<=run this under pgquorum migrate: ).*/g);
-  if (keys === null) return;
-  process.stderr.write(`${keys.join('\n')}\n`);
-  await pgquorum(cluster, ...words, join(pgBin, 'psql'), '--no-psqlrc', '--command', keys.join(';'));
+  if (stderr.includes('has no primary key, so its rows stay'))
+    process.stderr.write((await pgquorum(cluster, 'attach', '--schema', 'public', '--fix')).stdout);
 }
 
 /** A fourth node joins, and the application writes on all nodes at once. Then dumps and rows must be equal. */

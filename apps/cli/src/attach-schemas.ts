@@ -1,4 +1,4 @@
-/** `pgquorum attach --schema`: prints the plan, and runs the job unless the plan has obstacles. */
+/** `pgquorum attach --schema` and `attach --fix`: prints the plan, and runs the job unless the plan has obstacles. */
 import type { AttachSchemaJob } from '#core/schema/index.ts';
 import type { PlannedTable, SchemaPlan } from '../../../libs/client/index.ts';
 import type { Cli } from './cli.ts';
@@ -75,19 +75,40 @@ export const qualified = (
 ): string[] | undefined =>
   tables?.map((table) => (table.includes('.') ? table : `"${schemas[0]!.replaceAll('"', '""')}".${table}`));
 
-export async function attachSchemas(
-  args: Given,
+type RefusalsText = (refusals: SchemaPlan['refusals']) => string;
+
+const hasOptionOfOneTable = (args: object): boolean =>
+  Object.entries(args).some(([name, value]) => ofOneTable.includes(name) && value !== undefined);
+
+/** Attaches one table as `--schema` would. */
+export async function attachWithFixes(
+  { table, ...args }: Omit<Given, 'schema'> & { readonly table: string },
   cli: Cli,
-  refusalsText: (refusals: SchemaPlan['refusals']) => string,
+  refusalsText: RefusalsText,
 ): Promise<void> {
-  if (Object.entries(args).some(([name, value]) => ofOneTable.includes(name) && value !== undefined))
+  if (hasOptionOfOneTable(args))
+    throw usageError(
+      '--fix takes only the options --merge, --allow-trigger and --dry-run',
+      'Change the collection afterwards with pgquorum collections change.',
+    );
+  const { parseTableName } = await import('#core/schema/index.ts');
+  const tables = qualified([table], ['public'])!;
+  return attachSchemas({ ...args, schema: [parseTableName(tables[0]!).schema], tables }, cli, refusalsText);
+}
+
+export async function attachSchemas(
+  args: Given & { readonly tables?: string[] },
+  cli: Cli,
+  refusalsText: RefusalsText,
+): Promise<void> {
+  if (hasOptionOfOneTable(args))
     throw usageError(
       '--schema takes no table, and no option for one',
       'Attach such a table first, and then its schema.',
     );
-  const { schema: schemas, from, merge, fix, allowTrigger: allowTriggers } = args;
+  const { schema: schemas, tables, from, merge, fix, allowTrigger: allowTriggers } = args;
   const exclude = qualified(args.exclude, schemas);
-  const request = { schemas, exclude, from, merge, fix, allowTriggers };
+  const request = { schemas, tables, exclude, from, merge, fix, allowTriggers };
   // A long deadline: if several nodes have rows, the gateway compares these rows before it answers.
   const plan = await cli.client.collections.planSchemas(request, { deadlineMs: 3_600_000 });
   const obstacles = [
@@ -101,8 +122,8 @@ export async function attachSchemas(
     cli.print(plan, obstacles.length > 0 ? `${text}\n\nNothing was changed.` : text);
   else if (!cli.options.json) cli.note(`${text}\n`);
   if (obstacles.length > 0)
-    throw new CommandError('attach_refused', 'the schema cannot be attached yet', {
-      hint: 'Follow the advice above, and repeat the command. --exclude leaves a table local.',
+    throw new CommandError('attach_refused', `${tables?.[0] ?? 'the schema'} cannot be attached yet`, {
+      hint: `Follow the advice above, and repeat the command.${tables ? '' : ' --exclude leaves a table local.'}`,
     });
   if (args.dryRun) return;
   if (merge?.startsWith('only:') === true)

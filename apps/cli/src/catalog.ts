@@ -2,7 +2,7 @@
 import { aliases } from './commands/aliases.ts';
 import { backup } from './commands/backup.ts';
 import { bench } from './commands/bench.ts';
-import { attach, collections, detach } from './commands/collections.ts';
+import { attach, collections, detach, keepLocal } from './commands/collections.ts';
 import { clashes } from './commands/clashes.ts';
 import { conflicts, deadLetters } from './commands/conflicts.ts';
 import { doctor, dumpSchema, migrate, preparePgUpgrade, uninstall } from './commands/databases.ts';
@@ -36,6 +36,7 @@ export const catalog: Catalog = {
     rehearse,
     attach,
     detach,
+    keepLocal,
     schemaChanges,
     migrate,
     put,

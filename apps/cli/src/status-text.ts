@@ -133,7 +133,8 @@ export function allProblemsText(status: Status): string {
     ),
   ]);
   const local = (status.health.localTables ?? []).map(
-    ({ table, reason, nodes }) => `  ${table} on ${nodes.join(', ')}: ${localReasonTexts[reason]}`,
+    ({ table, reason, isDeclared, nodes }) =>
+      `  ${table} on ${nodes.join(', ')}: ${isDeclared ? 'declared local' : localReasonTexts[reason]}`,
   );
   return [...heading(status), ...local, ...problems].map(oneLine).join('\n');
 }

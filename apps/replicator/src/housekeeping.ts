@@ -1,6 +1,6 @@
 /**
  * Regular maintenance of a node: deletes old records, restores missing publication tables, corrects sequences, keeps
- * the privileges that the database's owner needs for pg_dump, and counts open conflicts.
+ * the privileges that the database's owner needs for pg_dump, finds local tables with rows, and counts open conflicts.
  */
 import type pg from 'pg';
 import { limitAnchor, reconcilePublication } from '#core/changelog/index.pg.ts';
@@ -8,7 +8,7 @@ import { followPartitions, repartitioned } from '#core/collections/partitions.pg
 import { pruneMarkers } from '#core/cluster/transactions/index.pg.ts';
 import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
 import { dropClosedSlots } from '#core/replication/index.pg.ts';
-import { correctSequences } from '#core/schema/index.pg.ts';
+import { correctSequences, watchLocalTables } from '#core/schema/index.pg.ts';
 import { completeRecords, countOpenConflicts, pruneConflicts, pruneRequests } from '#core/data/index.pg.ts';
 import { pruneEvents } from '#core/jobs/events/log.pg.ts';
 import { pruneJobs } from '#core/jobs/job-store.pg.ts';
@@ -60,6 +60,7 @@ export const runHousekeeping =
           await adaptToPartitions(address, collection, logger);
         await advanceSequences(client, logger);
         await reconcileDumpRights(client);
+        await findLocalRows(client, logger);
         const records = await completeRecords(client);
         if (records > 0) logger.info({ records }, 'added new columns of the table to its conflict records');
         await updateConflictMetrics(r, client, name);
@@ -135,6 +136,16 @@ async function advanceSequences(client: pg.Client, logger: Logger): Promise<void
   } catch (cause) {
     if (isConnectionError(cause)) throw cause;
     logger.error({ err: cause }, 'the sequences cannot be checked');
+  }
+}
+
+/** This reads tables of users. A failure must not stop the rest of the maintenance. */
+async function findLocalRows(client: pg.Client, logger: Logger): Promise<void> {
+  try {
+    await watchLocalTables(client);
+  } catch (cause) {
+    if (isConnectionError(cause)) throw cause;
+    logger.error({ err: cause }, 'the local tables cannot be checked');
   }
 }
 

@@ -151,6 +151,19 @@ groups:
             If-Match, CRDT counters or a resolver.
           runbook_url: docs/concepts/conflicts.md#lost-writes
 
+      # The next failover would lose these rows, so this alert does not wait.
+      - alert: PgquorumLocalData
+        expr: |
+          group by (cluster, code) (cluster_problem:pgquorum_problem_info:group{code=~"local_rows|views_outdated"})
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            Cluster {{ $labels.cluster }} has {{ if eq $labels.code "local_rows" }}rows in tables that are not
+            replicated, which a failover loses{{ else }}materialized views that its new writer has not
+            refreshed{{ end }}.
+          description: The command pgquorum status names them, and says how to repair each one.
+          runbook_url: docs/guides/local-tables.md
+
       # The problems that are effects of a failed node, of a resync, of an outage or of failed logins.
       - record: cluster_problem:pgquorum_effect:group
         expr: |
@@ -172,7 +185,9 @@ groups:
       - alert: PgquorumProblem
         expr: |
           group by (cluster, node, code) (
-            cluster_problem:pgquorum_problem_info:group{code!~"writes_lost|login_failed|certificate_expires"}
+            cluster_problem:pgquorum_problem_info:group{
+              code!~"writes_lost|login_failed|certificate_expires|local_rows|views_outdated"
+            }
             unless cluster_problem:pgquorum_effect:group
             unless on (cluster, node, code) cluster_node_code:pgquorum_failed:group
             unless on (cluster, node, code) ALERTS{alertname="PgquorumUrgentProblem"}

@@ -2,7 +2,7 @@
 import { z } from 'zod';
 import { schemaRequest, tableActions, type SchemaPlan } from '#core/schema/index.ts';
 import { operations } from '../operation.ts';
-import { accepted, answer, shows } from '../schemas.ts';
+import { accepted, answer, nothing, shows } from '../schemas.ts';
 
 const plannedTable = z
   .object({
@@ -69,7 +69,29 @@ export const attachSchemaOperations = operations('collections', {
     rpc: 'Collections/AttachSchemas',
     client: 'collections.attachSchemas',
     ...shared,
-    audit: { action: 'collections.attach-schemas', fields: ['schemas', 'merge', 'fix'] },
+    audit: { action: 'collections.attach-schemas', fields: ['schemas', 'tables', 'merge', 'fix'] },
     answers: accepted,
+  },
+  declareLocal: {
+    summary:
+      'Declares that each node may have its own rows in these tables, so that health does not report them.',
+    guide: 'guides/local-tables.md',
+    http: 'POST /v1/local-tables',
+    rpc: 'Collections/DeclareLocal',
+    client: 'collections.declareLocal',
+    needs: ['cluster:admin'],
+    repeatable: true,
+    audit: { action: 'collections.declare-local', fields: ['tables', 'undo'] },
+    body: z
+      .strictObject({
+        tables: z
+          .array(z.string().max(300))
+          .min(1)
+          .max(1000)
+          .describe('schema.table: tables or materialized views.'),
+        undo: z.boolean().optional().describe('Takes the declaration back.'),
+      })
+      .meta({ id: 'LocalTablesRequest' }),
+    answers: nothing,
   },
 });

@@ -147,7 +147,12 @@ export const health = shows<Health>()(
       localTables: z
         .array(
           z
-            .object({ table: z.string(), reason: z.enum(localReasons), nodes: z.array(z.string()) })
+            .object({
+              table: z.string(),
+              reason: z.enum(localReasons),
+              isDeclared: z.boolean().describe('Whether it is declared local.'),
+              nodes: z.array(z.string()),
+            })
             .meta({ id: 'LocalTable' }),
         )
         .optional()

@@ -20,6 +20,7 @@ const bodies: Readonly<Record<string, object>> = {
   attachTable: { table: 'public.nobody', allow: { triggers: [] } },
   planSchemas: { schemas: ['nobody'], exclude: ['nobody.t'], merge: 'all' },
   attachSchemas: { schemas: ['nobody'], fix: true },
+  declareLocal: { tables: ['public.nobody'] },
   upsertVectors: { vectors: [item, { ...item, id: 'b', embedding: { base64: 'AACAPwAAAEAAAEBA' } }] },
   deleteVectors: { ids: ['a', 'b'] },
   getVectors: { ids: ['a', 'b'] },

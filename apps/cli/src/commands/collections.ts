@@ -11,7 +11,7 @@ import type {
   VectorIndexState,
 } from '../../../../libs/client/index.ts';
 import { typeText } from '../../../../libs/files/type-text.ts';
-import { attachSchemas } from '../attach-schemas.ts';
+import { attachSchemas, attachWithFixes, qualified } from '../attach-schemas.ts';
 import type { Cli } from '../cli.ts';
 import { command, group } from '../command.ts';
 import { CommandError, usageError } from '../exit.ts';
@@ -367,9 +367,9 @@ export const attach = command({
   about: 'Make an existing table a collection, or all tables of a schema',
   options: {
     schema: repeated(text('name', 'All tables of this schema; other nodes get what they lack')),
-    exclude: repeated(text('table', 'With --schema: this table stays local')),
+    exclude: repeated(text('table', 'With --schema: this table is declared local')),
     from: text('node', 'With --schema: the node whose objects the others get'),
-    fix: flag('With --schema: prepare sequences and keys as the plan says'),
+    fix: flag('Prepare sequences and keys as the plan says'),
     as: text('name', 'The name of the collection (default: that of the table)'),
     dryRun: flag('Show what would happen, and change nothing'),
     merge: text('all|only:node', 'Which rows stay if several nodes have some'),
@@ -389,20 +389,19 @@ export const attach = command({
   startsJob: true,
   examples: [
     'pgquorum attach --schema public --fix',
+    'pgquorum attach public.schema_version --fix',
     'pgquorum attach public.papers --merge all --updated-at updated_at --dry-run',
   ],
   run: async (args, cli) => {
-    if (args.schema !== undefined && Object.keys(mergingOf(args)).length > 0)
+    if ((args.schema !== undefined || args.fix) && Object.keys(mergingOf(args)).length > 0)
       throw usageError(
-        '--counters, --merge-columns and --together are for one table',
+        '--counters, --merge-columns and --together do not go with --schema or --fix',
         'Attach the schema first. Then use pgquorum collections change for each such table.',
       );
     if (args.schema !== undefined) return attachSchemas({ ...args, schema: args.schema }, cli, refusalsText);
-    if (args.table === undefined || args.fix || args.exclude !== undefined || args.from !== undefined)
-      throw usageError(
-        'name a table, or a schema with --schema',
-        '--exclude, --from and --fix need --schema.',
-      );
+    if (args.table === undefined || args.exclude !== undefined || args.from !== undefined)
+      throw usageError('name a table, or a schema with --schema', '--exclude and --from need --schema.');
+    if (args.fix) return attachWithFixes({ ...args, table: args.table }, cli, refusalsText);
     const { merge, embedding, metadata, shards } = args;
     const table = args.table.includes('.') ? args.table : `public.${args.table}`;
     const name = args.as ?? table.slice(table.indexOf('.') + 1);
@@ -457,6 +456,21 @@ async function confirmLossOfIndex(name: string, cli: Cli): Promise<void> {
     `This removes the vector index async of ${name}. To have the index of pgvector, first run: ${remedy}`,
   );
 }
+
+export const keepLocal = command({
+  use: 'keep-local <tables...>',
+  about: 'Declare that each node may have its own rows in these tables',
+  options: { undo: flag('Take the declaration back') },
+  examples: ['pgquorum keep-local public.cache', 'pgquorum keep-local public.cache --undo'],
+  run: async ({ undo, ...args }, cli) => {
+    const tables = qualified(args.tables, ['public'])!;
+    await cli.client.collections.declareLocal({ tables, undo });
+    cli.print(
+      { tables, isDeclared: !undo },
+      `${undo ? 'No longer declared local' : 'Declared local'}: ${args.tables.join(', ')}`,
+    );
+  },
+});
 
 export const detach = command({
   use: 'detach <collection>',

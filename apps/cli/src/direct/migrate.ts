@@ -1,6 +1,6 @@
+import { actions } from '#core/platform/errors/actions.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
-import { addKeySql } from '#core/schema/index.ts';
 import { whileQuiesced, type QuiesceOptions } from '#core/schema/index.pg.ts';
 import type { Cli } from '../cli.ts';
 import { runGuarded } from '../guarded-command.ts';
@@ -41,13 +41,12 @@ export async function runMigration(
       return runGuarded(command, { env: environmentWith({ SCHEMA_NODE: schemaNode }), permit: quiesced });
     },
   );
-  for (const keylessTable of keyless) {
-    const { table } = keylessTable;
-    const statement = addKeySql(keylessTable);
+  for (const { schema, table } of keyless) {
+    const repair = actions.replicateTable(schema, table).command;
     print(
       `the new table ${table} has no primary key, so its rows stay on the node where they are written. To replicate ` +
-        `it, run this under pgquorum migrate: ${statement}`,
-      { kind: 'no_key', table, statement },
+        `it, run: ${repair}`,
+      { kind: 'no_key', table, command: repair },
     );
   }
   if (result === null) print('ended the command, because its permit could not be renewed', { kind: 'lost' });

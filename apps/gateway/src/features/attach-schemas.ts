@@ -4,7 +4,7 @@ import { api, type Input, type Result } from '#api/catalog.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { JobBoard } from '#core/data/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { previewSchemas } from '#core/schema/index.pg.ts';
+import { declareLocal, previewSchemas } from '#core/schema/index.pg.ts';
 import { attachSchemaJob, type CollectionDefaults } from '#core/schema/index.ts';
 import { SETTINGS } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
@@ -35,6 +35,14 @@ export class AttachSchemasController {
   async attach(request: Input<'attachSchemas'>, { principal: by }: Call): Promise<Result<'attachSchemas'>> {
     const asked = attachSchemaJob.request({ ...request, defaults: this.#defaults, by });
     return { job: await this.jobs.startOnce(asked) };
+  }
+
+  @Serves(api.declareLocal)
+  declare(request: Input<'declareLocal'>, { principal: by }: Call): Promise<Result<'declareLocal'>> {
+    return declareLocal(
+      this.nodes.all.map(({ address }) => address),
+      { ...request, by },
+    );
   }
 }
 

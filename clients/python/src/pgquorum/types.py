@@ -569,6 +569,7 @@ SchemaRequest = TypedDict(
     "SchemaRequest",
     {
         "schemas": Sequence[str],
+        "tables": NotRequired[Sequence[str]],
         "exclude": NotRequired[Sequence[str]],
         "from": NotRequired[str],
         "merge": NotRequired[str],
@@ -625,6 +626,14 @@ SchemaPlan = TypedDict(
         "notes": Sequence[str],
     },
 )
+
+
+@final
+class LocalTablesRequest(TypedDict):
+    tables: Sequence[str]
+    """schema.table: tables or materialized views."""
+    undo: NotRequired[bool]
+    """Takes the declaration back."""
 
 
 @final
@@ -2487,10 +2496,10 @@ class HealthProblem(TypedDict):
         "nodes_differ", "collection_paused", "collection_behind", "no_writer", "shards_without_writer",
         "transaction_in_doubt", "sql_commits_wait", "sql_port_full", "jwks_unavailable", "login_failed",
         "secret_not_reloaded", "certificate_expires", "node_closed", "table_changed", "table_inherited",
-        "large_objects", "merge_unfit", "schemas_differ", "rows_unversioned", "index_broken", "index_failed",
-        "index_invalid", "sql_needs_index", "search_memory_full", "codes_unreadable", "embedding_behind",
-        "embedding_failed", "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue",
-        "archive_behind", "archive_broken"]
+        "local_rows", "views_outdated", "large_objects", "merge_unfit", "schemas_differ", "rows_unversioned",
+        "index_broken", "index_failed", "index_invalid", "sql_needs_index", "search_memory_full",
+        "codes_unreadable", "embedding_behind", "embedding_failed", "sequence_near_end", "sequence_unchecked",
+        "backup_failed", "backup_overdue", "archive_behind", "archive_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""
@@ -2555,6 +2564,8 @@ class InDoubtSummary(TypedDict):
 class LocalTable(TypedDict):
     table: str
     reason: Literal["no_key", "unlogged", "materialized", "foreign", "extension", "not_attached"]
+    isDeclared: bool
+    """Whether it is declared local."""
     nodes: Sequence[str]
 
 

@@ -209,6 +209,7 @@ function watchStatements(
     // the base of the write (changelog/wal/join.ts).
     `alter table ${version} replica identity full`,
     ...versionTriggerStatements(table),
+    `drop trigger if exists pgquorum_local on ${quoteTable(tableNameOf(table))}`,
     ...triggerStatements(defined, definition.conflicts, ownRole),
     ...(defined.embedded === undefined
       ? []

@@ -65,6 +65,7 @@ export {
 } from './tables/own-tables.pg.ts';
 
 export { attachSchemaWork } from './whole/job.pg.ts';
+export { declareLocal, watchLocalTables } from './whole/local-tables.pg.ts';
 export { createMissing, findLack, readDatabases } from './whole/objects.pg.ts';
 export { previewSchemas, sessionsOn } from './whole/plan.pg.ts';
 export { planSequences, separateSequences } from './whole/sequences.pg.ts';

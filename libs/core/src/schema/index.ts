@@ -1,6 +1,6 @@
 /** Other folders import schema/ through this file. None of these parts talks to a server. */
 export { attachJob, type AttachJob } from './attach/attach-progress.ts';
-export { addKeySql, recordsMigrations, type Refusal } from './attach/attach-refusals.ts';
+export { recordsMigrations, type Refusal } from './attach/attach-refusals.ts';
 export {
   attachRequest,
   checkAttachedRules,
@@ -8,6 +8,7 @@ export {
   detachWaitMsDefault,
   parseAttach,
   parseDetach,
+  parseTableName,
   type AttachRequest,
   type DetachRequest,
 } from './attach/attach-request.ts';

@@ -83,9 +83,8 @@ function SearchMemory({ bytes, bytesMax, collections }: NonNullable<Health['sear
 
 function LocalTables({ tables }: { readonly tables: NonNullable<Health['localTables']> }) {
   if (tables.length === 0) return null;
-  return (
-    <p>These tables of attached schemas are not replicated: {tables.map(({ table }) => table).join(', ')}.</p>
-  );
+  const names = tables.map(({ table, isDeclared }) => (isDeclared ? `${table} (declared local)` : table));
+  return <p>These tables of attached schemas are not replicated: {names.join(', ')}.</p>;
 }
 
 function Sentence({ health, nodes }: { readonly health: Health; readonly nodes: Overview['nodes'] }) {

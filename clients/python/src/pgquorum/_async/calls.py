@@ -304,6 +304,7 @@ class AsyncCollectionsCalls(AsyncCalls):
         self,
         schemas: Sequence[str],
         *,
+        tables: Sequence[str] | None = None,
         exclude: Sequence[str] | None = None,
         from_: str | None = None,
         merge: str | None = None,
@@ -314,7 +315,9 @@ class AsyncCollectionsCalls(AsyncCalls):
 
         Args:
             schemas: Their names as the catalog has them, without quotes.
-            exclude: schema.table: tables that stay local. The other nodes get them without rows.
+            tables: schema.table: attaches only these local tables of attached schemas, also if they are
+                declared local.
+            exclude: schema.table: tables that are declared local. The other nodes get them without rows.
             from_: The node whose objects the others get. Default: the one with the most tables.
             merge: What to do with rows that several nodes have. `all` merges them. `only:<node>` deletes the
                 rows of all other nodes.
@@ -326,6 +329,7 @@ class AsyncCollectionsCalls(AsyncCalls):
             "/v1/attach/plan",
             body={
                 "schemas": schemas,
+                "tables": tables,
                 "exclude": exclude,
                 "from": from_,
                 "merge": merge,
@@ -340,6 +344,7 @@ class AsyncCollectionsCalls(AsyncCalls):
         self,
         schemas: Sequence[str],
         *,
+        tables: Sequence[str] | None = None,
         exclude: Sequence[str] | None = None,
         from_: str | None = None,
         merge: str | None = None,
@@ -350,7 +355,9 @@ class AsyncCollectionsCalls(AsyncCalls):
 
         Args:
             schemas: Their names as the catalog has them, without quotes.
-            exclude: schema.table: tables that stay local. The other nodes get them without rows.
+            tables: schema.table: attaches only these local tables of attached schemas, also if they are
+                declared local.
+            exclude: schema.table: tables that are declared local. The other nodes get them without rows.
             from_: The node whose objects the others get. Default: the one with the most tables.
             merge: What to do with rows that several nodes have. `all` merges them. `only:<node>` deletes the
                 rows of all other nodes.
@@ -362,6 +369,7 @@ class AsyncCollectionsCalls(AsyncCalls):
             "/v1/attach",
             body={
                 "schemas": schemas,
+                "tables": tables,
                 "exclude": exclude,
                 "from": from_,
                 "merge": merge,
@@ -370,6 +378,21 @@ class AsyncCollectionsCalls(AsyncCalls):
             },
         )
         return cast(api.StartedJob, await self._transport.json(request))
+
+    async def declare_local(self, tables: Sequence[str], *, undo: bool | None = None) -> None:
+        """Declares that each node may have its own rows in these tables, so that health does not report them.
+
+        Args:
+            tables: schema.table: tables or materialized views.
+            undo: Takes the declaration back.
+        """
+        request = Request(
+            "POST",
+            "/v1/local-tables",
+            body={"tables": tables, "undo": undo},
+            repeat="always",
+        )
+        await self._transport.json(request)
 
 
 class AsyncAliasesCalls(AsyncCalls):

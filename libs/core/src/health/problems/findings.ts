@@ -10,6 +10,7 @@ import { edgeFindings, kafkaFindings, logMoveFindings } from './edge-problems.ts
 import { keySetFindings, sqlPortFindings } from './gateway-problems.ts';
 import { newestMember, type Evidence } from './evidence.ts';
 import { indexFindings, vectorIndexesOf } from './index-problems.ts';
+import { localTableFindings } from './local-table-problems.ts';
 import { lostWriteFindings, lostWritesOf } from './lost-writes.ts';
 import { dataFindings, nodeFindings } from './node-problems.ts';
 import type { Finding, Health } from './problem.ts';
@@ -42,6 +43,7 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...schemaNodeFindings(evidence),
     ...schemaFindings(evidence.schemas ?? []),
     ...writerFindings(evidence, ofControl),
+    ...localTableFindings(evidence),
     ...lostWriteFindings(evidence),
     ...backupScheduleFindings(evidence, ofControl),
     ...archiveFindings(evidence),

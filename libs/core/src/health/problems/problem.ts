@@ -56,6 +56,8 @@ export const problemCodes = [
   'node_closed',
   'table_changed',
   'table_inherited',
+  'local_rows',
+  'views_outdated',
   'large_objects',
   'merge_unfit',
   'schemas_differ',
@@ -175,10 +177,7 @@ export interface Health {
   readonly archive?: ArchiveStatus | undefined;
   /** Absent if there is none. A transaction in doubt becomes a problem only after some time. */
   readonly transactionsInDoubt?: InDoubtSummary | undefined;
-  /**
-   * The tables of attached schemas that are not replicated. Absent if there is none. Such tables do not count as a
-   * problem.
-   */
+  /** The tables of attached schemas that are not replicated. Absent if there is none. */
   readonly localTables?: readonly LocalTable[] | undefined;
   /** The asynchronous indexes that lack their codes, or have a build or a problem. Absent if there is none. */
   readonly vectorIndexes?: readonly (NodeIndexState & { readonly collection: string })[] | undefined;

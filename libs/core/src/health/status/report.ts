@@ -24,7 +24,7 @@ import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { ShardEntry } from '../../model/shards/entry.ts';
 import type { InDoubtFacts } from './in-doubt.ts';
-import type { LocalTable } from '../../schema/whole/local-tables.ts';
+import type { LocalTableFacts } from '../../schema/whole/local-tables.ts';
 import type { Versions } from '../../cluster/versions/versions.ts';
 import type { ConflictRules, PossibleCounter } from '../../collections/conflict-rules.ts';
 
@@ -226,7 +226,7 @@ export interface NodeDetails {
   /** Whether the role whose schema changes are replicated owns a large object. */
   readonly ownsLargeObjects?: boolean;
   readonly children?: readonly ChildTable[];
-  readonly local?: readonly Omit<LocalTable, 'nodes'>[];
+  readonly local?: readonly LocalTableFacts[];
   /** Null until the cluster has needed a writer. */
   readonly writer?: WriterFacts | null;
   /** How many shards of each collection are being moved. */

@@ -69,6 +69,33 @@ export const actions = {
     ),
   attach: (name: string, table: string) =>
     harmless(`Attach ${table} again`, ['attach', table, '--as', name], 'attachTable', { name, table }),
+  replicateTable: (schema: string, table: string) =>
+    harmless(`Replicate ${table}`, ['attach', table, '--fix'], 'attachSchemas', {
+      schemas: [schema],
+      tables: [table],
+      fix: true,
+    }),
+  replicateAllRows: (schema: string, table: string) =>
+    harmless(
+      `Replicate ${table} with all rows`,
+      ['attach', table, '--fix', '--merge', 'all'],
+      'attachSchemas',
+      {
+        schemas: [schema],
+        tables: [table],
+        fix: true,
+        merge: 'all',
+      },
+    ),
+  replicateRowsOf: (schema: string, table: string, node: string) =>
+    destroying(
+      `Replicate ${table} with the rows of ${node}`,
+      ['attach', table, '--fix', '--merge', `only:${node}`],
+      'attachSchemas',
+      { schemas: [schema], tables: [table], fix: true, merge: `only:${node}` },
+    ),
+  keepLocal: (table: string) =>
+    harmless(`Keep ${table} local`, ['keep-local', table], 'declareLocal', { tables: [table] }),
   schemaChanges: () => harmless('Show the schema changes', ['schema-changes'], 'getSchemaChanges'),
   conflicts: (collection: string) =>
     harmless('Show the conflicts', ['conflicts', 'list', '--collection', collection], 'listConflicts', {

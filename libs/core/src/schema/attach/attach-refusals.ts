@@ -189,6 +189,23 @@ export function addKeySql(table: Pick<ExistingTable, 'schema' | 'name' | 'partit
   );
 }
 
+/** Replicated schema changes have templates for keys of up to this many columns. */
+const keyColumnsMax = 6;
+
+/** Returns the columns of a unique index that can become the primary key as they are. */
+export const naturalKeyOf = (table: ExistingTable): readonly string[] | undefined =>
+  table.uniqueColumns.find(
+    (columns) =>
+      columns.length <= keyColumnsMax &&
+      new Set(columns).size === columns.length &&
+      columns.every((name) => table.columns.some((column) => column.name === name && column.notNull)) &&
+      keyNotes({
+        ...table,
+        replicaIdentity: 'd',
+        key: { name: '', columns, deferrable: false, definition: '' },
+      }).length === 0,
+  );
+
 function keyNotes(table: ExistingTable): Note[] {
   const target = quoteTable(table);
   if (!isTable(table)) return [];

@@ -1,5 +1,5 @@
 /**
- * Runs a statement of the job `reembed` as a migration, as the migration role. A table in a replicated schema
+ * Runs a statement of a job as a migration, as the migration role. A table in a replicated schema
  * changes only in this way, so that all nodes see its changes in the same order.
  *
  * A job may run again, so the statement must be safe to repeat.
@@ -20,7 +20,7 @@ export const isAlteredByMigrations = (topology: Topology, table: CollectionTable
 
 /** The other nodes may not have run the statement yet when this returns. */
 export async function runAsMigration(
-  nodes: readonly OpenNode[],
+  nodes: readonly Pick<OpenNode, 'name' | 'client'>[],
   topology: Topology,
   statement: string,
 ): Promise<void> {

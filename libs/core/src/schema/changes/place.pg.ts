@@ -120,7 +120,8 @@ export async function placeRole(client: pg.Client, topology: Topology, node: str
 export async function placeWaitTriggers(client: pg.Client): Promise<void> {
   await commitBriefly(
     client,
-    `select pgquorum.place_wait_triggers() where to_regnamespace('pgquorum_ddl') is not null`,
+    `select pgquorum.place_wait_triggers(), pgquorum.place_local_triggers()
+      where to_regnamespace('pgquorum_ddl') is not null`,
   );
 }
 

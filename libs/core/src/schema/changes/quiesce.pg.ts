@@ -21,7 +21,6 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, retry, until } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { monotonicMs, randomId } from '../../platform/runtime.ts';
-import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteText, type TableName } from '../../postgres/identifier.ts';
@@ -63,13 +62,10 @@ type Permit = Pick<Quiesced, 'signal' | 'remainingMs'>;
 export interface KeylessTable extends TableName {
   /** `schema.table`, quoted where SQL needs it. */
   readonly table: string;
-  readonly partitionColumns: readonly string[];
 }
 
 /** SQL: the tables without a primary key. Those partitioned by an expression are left out: they cannot have one. */
-const keylessSql = `select n.nspname as schema, r.relname as name, format('%I.%I', n.nspname, r.relname) as "table",
-    array(select distinct a.name::text from pg_partitioned_table p join ${columnsFrom()} a on a.relation = p.partrelid
-      and a.number = any (p.partattrs) where p.partrelid = any (pgquorum.tree_of(r.oid))) as "partitionColumns"
+const keylessSql = `select n.nspname as schema, r.relname as name, format('%I.%I', n.nspname, r.relname) as "table"
   from pg_namespace n join pg_class r on r.relnamespace = n.oid
   where n.nspname = any ($1) and r.relkind in ('r', 'p') and r.relpersistence = 'p' and not r.relispartition
     and not exists (select from pg_partitioned_table p where p.partrelid = r.oid and p.partexprs is not null)

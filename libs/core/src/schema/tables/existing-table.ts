@@ -91,6 +91,8 @@ export interface ExistingTable extends TableName {
   } | null;
   /** Unique constraints, exclusion constraints and unique indexes, without the primary key. */
   readonly uniques: readonly { readonly name: string; readonly definition: string }[];
+  /** The columns of each unique index that covers all rows, and could be a primary key if its columns are not null. */
+  readonly uniqueColumns: readonly (readonly string[])[];
   /** The constraints that must be created on other nodes too, without the primary key and foreign keys. */
   readonly constraints: readonly {
     readonly name: string;

@@ -118,6 +118,11 @@ const tableSql = `select jsonb_build_object(
     from pg_index i join pg_class ic on ic.oid = i.indexrelid left join pg_constraint k on k.conindid = i.indexrelid
     and k.contype in ('u', 'x') where ${inTree('i.indrelid')} and not ic.relispartition and not i.indisprimary
     and (i.indisunique or i.indisexclusion)),
+  'uniqueColumns', (select coalesce(jsonb_agg((select jsonb_agg(${columnNameSql('i.indrelid', 'c.num')} order by c.ord)
+      from unnest(i.indkey) with ordinality c(num, ord) where c.ord <= i.indnkeyatts)
+      order by i.indnkeyatts, ic.relname), '[]')
+    from pg_index i join pg_class ic on ic.oid = i.indexrelid where i.indrelid = r.oid and i.indisunique
+    and i.indisvalid and i.indimmediate and i.indpred is null and i.indexprs is null),
   'constraints', (select
   coalesce(jsonb_agg(jsonb_build_object('name', k.conname, 'definition', pg_get_constraintdef(k.oid),
   'comparable', ${comparableSql('pg_get_constraintdef(k.oid, true)')}) order by k.oid),

@@ -4,27 +4,34 @@
  * finds less to do. The rows of each table are copied by the work of the job `attach`, several tables at a time.
  */
 import { newestTopology } from '../../cluster/control/index.pg.ts';
-import { collectionNamed, type Topology } from '../../cluster/topology/index.ts';
-import type { JobHandle, JobWork } from '../../jobs/job.ts';
+import { collectionNamed, followedNumber, type Topology } from '../../cluster/topology/index.ts';
+import { jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
+import { until } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { awaitAll, inLanes } from '../../postgres/await-all.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
+import { readSchemaNumber } from '../../replication/index.pg.ts';
 import { attachWork, type AttachJobOptions } from '../attach/attach-job.pg.ts';
 import type { AttachJob, Progress } from '../attach/attach-progress.ts';
+import { parseTableName } from '../attach/attach-request.ts';
 import { installTables, needsAll, refuse, type InstallOptions } from '../attach/attach.pg.ts';
 import { hasRows } from '../attach/refill.pg.ts';
+import { runAsMigration } from '../changes/own-migration.pg.ts';
+import { migrationRoleIn } from '../changes/place.pg.ts';
+import { whileQuiesced } from '../changes/quiesce.pg.ts';
 import { changeCollection } from '../create/change.pg.ts';
 import { deferredIndexes } from '../indexes/deferred.pg.ts';
 import { runAsOwners, type OwnedStatement } from './as-owner.pg.ts';
+import { changeDeclared } from './local-tables.pg.ts';
 import { createMissing, type Place } from './objects.pg.ts';
 import { planSchemas, sessionsOn, tablesAtOnce, type Planned, type PlanOptions } from './plan.pg.ts';
 import type { AttachSchemaJob, Copying } from './request.ts';
-import { fixed, inTiers, isReplicated, type TableWork } from './tables.ts';
+import { fixed, inTiers, isReplicated, modelOf, type TableWork } from './tables.ts';
 import { separateSequences } from './sequences.pg.ts';
 import { replicateSchema } from '../changes/switch.pg.ts';
 
@@ -42,7 +49,7 @@ export const attachSchemaWork =
     const copying =
       job.checkpoint ?? (await attach(job, { ...options, nodes, request, defaults, signal: job.signal }));
     const result = await copyRows(job, copying, (part) => attachWork(options)(part, where));
-    if (copying.schemaNode !== null)
+    if (copying.schemaNode !== null && request.tables === undefined)
       await replicateSchema(nodes, { schemas: request.schemas, node: copying.schemaNode, by });
     return result;
   };
@@ -50,8 +57,13 @@ export const attachSchemaWork =
 async function attach(job: Job, options: PlanOptions): Promise<Copying> {
   await using sessions = sessionsOn(options.nodes);
   const open = await sessions.onAll(needsAll);
-  let planned = requireReady(await planSchemas(open, options));
-  if (await prepare(planned.tables, options)) planned = requireReady(await planSchemas(open, options));
+  const plan = async (): Promise<Planned> => {
+    await awaitFollowed(open, options);
+    return requireReady(await planSchemas(open, options));
+  };
+  let planned = await plan();
+  if (await migrate(planned.tables, open, options)) planned = await plan();
+  if (await prepare(planned.tables, options)) planned = await plan();
   await awaitAll(planned.creations.map(createMissing));
   failpoint('attach-schema-created');
   await separateSequences(planned.sequences);
@@ -76,6 +88,11 @@ async function attach(job: Job, options: PlanOptions): Promise<Copying> {
   const install = { nodes: planned.sequences.places.map(({ node }) => node), by: job.arguments.by };
   await installTables(left, { ...install, onInstalled });
   await markSchemas(tables, topology, install);
+  const excluded = (options.request.exclude ?? []).map((text) => parseTableName(text, 'exclude'));
+  const declared = excluded.filter(
+    (name) => !replicated.some((work) => quoteTable(work) === quoteTable(name)),
+  );
+  await changeDeclared(options.nodes, { add: declared, remove: replicated, by: install.by });
   const filled = await withWork(open, tables);
   const { tiers, circle } = planned.switchesOff ? { tiers: [], circle: filled } : inTiers(filled);
   const local = planned.tables.filter((work) => !isReplicated(work)).map(({ table }) => table);
@@ -100,6 +117,50 @@ function requireReady(planned: Planned): Planned {
   return planned;
 }
 
+/** The limit for each wait of a migration, as in `pgquorum migrate`. */
+const migrationWaitMs = 60_000;
+
+/** The plan takes the collections from the topology, which learns of a schema change only after its commit. */
+async function awaitFollowed(open: readonly Place[], { nodes, signal }: PlanOptions): Promise<void> {
+  const number = Math.max(...(await awaitAll(open.map(({ client }) => readSchemaNumber(client)))));
+  const isFollowed = async (): Promise<boolean> => followedNumber(await newestTopology(nodes)) >= number;
+  if (number > 0 && !(await until(isFollowed, { everyMs: 200, withinMs: migrationWaitMs, signal })))
+    throw jobWaits(`the cluster has not recorded schema change ${number} yet`);
+}
+
+/**
+ * Runs the fixes of tables in replicated schemas as schema changes, on a node that has their rows. So each table gets
+ * its key on all nodes or on none, and in order with the application's migrations. Returns false if there is no such
+ * table.
+ */
+async function migrate(
+  tables: readonly TableWork[],
+  open: readonly Place[],
+  { nodes, request: { fix, merge } }: PlanOptions,
+): Promise<boolean> {
+  const topology = await newestTopology(nodes);
+  const migrated: TableWork[] = [];
+  for (const work of fix === true ? tables : []) {
+    const { key, persistence, owner } = modelOf(work);
+    const isEverywhere = work.nodes.every(({ table }) => table !== null && table.key?.name === key?.name);
+    if (work.action !== 'attach' || !isEverywhere || (key !== null && persistence === 'p')) continue;
+    if ((await migrationRoleIn(open[0]!.client, work.schema)) === owner) migrated.push(work);
+  }
+  // With `only:<node>`, that node is the first one.
+  const originOf = ({ nodes: all }: TableWork): string =>
+    (all.find(({ table }) => table!.hasRows || merge?.startsWith('only:')) ?? all[0]!).node;
+  for (const [name, works] of Map.groupBy(migrated, originOf)) {
+    const { client } = open.find(({ node }) => node.name === name)!;
+    const statements = works.flatMap(({ fixes }) => fixes).join(';\n');
+    await whileQuiesced(nodes, { node: name, merge, without: [], waitMs: migrationWaitMs }, () =>
+      runAsMigration([{ name, client }], topology, statements),
+    ).catch((cause: unknown) => {
+      throw explained(name, cause);
+    });
+  }
+  return migrated.length > 0;
+}
+
 /**
  * Empties the tables whose rows `merge` discards, and runs the plan's fixes. Returns false if there was nothing to do.
  */
@@ -107,7 +168,10 @@ async function prepare(
   tables: readonly TableWork[],
   { nodes, request, signal }: PlanOptions,
 ): Promise<boolean> {
-  const fresh = tables.filter(({ action }) => action === 'attach');
+  // A schema change may have just made a table a collection. Emptying it on one node would then empty it on all.
+  const fresh = tables.filter(
+    ({ action, nodes: all }) => action === 'attach' && all.every(({ table }) => table?.collection == null),
+  );
   const work = nodes.map(async (node) => {
     const here = fresh.flatMap(
       (tableWork) => tableWork.nodes.find((found) => found.node === node.name)!.table ?? [],

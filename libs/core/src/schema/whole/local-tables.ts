@@ -2,6 +2,8 @@
  * Lists the local tables of attached schemas, each with the reason why it is not a collection. A schema counts as
  * attached while its changes are replicated, or one of its collections has `withSchema` in its definition. Pure.
  */
+import type { Topology } from '../../cluster/topology/index.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import type { TableName } from '../../postgres/identifier.ts';
 
 export const localReasons = [
@@ -23,6 +25,12 @@ export const localReasonTexts: Readonly<Record<LocalReason, string>> = {
   not_attached: 'excluded, made later, or the records of a migration tool',
 };
 
+/** A setting in the topology: the tables that are declared local. The view pgquorum.local_table reads it too. */
+export const localTablesSetting = 'local-tables';
+
+export const declaredLocal = ({ settings }: Pick<Topology, 'settings'>): readonly TableName[] =>
+  (settings.get(localTablesSetting)?.value as TableName[] | undefined) ?? [];
+
 export interface ListedTable extends TableName {
   /** `schema.table`, quoted where SQL needs it. */
   readonly table: string;
@@ -32,6 +40,7 @@ export interface ListedTable extends TableName {
 
 /** SQL: a row of `ListedTable` for each table of the schemas in this array. Partitions count as their parent. */
 export const listedTablesSql = (schemas: string): string => `select n.nspname as schema, r.relname as name,
+    r.oid as relation, r.xmin as version,
     format('%I.%I', n.nspname, r.relname) as "table",
     case when exists (select from pg_depend d where d.classid = 'pg_class'::regclass and d.objid = r.oid
         and d.deptype = 'e') then 'extension'
@@ -60,21 +69,40 @@ const attachedSchemasSql = (setting: string): string => `array(with attached as 
  * for schema changes, because every command loads this file, and must not load the topology.
  */
 export const localTablesSql = (setting: string): string =>
-  `(select coalesce(json_agg(json_build_object('table', t."table", 'reason', t.reason)),
-  '[]') from (${listedTablesSql(attachedSchemasSql(setting))}) t where not exists (
-    select from pgquorum.collection c where c.table_schema = t.schema and c.table_name = t.name))`;
+  `(select coalesce(json_agg(json_build_object('schema', t.schema, 'name', t.name, 'table', t."table",
+    'reason', t.reason, 'isDeclared', l.is_declared is true, 'filledSinceMs', ${msSql('f.since')},
+    'outdatedSinceMs', ${msSql('o.since')})), '[]')
+  from (${listedTablesSql(attachedSchemasSql(setting))}) t
+  left join pgquorum.local_table l on l.relation = t.relation
+  left join pgquorum.filled_table f on f.relation = t.relation
+  left join pgquorum.outdated_view o on o.relation = t.relation and o.version = t.version
+  where not exists (select from pgquorum.collection c where c.table_schema = t.schema and c.table_name = t.name))`;
 
-export interface LocalTable extends Pick<ListedTable, 'table' | 'reason'> {
+/** What one node answers to `localTablesSql`, for one table. */
+export interface LocalTableFacts extends ListedTable {
+  readonly isDeclared: boolean;
+  /** Set if housekeeping has found rows. */
+  readonly filledSinceMs: number | null;
+  /** Set for a materialized view that was not refreshed since the node last took over as the writer. */
+  readonly outdatedSinceMs: number | null;
+}
+
+export interface LocalTable extends Pick<LocalTableFacts, 'table' | 'reason' | 'isDeclared'> {
   /** The nodes that have the table, among those that answer. */
   readonly nodes: readonly string[];
 }
 
 /** Merges what each node has answered to `localTablesSql`. */
 export function localTablesOf(
-  nodes: readonly { readonly name: string; readonly local: readonly Omit<LocalTable, 'nodes'>[] }[],
+  nodes: readonly { readonly name: string; readonly local: readonly LocalTableFacts[] }[],
 ): LocalTable[] {
   const all = nodes.flatMap(({ name, local }) => local.map((table) => ({ ...table, node: name })));
   return [...Map.groupBy(all, ({ table }) => table)]
-    .map(([table, found]) => ({ table, reason: found[0]!.reason, nodes: found.map(({ node }) => node) }))
+    .map(([table, found]) => ({
+      table,
+      reason: found[0]!.reason,
+      isDeclared: found.some(({ isDeclared }) => isDeclared),
+      nodes: found.map(({ node }) => node),
+    }))
     .toSorted((a, b) => (a.table < b.table ? -1 : 1));
 }

@@ -34,7 +34,7 @@ import {
 import { planSequences, type SequencesOptions } from './sequences.pg.ts';
 import { hasScript } from '../changes/place.pg.ts';
 import { readSchemaNumber } from '../../replication/index.pg.ts';
-import { schemaChangesOf, type SchemaChanges } from '../../cluster/topology/index.ts';
+import { schemaChangesOf, type SchemaChanges, type Topology } from '../../cluster/topology/index.ts';
 
 export interface PlanOptions {
   readonly nodes: readonly NodeAddress[];
@@ -77,6 +77,7 @@ export async function planSchemas(open: readonly Place[], options: PlanOptions):
     survey(open, request),
     newestTopology(options.nodes),
   ]);
+  if (request.tables !== undefined) requireAttached(request.schemas, topology);
   const own = [...topology.collections.values()].flatMap(({ live }) =>
     live !== null && live.definition.attached === undefined ? tableNameOf(live.table) : [],
   );
@@ -84,7 +85,7 @@ export async function planSchemas(open: readonly Place[], options: PlanOptions):
     readDatabases(places, { ...options, schemas: request.schemas, own }),
   );
   const source = databases[0]!;
-  const { schemaNode, note } = await changesPlan(places, schemaChangesOf(topology));
+  const { schemaNode, note } = await changesPlan(places, schemaChangesOf(topology), request);
   const tables = planTables(surveyed, { request, defaults, topology, replicatesDdl: schemaNode !== null });
   const replicated = tables.filter(isReplicated);
   const creations = await awaitAll(
@@ -120,6 +121,21 @@ export async function planSchemas(open: readonly Place[], options: PlanOptions):
   return { plan, tables, creations, source, sequences, schemaNode, switchesOff };
 }
 
+/** The job gives the other nodes all objects of a schema. A request for some tables must not do that unasked. */
+function requireAttached(schemas: readonly string[], topology: Topology): void {
+  const attached = [...topology.collections.values()].flatMap(({ live }) =>
+    live?.definition.attached?.withSchema === true ? live.table.schema : [],
+  );
+  const other = schemas.find(
+    (name) => ![...attached, ...(schemaChangesOf(topology)?.schemas ?? [])].includes(name),
+  );
+  if (other !== undefined)
+    throw new PgquorumError(
+      'invalid_request',
+      `tables: schema ${quoteName(other)} is not attached as a whole: attach the schema`,
+    );
+}
+
 /**
  * Runs `read`, and throws if a schema change was on its way meanwhile. A node that has not run the change yet would
  * seem to lack its objects, and the attach would create them a second time.
@@ -132,9 +148,12 @@ async function betweenChanges<T>(places: readonly Place[], read: () => Promise<T
   throw new PgquorumError('not_ready', 'a schema change has not reached all nodes yet: try again');
 }
 
-async function changesPlan(places: readonly Place[], present: SchemaChanges | null) {
+async function changesPlan(places: readonly Place[], present: SchemaChanges | null, request: SchemaRequest) {
   const scripts = await awaitAll(places.map(({ client }) => hasScript(client)));
-  if (scripts.includes(false))
+  // A request for some tables does not switch the replication of their schema on.
+  const staysOff =
+    request.tables !== undefined && request.schemas.some((name) => present?.schemas.includes(name) !== true);
+  if (staysOff || scripts.includes(false))
     return {
       schemaNode: null,
       note: 'Schema changes will not be replicated: see docs/operating/schema-changes.md.',
@@ -205,9 +224,11 @@ async function survey(open: readonly Place[], request: SchemaRequest) {
       ...(await place.client.query<Found>(nodeSql, [request.schemas])).rows[0]!,
     })),
   );
-  const listed = [
+  const all = [
     ...new Map(found.flatMap(({ tables }) => tables.map((table) => [table.table, table]))).values(),
   ];
+  const named = request.tables?.map((text) => quoteTable(parseTableName(text, 'tables')));
+  const listed = all.filter((table) => named?.includes(quoteTable(table)) ?? true);
   const inspected = await awaitAll(
     found.map(async (place) => ({
       ...place,
@@ -217,16 +238,17 @@ async function survey(open: readonly Place[], request: SchemaRequest) {
     })),
   );
   const from = request.from ?? request.merge?.slice('only:'.length);
+  const present = ({ seen }: (typeof inspected)[number]): number => seen.filter(({ table }) => table).length;
   const withRows = ({ seen }: (typeof inspected)[number]): number =>
     seen.filter(({ table }) => table?.hasRows).length;
   const places = inspected.toSorted(
     (a, b) =>
       Number(b.node.name === from) - Number(a.node.name === from) ||
-      b.tables.length - a.tables.length ||
+      present(b) - present(a) ||
       b.schemas.length - a.schemas.length ||
       withRows(b) - withRows(a),
   );
-  checkRequest(request, places[0]!, listed);
+  checkRequest(request, places[0]!, all);
   const surveyed = listed.map((listedTable, at): Surveyed => {
     const own = places[0]!.tables.find(({ table }) => table === listedTable.table);
     return { ...(own ?? listedTable), nodes: places.map(({ seen }) => seen[at]!) };
@@ -242,7 +264,7 @@ async function survey(open: readonly Place[], request: SchemaRequest) {
 }
 
 function checkRequest(
-  { schemas, from, merge, exclude = [] }: SchemaRequest,
+  { schemas, from, merge, tables = [], exclude = [] }: SchemaRequest,
   source: Place & { readonly schemas: readonly string[] },
   listed: readonly ListedTable[],
 ): void {
@@ -259,10 +281,12 @@ function checkRequest(
           ? []
           : `schemas: node ${name} has no schema ${quoteName(schema)}`,
     ),
-    ...exclude
-      .map((text) => quoteTable(parseTableName(text, 'exclude')))
-      .filter((table) => !listed.some((candidate) => quoteTable(candidate) === table))
-      .map((table) => `exclude: the schemas have no table ${table}`),
+    ...Object.entries({ tables, exclude }).flatMap(([field, texts]) =>
+      texts
+        .map((text) => quoteTable(parseTableName(text, field)))
+        .filter((table) => !listed.some((candidate) => quoteTable(candidate) === table))
+        .map((table) => `${field}: the schemas have no table ${table}`),
+    ),
   ];
   if (problems.length > 0) throw new PgquorumError('invalid_request', problems.join('; '));
 }

@@ -8,10 +8,17 @@ import { attachRequest } from '../attach/attach-request.ts';
 
 export const schemaRequest = z.strictObject({
   schemas: z.array(z.string().min(1)).min(1).describe('Their names as the catalog has them, without quotes.'),
+  tables: z
+    .array(z.string())
+    .min(1)
+    .optional()
+    .describe(
+      'schema.table: attaches only these local tables of attached schemas, also if they are declared local.',
+    ),
   exclude: z
     .array(z.string())
     .optional()
-    .describe('schema.table: tables that stay local. The other nodes get them without rows.'),
+    .describe('schema.table: tables that are declared local. The other nodes get them without rows.'),
   from: z
     .string()
     .optional()

@@ -6,12 +6,13 @@ import {
   addKeySql,
   canHaveKey,
   checkAttachable,
+  naturalKeyOf,
   recordsMigrations,
   type Refusal,
 } from '../attach/attach-refusals.ts';
 import { parseAttach, parseTableName, type AttachRequest } from '../attach/attach-request.ts';
 import type { ExistingColumn, ExistingTable, NodeTable } from '../tables/existing-table.ts';
-import { localReasonTexts, type ListedTable } from './local-tables.ts';
+import { declaredLocal, localReasonTexts, type ListedTable } from './local-tables.ts';
 import type { CollectionDefaults, PlannedTable, SchemaRequest } from './request.ts';
 
 export interface Surveyed extends ListedTable {
@@ -46,26 +47,39 @@ export function collectionNameOf({ schema, name }: TableName, taken: ReadonlySet
   return `${fit.slice(0, 39)}_${createHash('sha256').update(quoteTable({ schema, name })).digest('hex').slice(0, 8)}`;
 }
 
-/** Returns the statements that make the table attachable, and the table as it is after them. */
+/**
+ * Returns the statements that make the table attachable, and the table as it is after them. A replicated schema change
+ * makes the table a collection as soon as it is logged and has a key, so those two statements come last.
+ */
 export function fixed(table: ExistingTable): { statements: string[]; table: ExistingTable } {
   const target = quoteTable(table);
+  const ownKey = naturalKeyOf(table);
+  const keySql =
+    ownKey === undefined
+      ? addKeySql(table)
+      : `alter table ${target} add primary key (${ownKey.map(quoteName).join(', ')})`;
   const statements = [
-    ...(table.key === null ? [addKeySql(table)] : []),
     ...(table.replicaIdentity === 'n' ? [`alter table ${target} replica identity default`] : []),
+    ...(table.persistence === 'u' ? [`alter table ${target} set logged`] : []),
+    ...(table.key === null ? [keySql] : []),
   ];
   const after = {
     ...table,
+    persistence: 'p',
     replicaIdentity: table.replicaIdentity === 'n' ? 'd' : table.replicaIdentity,
   };
   if (table.key !== null) return { statements, table: after };
   // Include the new key in the returned table. Another node may have that key already from an interrupted job, and the
   // two tables must then compare as equal.
-  const parts = [addedKey.name, ...table.partitionColumns.flatMap((name) => name ?? [])];
+  const parts = ownKey ?? [addedKey.name, ...table.partitionColumns.flatMap((name) => name ?? [])];
   const key = { name: '', columns: parts, deferrable: false, definition: '' };
   const keyed = table.columns.map((column) =>
     parts.includes(column.name) ? { ...column, notNull: true } : column,
   );
-  return { statements, table: { ...after, columns: [...keyed, addedKey], key } };
+  return {
+    statements,
+    table: { ...after, columns: ownKey === undefined ? [...keyed, addedKey] : keyed, key },
+  };
 }
 
 /** The column that `addKeySql` adds. */
@@ -125,6 +139,14 @@ function planTable(
   };
   if (isKnown) return { ...work, action: 'attached', collection, notes: [] };
   const why = whyLocal(surveyed, context);
+  if (why !== null && asked.tables !== undefined) {
+    const refusal = {
+      node: null,
+      reason: `${surveyed.table} cannot be replicated: ${why}`,
+      wayOut: wayOutOf(why),
+    };
+    return { ...work, action: 'refused', collection, notes: [why], refusals: [refusal] };
+  }
   if (why !== null) {
     const fixes = why === localReasonTexts.no_key ? fixed(like).statements : [];
     return { ...work, action: 'local', collection: null, notes: [why], fixes };
@@ -158,28 +180,45 @@ const harmlessTriggers = ({ nodes }: Surveyed, { allowTriggers = [] }: SchemaReq
   ...nodes.flatMap(({ table }) => table?.triggers ?? []),
 ];
 
-function whyLocal(surveyed: Surveyed, { request, replicatesDdl }: TablesContext): string | null {
+const doubledText = 'no primary key, and rows on several nodes';
+
+function wayOutOf(why: string): string {
+  if (why === doubledText)
+    return 'send merge: "only:<node>" to keep the rows of one node, or "all" to keep those of all';
+  return why === localReasonTexts.no_key || why === localReasonTexts.unlogged
+    ? 'send fix: true'
+    : 'remove that reason, or declare the table local with pgquorum keep-local';
+}
+
+function whyLocal(surveyed: Surveyed, { request, replicatesDdl, topology }: TablesContext): string | null {
   const { nodes, reason } = surveyed;
+  const isNamed = request.tables !== undefined;
   if (
     request.exclude?.some((text) => quoteTable(parseTableName(text, 'exclude')) === quoteTable(surveyed)) ===
     true
   )
     return 'excluded';
+  const isThis = ({ schema, name }: TableName): boolean =>
+    schema === surveyed.schema && name === surveyed.name;
+  if (!isNamed && declaredLocal(topology).some(isThis)) return 'declared local';
   const holders = nodes.filter(({ table }) => table !== null);
   if (nodes[0]!.table === null) return `only on ${holders.map(({ node }) => node).join(', ')}`;
   if (recordsMigrations(surveyed.name) && !replicatesDdl) return 'each node records its own migrations';
   if (reason === 'not_attached') return null;
   if (!canHaveKey(modelOf(surveyed))) return 'partitioned by an expression, so it can have no primary key';
-  if (reason !== 'no_key' || request.fix !== true) return localReasonTexts[reason];
-  return isDoubled(surveyed, request) ? 'no primary key, and rows on several nodes' : null;
+  // Somebody has chosen to make a table unlogged, so that is changed only for a table that the request names.
+  const isFixable = reason === 'no_key' || (reason === 'unlogged' && isNamed);
+  if (!isFixable || request.fix !== true) return localReasonTexts[reason];
+  return modelOf(surveyed).key === null && isDoubled(surveyed, request) ? doubledText : null;
 }
 
 /**
  * Whether a table keeps rows on several nodes. If it got a generated key, equal rows on two nodes would get different
- * keys, and exist twice afterwards.
+ * keys, and exist twice afterwards. A request that names the table may accept that.
  */
-const isDoubled = ({ nodes }: Surveyed, { merge }: SchemaRequest): boolean =>
-  nodes.filter(({ table }) => table?.hasRows).length > 1 && merge?.startsWith('only:') !== true;
+const isDoubled = ({ nodes }: Surveyed, { merge, tables }: SchemaRequest): boolean =>
+  nodes.filter(({ table }) => table?.hasRows).length > 1 &&
+  (merge === undefined || (merge === 'all' && tables === undefined));
 
 function notesOf({ uniques, foreignKeys, triggersAll }: ExistingTable): string[] {
   const counts = {
@@ -224,6 +263,11 @@ export function meaningsOf(tables: readonly TableWork[], switchesOff: boolean): 
     .filter(({ from, to }) => names.has(quoteTable(from)) !== names.has(quoteTable(to)));
   const when = (isSo: boolean, text: string): string[] => (isSo ? [text] : []);
   return [
+    ...when(
+      replicated.some((table) => table.key === null && naturalKeyOf(table) === undefined),
+      'The new column pgquorum_id is the last one. select * returns it, and copy … from needs a list of columns ' +
+        'that leaves it out.',
+    ),
     ...when(
       replicated.some(({ uniques }) => uniques.length > 0),
       'Unique constraints: two nodes can accept the same value at the same time. Neither takes the row of the ' +

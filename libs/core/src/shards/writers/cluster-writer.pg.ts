@@ -314,6 +314,8 @@ export class ClusterWriter {
     // After a hand-over the groups open in a moment, and the first sessions would find them closed.
     const waitsForGroups = isOpening && isHandedOver(lease) && monotonicMs() < tenure.sinceMs + 500;
     if (tenure.ends !== undefined && hasTerm && tenure.isOpen !== true && !waitsForGroups) {
+      if (setting.last !== null && setting.last.node !== name)
+        await this.#client.query('select pgquorum.note_outdated_views()');
       await this.#client.query(`select setval('pgquorum.writer_open', $1)`, [lease.epoch]);
       tenure.isOpen = true;
       this.#options.logger.info({ epoch: lease.epoch }, 'this node is now the writer');
