@@ -6,6 +6,7 @@ import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job, JobRequest } from '#core/jobs/job.ts';
 import { runJob } from '#core/jobs/run-job.pg.ts';
+import { uninstall } from '#core/membership/uninstall/uninstall.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
@@ -376,8 +377,13 @@ test('an empty database joins, health lists the tables that stay local, and sequ
     result: { collections: 3, local: [] },
   });
   expect(await cluster.call('GET', '/v1/schema-changes')).toMatchObject({ schemas: ['public'], node: 'n1' });
+  await cluster.query(0, `create table log (line text); insert into log values ('local')`);
   const { name, url, superUrl } = cluster.nodes[2]!;
   expect(await finish('/v1/replication/replicas', { name, url })).toMatchObject({ state: 'done' });
+  await eventually(
+    'the local table has its trigger',
+    async () => (await cluster.query(2, warnsSql)).length === 1,
+  );
   expect(await objectsOf(superUrl)).toBe(await objectsOf(cluster.nodes[0]!.superUrl));
   expect(await cluster.query(2, 'select * from alembic_version')).toEqual([{ version_num: '0007' }]);
   const drawn = await Promise.all(
@@ -392,7 +398,13 @@ test('an empty database joins, health lists the tables that stay local, and sequ
   await replaceThirdNode(cluster, finish);
   await loadFixture(cluster, [0, 1, 3]);
   await useUpSequence(cluster);
+  const nodes = [0, 1, 3].map((at) => ({ ...cluster.nodes[at]!, weight: 1 }));
+  await uninstall({ cluster: cluster.name, nodes, waitMs: 120_000 });
+  expect(await cluster.query(0, warnsSql)).toEqual([]);
+  expect(await cluster.query(0, 'table log')).toEqual([{ line: 'local' }]);
 });
+
+const warnsSql = `select from pg_trigger where tgname = 'pgquorum_local'`;
 
 const nextInvoice = async (cluster: Cluster, node: number): Promise<number> =>
   (await cluster.query<{ n: number }>(node, `select nextval('invoice')::int as n`))[0]!.n;
