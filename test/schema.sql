@@ -612,6 +612,9 @@ declare
   named text := format('%I.%I', here.table_schema, here.table_name);
   entry jsonb;
 begin
+  perform pgquorum.refuse_schema_change(format('it moves the replicated table %s to another schema', named),
+    'Create the table in that schema with LIKE ... INCLUDING ALL, copy the rows, and drop this one.')
+    from pg_class r where r.oid = of_table and r.relnamespace <> to_regnamespace(quote_ident(here.table_schema));
   if not here.definition ? 'attached' and (exists_now or event ->> 'tag' <> 'DROP SCHEMA') then
     if exists (select from pgquorum.changed_table t where t.collection = here.name) or key is null
       or (select count(*) from pg_attribute a where a.attrelid = of_table
@@ -732,7 +735,34 @@ CREATE FUNCTION pgquorum.check_dependents(event jsonb) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
+declare
+  -- The changed types, and the row types of changed tables, that something else is made of.
+  changed oid[] := array(
+    select t.oid from jsonb_array_elements(event -> 'objects') o join pg_type t on t.oid in (
+      (o ->> 'id')::oid, (select r.reltype from pg_class r where r.oid = (o ->> 'id')::oid))
+    where event ->> 'tag' in ('ALTER TYPE', 'ALTER DOMAIN', 'ALTER TABLE') and t.typtype in ('c', 'd')
+      and exists (select from pg_depend d where d.refclassid = 'pg_type'::regclass and d.refobjid in (t.oid, t.typarray)
+        and d.deptype = 'n'));
+  one record;
 begin
+  for one in select c.relation, a.attname, a.atttypid::regtype as type
+    from pgquorum.collection c join pg_attribute a on a.attrelid = c.relation and a.atttypid >= 16384
+    where changed <> '{}' and exists (select from pgquorum.types_inside(a.atttypid) i where i.type = any (changed))
+  loop
+    perform pgquorum.refuse_schema_change(
+      format('column %I of %s then has a type that Postgres cannot send or receive reliably', one.attname,
+        one.relation), 'Use text.') where pgquorum.is_unreadable(one.type);
+    perform pgquorum.require_quiesced(format('it may change the type of a column of %s', one.relation));
+    continue when not exists (select from pg_constraint k where k.contypid = any (changed) and not k.convalidated);
+    -- Every update sends the whole row, and the other nodes check each value that they receive.
+    begin
+      execute format('select count(%I::text::%s) from %s', one.attname, one.type, one.relation);
+    exception when check_violation then
+      perform pgquorum.refuse_schema_change(
+        format('values in column %I of %s violate the constraint, so no node could receive them', one.attname,
+          one.relation), 'Correct these rows first.');
+    end;
+  end loop;
   if event ->> 'tag' = 'DROP INDEX' then
     perform pgquorum.refuse_schema_change(format('table %s %s', c.relation, w.reason), 'Change the table first.')
       from pgquorum.collection c join pg_class r on r.oid = c.relation and r.relreplident = 'i',
@@ -830,9 +860,11 @@ begin
     raise exception 'this node is still building an index of table %', busy using errcode = '55P03',
       hint = 'Try again later, or run the statement on the node where the index was created.';
   end if;
-  perform pgquorum.refuse_schema_change(format('only this node has the invalid index %s', named::regclass),
+  perform pgquorum.refuse_schema_change(format('only this node has the invalid index %s', r.oid::regclass),
     'Drop the index, and create it again.') from pg_index i join pg_class r on r.oid = i.indexrelid
-    where r.oid = named and r.relkind = 'i' and not i.indisvalid
+    -- The statement names the index, or has made it a part of a partitioned index.
+    where r.relkind = 'i' and not i.indisvalid
+      and (r.oid = named or exists (select from pg_inherits h where h.inhrelid = r.oid and age(h.xmin) <= 0))
       and r.oid not in (select u.index from pgquorum.unbuilt_index u);
   return case event ->> 'tag' when 'CREATE INDEX' then pgquorum.describe_index(named) end;
 end
@@ -3558,6 +3590,30 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.is_replicated(of_table oid) IS 'Whether a table is a collection, or a partition of one.';
+
+--
+-- Name: is_unreadable(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.is_unreadable(of_type oid) RETURNS boolean
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select exists (select from pgquorum.types_inside(of_type) i join pg_type t on t.oid = i.type
+    where t.typsend = 0 or t.typreceive = 0
+      -- Postgres reads no value of its internal types.
+      or t.typcategory = 'Z' and t.oid < 16384 and t.oid <> '"char"'::regtype
+      -- It does not read empty vectors, or the names of overloaded functions and operators.
+      or t.oid = any ('{int2vector,oidvector,regproc,regoper}'::regtype[])
+      -- The stand-in for an empty query could change the order of the bounds.
+      or i.in_range and t.oid = 'tsquery'::regtype)
+$$;
+
+--
+-- Name: FUNCTION is_unreadable(of_type oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.is_unreadable(of_type oid) IS 'Whether some values of the type cannot pass from one node to another (libs/core/src/postgres/columns.pg.ts).';
 
 --
 -- Name: keep_floor(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -7143,6 +7199,31 @@ CREATE FUNCTION pgquorum.type_max(s pg_sequence) RETURNS bigint
 COMMENT ON FUNCTION pgquorum.type_max(s pg_sequence) IS 'The highest number of the type of a sequence.';
 
 --
+-- Name: types_inside(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.types_inside(of_type oid) RETURNS TABLE(type oid, in_range boolean)
+    LANGUAGE sql STABLE ROWS 3
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  with recursive inside (type, in_range) as (
+    select of_type, false
+    union select part.type, i.in_range or t.typtype = 'r' from inside i join pg_type t on t.oid = i.type, lateral (
+      select t.typbasetype union all select t.typelem
+      union all select a.atttypid from pg_attribute a where a.attrelid = t.typrelid and a.attnum > 0
+      union all select g.rngsubtype from pg_range g where g.rngtypid = t.oid
+      union all select g.rngtypid from pg_range g where g.rngmultitypid = t.oid
+    ) part (type) where part.type <> 0
+  ) table inside
+$$;
+
+--
+-- Name: FUNCTION types_inside(of_type oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.types_inside(of_type oid) IS 'The type, and those in its arrays, domains, composites and ranges.';
+
+--
 -- Name: unconfirmed_number(smallint, smallint, text, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -7588,7 +7669,7 @@ CREATE FUNCTION pgquorum.why_unfit(of_table regclass) RETURNS text
     from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', 'R')
     union all
     select format('column %I ', a.attname) || case
-      when t.typsend = 0 then 'has a type that Postgres cannot send in binary format: use text'
+      when pgquorum.is_unreadable(t.oid) then 'has a type that Postgres cannot send or receive reliably: use text'
       when pgquorum.names_large_objects(t.oid) then
         'has a type that names large objects, which are not replicated: use bytea'
       when (a.attnum = any (k.conkey)) is not true then null
@@ -7668,7 +7749,9 @@ CREATE FUNCTION pgquorum.with_renamed_key(event jsonb) RETURNS jsonb
     AS $$
   select coalesce(jsonb_agg(jsonb_build_object('type', 'table', 'id', c.relation::oid, 'schema', c.table_schema)), '[]')
   from jsonb_array_elements(event -> 'objects') o, pgquorum.collection c
-  where event ->> 'tag' = 'ALTER TYPE' and concat(event ->> 'query', event ->> 'context') ~* '[[:<:]]rename[[:>:]]'
+  where event ->> 'tag' = 'ALTER TYPE'
+    and concat(event ->> 'query', event ->> 'context')
+      ~* 'alter[[:space:]]+type[[:space:]][^;]*[[:<:]](rename|set[[:space:]]+schema)[[:>:]]'
     and exists (select from pg_attribute a join pg_type t on t.oid = a.atttypid and t.typtype = 'e'
       where a.attrelid = c.relation and a.attname = any (c.key_columns) and t.oid = (o ->> 'id')::oid)
 $$;
