@@ -91,9 +91,10 @@ export async function attachWithFixes(
       '--fix takes only the options --merge, --allow-trigger and --dry-run',
       'Change the collection afterwards with pgquorum collections change.',
     );
-  const { parseTableName } = await import('#core/schema/index.ts');
   const tables = qualified([table], ['public'])!;
-  return attachSchemas({ ...args, schema: [parseTableName(tables[0]!).schema], tables }, cli, refusalsText);
+  const [, quoted, plain] = /^(?:"((?:[^"]|"")+)"|([^.]*))/.exec(tables[0]!)!;
+  const schema = quoted?.replaceAll('""', '"') ?? plain!.toLowerCase();
+  return attachSchemas({ ...args, schema: [schema], tables }, cli, refusalsText);
 }
 
 export async function attachSchemas(

@@ -8,7 +8,6 @@ export {
   detachWaitMsDefault,
   parseAttach,
   parseDetach,
-  parseTableName,
   type AttachRequest,
   type DetachRequest,
 } from './attach/attach-request.ts';
