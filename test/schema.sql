@@ -3605,6 +3605,8 @@ CREATE FUNCTION pgquorum.is_unreadable(of_type oid) RETURNS boolean
       or t.typcategory = 'Z' and t.oid < 16384 and t.oid <> '"char"'::regtype
       -- It does not read empty vectors, or the names of overloaded functions and operators.
       or t.oid = any ('{int2vector,oidvector,regproc,regoper}'::regtype[])
+      -- It has no function that takes a value of this type and returns the binary format.
+      or t.oid = 'refcursor'::regtype
       -- The stand-in for an empty query could change the order of the bounds.
       or i.in_range and t.oid = 'tsquery'::regtype)
 $$;

@@ -26,7 +26,6 @@ export const edgeValues: Readonly<Record<string, readonly string[]>> = {
   text: texts,
   varchar: texts,
   bpchar: [...texts, 'padded  '],
-  refcursor: texts,
   bit: ['', '101'],
   varbit: ['', '000000001'],
   date: ['infinity', '-infinity', '4713-01-01 BC', '5874897-12-31'],

@@ -458,9 +458,10 @@ test('tables, schemas, types and columns may have the names that our statements 
       expect(await refusalOf(sql)).toMatch(/^PQ065 .*unusual name/s);
 });
 
-test('a table may have only its key, or as many columns as Postgres allows', async () => {
+test('a table may have only its key, or nearly as many columns as Postgres allows', async () => {
   const narrow = { table: 'narrow', columns: ['id'] };
-  const broad = { table: 'broad', columns: Array.from({ length: 1600 }, (_, at) => `c${at}`) };
+  // The replay of an archive needs two more.
+  const broad = { table: 'broad', columns: Array.from({ length: 1598 }, (_, at) => `c${at}`) };
   await migrate(`${createSql(narrow, 1)}; ${createSql(broad, 1)}`);
   await exercise([narrow, broad]);
 });

@@ -56,7 +56,7 @@ export const fromTextSql = (text: string, type: string): string => `${text}::pg_
 /** The function pgquorum.is_unreadable has the same rule, and the reasons. */
 const isUnreadableSql = `n.typsend = 0 or n.typreceive = 0 or i.in_range and n.oid = 'tsquery'::regtype
   or n.typcategory = 'Z' and n.oid < 16384 and n.oid <> '"char"'::regtype
-  or n.oid = any ('{int2vector,oidvector,regproc,regoper}'::regtype[])`;
+  or n.oid = any ('{int2vector,oidvector,regproc,regoper,refcursor}'::regtype[])`;
 
 /** The position (from 1) of the element in the binary format of an array that has one element. */
 const elementAt = 25;
