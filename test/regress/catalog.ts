@@ -3,12 +3,15 @@
  * because pg_dump is too slow to run before each `drop`, and pgquorum's own comparison is what is being judged. Pure.
  */
 
-/** For each catalog, what describes its row `o` beside the name. It must have no OID of a user's object. */
+/**
+ * For each catalog, what describes its row `o` beside the name. It must have no OID of a user's object. The index
+ * that `cluster … using` remembers is left out: it stays on its node, and health reports it (schemas/law.test.ts).
+ */
 const details: Readonly<Record<string, string>> = {
   pg_class: `o.relkind, o.relpersistence, o.relowner::regrole, o.relacl, o.reloptions, o.relrowsecurity,
     o.relforcerowsecurity, o.relreplident, o.reloftype::regtype, pg_get_expr(o.relpartbound, o.oid),
     pg_get_partkeydef(o.oid), pg_get_indexdef(o.oid),
-    (select (i.indisvalid, i.indisclustered, i.indisreplident) from pg_index i where i.indexrelid = o.oid),
+    (select (i.indisvalid, i.indisreplident) from pg_index i where i.indexrelid = o.oid),
     (select (s.seqtypid::regtype, s.seqcycle, s.seqcache) from pg_sequence s where s.seqrelid = o.oid),
     array(select h.inhparent::regclass from pg_inherits h where h.inhrelid = o.oid order by h.inhseqno),
     array(select concat_ws(' ', a.attname, format_type(a.atttypid, a.atttypmod), a.attcollation::regcollation,

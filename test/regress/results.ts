@@ -126,7 +126,8 @@ ${wrapped(provenance)}
 ## Faults
 
 The schemas and rows of the nodes are compared after each file, and before a \`drop\` or \`truncate\` outside a
-transaction. The values of sequences and large objects are not compared.
+transaction. The values of sequences are not compared. Neither is what stays on its node, and what health reports: large
+objects, the index that a failed build has left, and the index that \`cluster … using\` remembers.
 
 ${table(['fault', 'times'], faultRows)}
 

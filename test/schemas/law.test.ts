@@ -120,6 +120,14 @@ test('health reports what Postgres hides from event triggers: large objects, and
   });
 });
 
+test('health reports the index that CLUSTER remembers on one node', async () => {
+  await run('create table sorted (id int primary key)', 'cluster sorted using sorted_pkey');
+  await followAdvice(cluster.gateway, { code: 'schemas_differ' }, ({ says }) => {
+    says(/run alter table … cluster on/);
+    return run('alter table sorted cluster on sorted_pkey');
+  });
+});
+
 test('the other node repeats consecutive transactions in one session', async () => {
   // Each node computes this default by itself, and keeps it in the catalog as the value of older rows.
   const adding = (name: string) => `alter table steps add ${name} int default pid()`;

@@ -13,6 +13,12 @@ export type NamedSchema = NodeSchema & { readonly name: string };
 
 const namedMax = 10;
 
+/** The advice for the kinds of objects that a statement can change without firing an event trigger. */
+const withoutEvents = {
+  setting: 'for a setting, run the same alter database … set or alter role … set on every node',
+  clustering: 'after cluster … using, run alter table … cluster on, which is replicated',
+};
+
 /** Compares each node with the first node that has run the same schema changes, so a lagging node is not reported. */
 export function schemaFindings(schemas: readonly NamedSchema[]): Finding[] {
   return schemas.flatMap((other): Finding[] => {
@@ -21,6 +27,9 @@ export function schemaFindings(schemas: readonly NamedSchema[]): Finding[] {
     if (found.length === 0) return [];
     const rest = found.length > namedMax ? [`and ${found.length - namedMax} more`] : [];
     const list = [...found.slice(0, namedMax), ...rest].join(', ');
+    const further = Object.entries(withoutEvents).flatMap(([kind, advice]) =>
+      found.some((one) => new RegExp(`(^| lacks )${kind} `).test(one)) ? `; ${advice}` : [],
+    );
     return [
       {
         code: 'schemas_differ',
@@ -30,10 +39,7 @@ export function schemaFindings(schemas: readonly NamedSchema[]): Finding[] {
         why: `a statement has run on only one of the nodes ${first.name} and ${other.name}`,
         next:
           'compare pg_dump --schema-only of both, and change the node that is wrong; if schema changes are ' +
-          `replicated, do that as pgquorum's role with PGAPPNAME='pgquorum by hand'` +
-          (found.some((one) => /(^| lacks )setting /.test(one))
-            ? '; for a setting, run the same alter database … set or alter role … set on every node'
-            : ''),
+          `replicated, do that as pgquorum's role with PGAPPNAME='pgquorum by hand'${further.join('')}`,
       },
     ];
   });
