@@ -435,8 +435,8 @@ begin
 end
 $$;
 comment on function pgquorum.refuse_moving_merge(oid) is
-  'The update trigger of a partitioned table calls this. Postgres treats a row that MERGE moves as deleted and inserted,'
-  ' but fires these two triggers only if MERGE has such actions. Only the text tells MERGE from UPDATE.';
+  'The update trigger of a partitioned table calls this. Postgres treats a row that MERGE moves as deleted and'
+  ' inserted, but fires these two triggers only if MERGE has such actions. Only the text tells MERGE from UPDATE.';
 
 create function pgquorum.truncated_rows(of_table oid, columns text) returns setof record
   language plpgsql set search_path = pg_catalog, pg_temp set row_security = off as $$

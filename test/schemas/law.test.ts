@@ -123,8 +123,8 @@ test('health reports what Postgres hides from event triggers: large objects, and
 test('health reports the index that CLUSTER remembers on one node', async () => {
   await run('create table sorted (id int primary key)', 'cluster sorted using sorted_pkey');
   await followAdvice(cluster.gateway, { code: 'schemas_differ' }, ({ says }) => {
-    says(/run alter table … cluster on/);
-    return run('alter table sorted cluster on sorted_pkey');
+    says(/run alter table … set without cluster, cluster on/);
+    return run('alter table sorted set without cluster, cluster on sorted_pkey');
   });
 });
 

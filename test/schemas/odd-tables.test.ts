@@ -375,7 +375,9 @@ const hostileNames = [
     ' ',
   ),
   ...'k0 c0 ord place step key value text row select user table default null C id_ before count'.split(' '),
-  ...['a b', 'A.b', '%s %I', '100%', '--', '/*', 'a;b', '?', ':a', '日本語', 'ü'.repeat(31), 'x'.repeat(63)],
+  ...'a b|A.b|%s %I|100%|--|/*|a;b|?|:a|日本語'.split('|'),
+  'ü'.repeat(31),
+  'x'.repeat(63),
 ];
 /** Replicated schema changes refuse these for tables, schemas and keys. */
 const quotingNames = [`it's`, 'a"b', '$1', '$body$', '$$', 'a\\b', 'a\nb', `$&$'`];

@@ -54,7 +54,8 @@ const objectsSql = `with replicated as (
     where (i.indisvalid or x.oid in (select b.index from pgquorum.index_build b))
       and x.oid not in (select l.index from pgquorum.leftover_index l)
     union all select format('clustering of %s on %s', r.name, i.indexrelid::regclass), ''
-    from relation r join pg_index i on i.indrelid = r.oid and i.indisclustered where r.relnamespace in (table replicated)
+    from relation r join pg_index i on i.indrelid = r.oid and i.indisclustered
+    where r.relnamespace in (table replicated)
     union all select format('trigger %I on %s', g.tgname, r.name),
       concat(pg_get_triggerdef(g.oid, true), g.tgenabled)
     from relation r join pg_trigger g on g.tgrelid = r.oid and ${isUsersTriggerSql}

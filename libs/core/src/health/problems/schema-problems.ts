@@ -16,7 +16,8 @@ const namedMax = 10;
 /** The advice for the kinds of objects that a statement can change without firing an event trigger. */
 const withoutEvents = {
   setting: 'for a setting, run the same alter database … set or alter role … set on every node',
-  clustering: 'after cluster … using, run alter table … cluster on, which is replicated',
+  clustering:
+    'after cluster … using, run alter table … set without cluster, cluster on …, which is replicated',
 };
 
 /** Compares each node with the first node that has run the same schema changes, so a lagging node is not reported. */
