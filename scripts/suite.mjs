@@ -38,9 +38,11 @@ const timed = pathsOf(
 const onlyDelayed = pathsOf('capture/reread', 'apply/batches');
 const alsoDelayed = pathsOf('apply/commit', 'changelog/feed');
 const chaos = pathsOf('guarantees/chaos', 'guarantees/chaos-drawn');
+/** These files try something else each time, so every run of CI has them. */
+const drawing = [...chaos, ...pathsOf('regress/suite')];
 
 /** The files that the lists name. */
-export const listed = [...mainPaths, ...houseRules, ...timed, ...onlyDelayed, ...alsoDelayed, ...chaos];
+export const listed = [...mainPaths, ...houseRules, ...timed, ...onlyDelayed, ...alsoDelayed, ...drawing];
 
 /** The groups in the order in which they run, and how many files of each run at once on two cores. */
 export const groups = {
@@ -127,17 +129,19 @@ export function partsOf(jobs, count) {
 
 const turns = 4;
 /** The byte of a path's hash that gives its turn. If one turn outgrows the budget, another byte may divide better. */
-const turnByte = 29;
+const turnByte = 43;
 
 /** In how many runs a file is due. That depends only on its path, so a new file or time takes no file's turn away. */
 function runsUntilDue(path, run) {
-  const turn = createHash('sha256').update(path).digest().readUInt8(turnByte) % turns;
+  const turn = createHash('sha512').update(path).digest().readUInt8(turnByte) % turns;
   return (turn + turns - (run % turns)) % turns;
 }
 
 /** The jobs that the run of CI with this number does after the guard, however long they take. */
 export const dueJobs = (jobs, run) =>
-  jobs.filter(({ group, path }) => group === 'chaos' || (group !== 'guard' && runsUntilDue(path, run) === 0));
+  jobs.filter(
+    ({ group, path }) => drawing.includes(path) || (group !== 'guard' && runsUntilDue(path, run) === 0),
+  );
 
 /** A folder is tested in the folder of test/ with the same name, and in those that this table names. */
 export const furtherSubjects = {
