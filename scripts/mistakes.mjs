@@ -262,9 +262,9 @@ export const mistakes = [
     name: 'trigger-trusts-the-order-of-events',
     file: `${core}/collections/trigger.ts`,
     text: 'age(v.xmin) <= 0',
-    replacement: 'age(v.xmin) = 0',
-    testFile: 'test/capture/trigger-traps.test.ts',
-    test: 'a version says whether its row exists, however the writes of a key are nested',
+    replacement: 'age(v.xmin) < 0',
+    testFile: 'test/capture/trigger-versions.test.ts',
+    test: 'under serializable, a key that one statement deletes and reuses stays alive',
   },
   {
     guarantee: 'Whole transactions',

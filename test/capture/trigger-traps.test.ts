@@ -252,15 +252,6 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
         }
     });
 
-    test('a key that a writable CTE deletes and reuses stays alive', async () => {
-      const name = await collection(`('1', '[1,0,0]'), ('2', '[0,1,0]')`);
-      await serializably(
-        `with d as (delete from ${name} where id = '2' returning id) update ${name} set id = '2' where id = '1'
-          and exists (select from d)`,
-      );
-      expect(await versions(name)).toEqual(['1 dead', '2 alive']);
-    });
-
     test('a key through which two cascades move a row is dead', async () => {
       const name = `moved_${major}`;
       await cluster.query(

@@ -56,6 +56,15 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
   const dead = (rows: readonly Row[]) => rows.filter((row) => row.deleted).map((row) => row.id);
   const dots = (rows: readonly Row[]) => rows.map((row) => `${row.origin}.${row.counter}`);
 
+  test('under serializable, a key that one statement deletes and reuses stays alive', async () => {
+    const { sql, versions } = await collection();
+    await sql(`insert into docs values ('a', '[1,2,3]'), ('b', '[1,2,3]')`);
+    await sql(`set transaction isolation level serializable;
+      with gone as (delete from docs where id = 'b' returning id)
+      update docs set id = 'b' where id = 'a' and exists (select from gone)`);
+    expect(alive(await versions())).toEqual(['b']);
+  });
+
   test('an insert gives a key its first version: own dot, own clock, wall-clock hlc, shard of the key', async () => {
     const { sql, versions } = await collection();
     const before = BigInt(Date.now() - 1000) << 16n;

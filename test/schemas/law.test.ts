@@ -129,8 +129,9 @@ test('health reports the index that CLUSTER remembers on one node', async () => 
 });
 
 test('the other node repeats consecutive transactions in one session', async () => {
-  // Each node computes this default by itself, and keeps it in the catalog as the value of older rows.
-  const adding = (name: string) => `alter table steps add ${name} int default pid()`;
+  // Each node computes this default by itself, and keeps it in the catalog as the value of older rows. A bare call
+  // would ask for the permit, which no replicator could give.
+  const adding = (name: string) => `alter table steps add ${name} int default 0 + pid()`;
   await run(`create table steps (id int primary key);
     create function pid() returns int language plpgsql immutable as 'begin return pg_backend_pid(); end'`);
   await whileStopped(() => run(adding('a'), adding('b'), adding('c')));
