@@ -7,7 +7,7 @@ import { operations } from '../operation.ts';
 import { answer, seesCluster, shortPage, shortPageQuery, shows, time } from '../schemas.ts';
 import { httpOnly } from '../wire.ts';
 import { embeddingStateFields, indexStateFields } from './collections.ts';
-import { localReasons } from '#core/schema/whole/local-tables.ts';
+import { localReasons } from '#core/schema/whole/local-reasons.ts';
 
 export const node = z
   .object({

@@ -294,7 +294,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby", ${rowsSql(movesSq
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled
     where problem is not null order by collection`)} as behind,
   ${changedTablesSql} as "changedTables", ${childTablesSql} as children,
-  ${localTablesSql(schemaChangesSetting)} as local,
+  ${localTablesSql} as local,
   ${ownsLargeObjectsSql} as "ownsLargeObjects",
   ${rowsSql(largeObjectsSql)} as "largeObjects", ${rowsSql(vectorIndexesSql)} as "vectorIndexes",
   ${rowsSql(plainSearchesSql)} as "plainSearches",

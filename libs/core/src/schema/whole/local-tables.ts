@@ -2,28 +2,10 @@
  * Lists the local tables of attached schemas, each with the reason why it is not a collection. A schema counts as
  * attached while its changes are replicated, or one of its collections has `withSchema` in its definition. Pure.
  */
-import type { Topology } from '../../cluster/topology/index.ts';
+import { schemaChangesSetting, type Topology } from '../../cluster/topology/index.ts';
 import { msSql } from '../../postgres/expressions.ts';
 import type { TableName } from '../../postgres/identifier.ts';
-
-export const localReasons = [
-  'no_key',
-  'unlogged',
-  'materialized',
-  'foreign',
-  'extension',
-  'not_attached',
-] as const;
-export type LocalReason = (typeof localReasons)[number];
-
-export const localReasonTexts: Readonly<Record<LocalReason, string>> = {
-  no_key: 'no primary key',
-  unlogged: 'unlogged',
-  materialized: 'a materialized view: refresh it on each node',
-  foreign: 'a foreign table: create it on each node that needs it',
-  extension: 'part of an extension',
-  not_attached: 'excluded, made later, or the records of a migration tool',
-};
+import type { LocalReason } from './local-reasons.ts';
 
 /** A setting in the topology: the tables that are declared local. The view pgquorum.local_table reads it too. */
 export const localTablesSetting = 'local-tables';
@@ -55,30 +37,26 @@ export const listedTablesSql = (schemas: string): string => `select n.nspname as
  * SQL: an array with the names of the attached schemas, and of all schemas that were created after the first schema was
  * attached.
  */
-const attachedSchemasSql = (setting: string): string => `array(with attached as (
+const attachedSchemasSql = `array(with attached as (
     select c.table_schema::name as name, v.oid from pgquorum.collection c
     join pg_class v on v.relnamespace = 'pgquorum'::regnamespace and v.relname = ('version_' || c.name)::name
     where c.definition -> 'attached' ->> 'withSchema' = 'true')
   select a.name from attached a union select s.nspname from pg_namespace s
   where s.oid > (select min(a.oid) from attached a) and s.nspname !~ '^(pg_|pgquorum(_ddl)?$)'
   union select s.nspname from pgquorum.topology_part p, pg_namespace s where p.kind = 'settings'
-    and p.name = '${setting}' and p.value::jsonb #> '{value,schemas}' ? s.nspname::text)`;
+    and p.name = '${schemaChangesSetting}' and p.value::jsonb #> '{value,schemas}' ? s.nspname::text)`;
 
-/**
- * SQL: the tables in `attachedSchemasSql` that are not collections, as one JSON value. The caller names the `setting`
- * for schema changes, because every command loads this file, and must not load the topology.
- */
-export const localTablesSql = (setting: string): string =>
-  `(select coalesce(json_agg(json_build_object('schema', t.schema, 'name', t.name, 'table', t."table",
+/** SQL: the tables in `attachedSchemasSql` that are not collections, as one JSON value. */
+export const localTablesSql = `(select coalesce(json_agg(json_build_object('schema', t.schema, 'name', t.name, 'table', t."table",
     'reason', t.reason, 'isDeclared', l.is_declared is true, 'filledSinceMs', ${msSql('f.since')},
     'outdatedSinceMs', ${msSql('o.since')})), '[]')
-  from (${listedTablesSql(attachedSchemasSql(setting))}) t
+  from (${listedTablesSql(attachedSchemasSql)}) t
   left join pgquorum.local_table l on l.relation = t.relation
   left join pgquorum.filled_table f on f.relation = t.relation
   left join pgquorum.outdated_view o on o.relation = t.relation and o.version = t.version
   where not exists (select from pgquorum.collection c where c.table_schema = t.schema and c.table_name = t.name))`;
 
-/** What one node answers to `localTablesSql`, for one table. */
+/** One node answers `localTablesSql` with these facts for each table. */
 export interface LocalTableFacts extends ListedTable {
   readonly isDeclared: boolean;
   /** Set if housekeeping has found rows. */

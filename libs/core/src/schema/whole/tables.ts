@@ -12,7 +12,8 @@ import {
 } from '../attach/attach-refusals.ts';
 import { parseAttach, parseTableName, type AttachRequest } from '../attach/attach-request.ts';
 import type { ExistingColumn, ExistingTable, NodeTable } from '../tables/existing-table.ts';
-import { declaredLocal, localReasonTexts, type ListedTable } from './local-tables.ts';
+import { localReasonTexts } from './local-reasons.ts';
+import { declaredLocal, type ListedTable } from './local-tables.ts';
 import type { CollectionDefaults, PlannedTable, SchemaRequest } from './request.ts';
 
 export interface Surveyed extends ListedTable {
