@@ -320,8 +320,9 @@ $$;
 comment on function pgquorum.describe_index(oid) is
   'See NewIndex in libs/core/src/replication/apply/schema/indexes.pg.ts.';
 
+-- It is strict, because callers pass each table of the history, and most of these may be dropped.
 create function pgquorum.table_fingerprint(of_table regclass) returns text
-  language sql stable set search_path = pg_catalog, pg_temp set timezone = 'UTC' set datestyle = 'ISO, YMD'
+  language sql stable strict set search_path = pg_catalog, pg_temp set timezone = 'UTC' set datestyle = 'ISO, YMD'
   set intervalstyle = postgres set extra_float_digits = 1 set bytea_output = hex set quote_all_identifiers = off
   set standard_conforming_strings = on as $$
   select md5(string_agg(c.part, e'\n' order by c.part collate "C")) from (
@@ -663,7 +664,8 @@ begin
   if change.schemas is not null then perform pgquorum.follow_schemas(change.schemas); end if;
   perform pgquorum.drop_leftover_indexes();
   if pgquorum.place_moved_triggers() or change.collections <> '[]' then perform pgquorum.place_wait_triggers(); end if;
-  perform pgquorum.place_local_triggers(array(select to_regclass(f) from jsonb_object_keys(change.fingerprint) f));
+  perform pgquorum.place_local_triggers(array_agg(t)) from jsonb_object_keys(change.fingerprint) f, to_regclass(f) t
+    where t is not null having count(*) > 0;
   if change.tag = 'SETVAL' then
     perform pgquorum.skip_numbers(s, u.value::numeric)
       from jsonb_each_text(change.sequences) u join pg_sequence s on s.seqrelid = to_regclass(u.key);

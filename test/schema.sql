@@ -2906,7 +2906,8 @@ begin
   if change.schemas is not null then perform pgquorum.follow_schemas(change.schemas); end if;
   perform pgquorum.drop_leftover_indexes();
   if pgquorum.place_moved_triggers() or change.collections <> '[]' then perform pgquorum.place_wait_triggers(); end if;
-  perform pgquorum.place_local_triggers(array(select to_regclass(f) from jsonb_object_keys(change.fingerprint) f));
+  perform pgquorum.place_local_triggers(array_agg(t)) from jsonb_object_keys(change.fingerprint) f, to_regclass(f) t
+    where t is not null having count(*) > 0;
   if change.tag = 'SETVAL' then
     perform pgquorum.skip_numbers(s, u.value::numeric)
       from jsonb_each_text(change.sequences) u join pg_sequence s on s.seqrelid = to_regclass(u.key);
@@ -6871,7 +6872,7 @@ COMMENT ON FUNCTION pgquorum.table_activity(c pgquorum.collection, OUT writes bi
 --
 
 CREATE FUNCTION pgquorum.table_fingerprint(of_table regclass) RETURNS text
-    LANGUAGE sql STABLE
+    LANGUAGE sql STABLE STRICT
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET "TimeZone" TO 'UTC'
     SET "DateStyle" TO 'ISO, YMD'

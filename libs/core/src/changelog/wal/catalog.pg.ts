@@ -165,7 +165,8 @@ export class OriginCatalog {
 
   async reload(): Promise<void> {
     const atMs = monotonicMs();
-    const rows = await this.client.query<CatalogRow>(catalogSql);
+    // A migration causes a reload for each statement, and planning takes longer than reading.
+    const rows = await this.client.query<CatalogRow>({ name: 'origin catalog', text: catalogSql });
     this.collections = new Map();
     this.known = new Map();
     this.naming = new Map();

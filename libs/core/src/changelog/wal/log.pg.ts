@@ -5,6 +5,7 @@
  * A position is the end LSN of a commit, or the LSN of a keepalive, with which an idle reader advances. LSNs inside
  * transactions are not used, because they are not monotonic.
  */
+import type pg from 'pg';
 import { beforeAll, type LogBatch, type Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { EdgeKind } from '../../model/names.ts';
@@ -183,7 +184,8 @@ class Reading {
     this.options = options;
     this.reached = options.from;
     const { session } = options;
-    const query = (text: string, values?: unknown[]) => session.short((client) => client.query(text, values));
+    const query = (sql: string | pg.QueryConfig, values?: unknown[]) =>
+      session.short((client) => client.query(sql, values));
     this.catalog = new OriginCatalog({ query } as Querying);
     this.published = new PublicationCheck(session, options);
     this.rereader = new Rereader({
