@@ -16,8 +16,8 @@ const notOfExtension = (catalog: string, oid: string): string =>
     and d.deptype in ('e', 'i'))`;
 
 /**
- * What `alter database … set` and `alter role … set` have chosen for the migration role, as far as it changes the
- * meaning of its statements. These statements fire no event trigger, so they stay on their node.
+ * Reads the settings that `alter database … set` and `alter role … set` have chosen for the migration role, if they
+ * change the meaning of its statements. Those two commands fire no event trigger, so they stay on their node.
  */
 const settingsSql = `select distinct on (1) lower(o.option_name) as name, o.option_value as value
   from pg_db_role_setting s, pg_options_to_table(s.setconfig) o

@@ -57,7 +57,7 @@ create table if not exists pgquorum_ddl.replicated_schema (
   revision integer not null
 );
 
--- What the next refresh of a view below runs. No row outlives its statement.
+-- The next refresh of a view below runs this statement. No row outlives its statement.
 create unlogged table if not exists pgquorum_ddl.pending (
   view text collate "C" primary key,
   settings jsonb not null,
@@ -151,7 +151,8 @@ create or replace function pgquorum_ddl.noted(what text) returns jsonb language 
   select nullif(current_setting('pgquorum_ddl.' || what, true), '')::jsonb
 $$;
 
--- Postgres tells that only by the error of a function for such scripts. It does not mark their DROP statements.
+-- Postgres does not mark the DROP statements of an extension's script. So this calls a function that only such a script
+-- may call, and reads the answer from its error.
 create or replace function pgquorum_ddl.is_in_extension_script() returns boolean language plpgsql ${pinned} as $$
 begin
   perform pg_extension_config_dump(0::regclass, '');
@@ -300,8 +301,7 @@ begin
   if tg_tag = 'ALTER TABLE' and context ~ 'detach\s+partition\s[^;]*\sconcurrently' and exists (
     select from pg_partitioned_table p where pgquorum_ddl.noted('before') ? p.partrelid::text
   ) then
-    raise exception 'pgquorum cannot replicate this schema change: it commits before it is complete'
-      using errcode = 'PQ065', hint = 'Leave out CONCURRENTLY.';
+    perform pgquorum_ddl.refuse('it commits before it is complete', 'Leave out CONCURRENTLY.');
   end if;
 ${withoutContext}
 $$;`;
@@ -330,11 +330,11 @@ begin
         when 'table' then parse_ident(m.part[3])::name[] <@ array[n.nspname, t.relname]
         when 'index' then parse_ident(m.part[3])::name[] <@ array[n.nspname, r.relname] end;
   if found then
-    raise exception 'pgquorum cannot replicate this schema change: it makes index % valid only on this node', invalid
-      using errcode = 'PQ065', hint = 'If its creation has failed, drop the index and create it again.'
-        ' If it was created on another node, pgquorum builds it here.';
+    perform pgquorum_ddl.refuse(format('it makes index %s valid only on this node', invalid),
+      'If its creation has failed, drop the index and create it again.'
+      ' If it was created on another node, pgquorum builds it here.');
   end if;
-end
+${withoutContext}
 $$;`;
 
 const duringCommand = `create or replace function pgquorum_ddl.call_pgquorum(statement text) returns void
@@ -420,15 +420,13 @@ begin
   if tg_tag = 'ALTER SCHEMA' and exists (select from jsonb_each(pgquorum_ddl.present_schemas()) s
     where s.value <> pgquorum_ddl.noted('before') -> s.key)
   then
-    raise exception 'pgquorum cannot replicate this schema change: it renames a replicated schema'
-      using errcode = 'PQ065', hint = 'First run: pgquorum schema-changes off';
+    perform pgquorum_ddl.refuse('it renames a replicated schema', 'First run: pgquorum schema-changes off');
   end if;
   -- The migration role may be named pgquorum, and "$user" in its search path then stands for our schema.
   if tg_tag like 'CREATE %' and caller ->> 'role' = pgquorum_ddl.role_of('as_migration_role')
     and 'pgquorum' = all (array[caller #>> '{path,0}', objects #>> '{0,schema}'])
   then
-    raise exception 'pgquorum cannot replicate this schema change: it creates an object in schema pgquorum'
-      using errcode = 'PQ065', hint = 'Run: set search_path = public';
+    perform pgquorum_ddl.refuse('it creates an object in schema pgquorum', 'Run: set search_path = public');
   end if;
   perform pgquorum_ddl.refuse_children(objects);
   inside := case
