@@ -82,7 +82,7 @@ test.each<[Class, string, Case]>([
 
 test('a refusal needs a hint and a short context', () => {
   expect(flawsOf(message('PQ065', { hint: 'Do this.', ...inOurs }))).toEqual([]);
-  expect(flawsOf(message('PQ065', { context: 'a\nb\nc' }))).toEqual(['no hint', 'long context']);
+  expect(flawsOf(message('PQ065', { context: 'a\nb\nc\nd' }))).toEqual(['no hint', 'long context']);
 });
 
 test('the share counts what follows a refusal as unequal, and leaves out plans and common failures', () => {

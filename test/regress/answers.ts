@@ -1,4 +1,4 @@
-/** What a statement has answered, and the class of its difference from the answer of a plain Postgres. Pure. */
+/** Reads the answer of a statement, and classifies its difference from the answer of a plain Postgres. Pure. */
 import type { Step } from './steps.ts';
 
 export interface Message {
@@ -125,10 +125,10 @@ export async function classOf({ text }: Step, { port, plain, ...replays }: Answe
   return /\b(pg_[a-z]\w+|information_schema)\b/i.test(text) ? 'catalog' : 'other rows';
 }
 
-/** A function that raises an error has one line of context, and its caller may add one. */
-const contextLinesMax = 2;
+/** A function that raises an error has one line of context. A trigger that calls it with `perform` adds two. */
+const contextLinesMax = 3;
 
-/** What is wrong with the form of a refusal. */
+/** Lists the flaws in the form of a refusal. */
 export const flawsOf = ({ hint, context = '' }: Message): ('no hint' | 'long context')[] => [
   ...(hint === undefined ? (['no hint'] as const) : []),
   ...(context.split('\n').length > contextLinesMax ? (['long context'] as const) : []),

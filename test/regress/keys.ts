@@ -68,7 +68,7 @@ function definitionIn(text: string): Definition | undefined {
   return undefined;
 }
 
-/** What is added to the definition. Undefined if the table has a key, or takes its columns from another table. */
+/** Returns the SQL to add, or undefined if the table has a key, or takes its columns from another table. */
 function additionTo({ name, elements, rest }: Definition, script: string): string | undefined {
   const says = (pattern: string): boolean => new RegExp(pattern, 'i').test(script);
   if (/\b(inherits|as)\b/i.test(rest) || elements.some((one) => /^like\s|\bprimary\s+key\b/i.test(one)))

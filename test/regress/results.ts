@@ -47,7 +47,7 @@ const faultMeanings: Readonly<Record<Fault['kind'], string>> = {
   'silent difference': 'the nodes have differed, and neither a warning nor health has called that local',
   'internal error': 'a statement has failed in the SQL of pgquorum',
   'no hint': 'a refusal has not said what to write instead',
-  'long context': 'a refusal has come with more than two lines of context',
+  'long context': 'a refusal has come with more than three lines of context',
 };
 
 /** Replaces the names of the suites' objects, so that the refusals of one kind have one message. */

@@ -52,7 +52,7 @@ async function ok<T = unknown>(method: string, path: string, body?: object): Pro
   return answer.body as T;
 }
 
-/** What the last test writes between its backup and the moment that it restores, and what it then undoes. */
+/** The last test makes these writes between its backup and the moment that it restores, and then undoes them. */
 const later: { readonly archived: string; readonly undone: string }[] = [];
 
 test('an empty tsquery arrives, also inside other types, and the other queries keep their structure', async () => {
