@@ -82,7 +82,11 @@ test.each<[Class, string, Case]>([
 
 test('a refusal needs a hint and a short context', () => {
   expect(flawsOf(message('PQ065', { hint: 'Do this.', ...inOurs }))).toEqual([]);
-  expect(flawsOf(message('PQ065', { context: 'a\nb\nc\nd' }))).toEqual(['no hint', 'long context']);
+  expect(flawsOf(message('PQ065', { context: 'a\nb\nc\npgquorum.d()' }))).toEqual([
+    'no hint',
+    'long context',
+  ]);
+  expect(flawsOf(message('PQ065', { context: 'pgquorum.a()\nb\nc\nd' }))).toEqual(['no hint']);
 });
 
 test('the share counts what follows a refusal as unequal, and leaves out plans and common failures', () => {

@@ -128,8 +128,12 @@ export async function classOf({ text }: Step, { port, plain, ...replays }: Answe
 /** A function that raises an error has one line of context. A trigger that calls it with `perform` adds two. */
 const contextLinesMax = 3;
 
+/** The lines after the last one that names pgquorum are calls of the application, as in any error. */
+const ownLinesOf = (context: string): number =>
+  context.split('\n').findLastIndex((line) => line.includes('pgquorum')) + 1;
+
 /** Lists the flaws in the form of a refusal. */
 export const flawsOf = ({ hint, context = '' }: Message): ('no hint' | 'long context')[] => [
   ...(hint === undefined ? (['no hint'] as const) : []),
-  ...(context.split('\n').length > contextLinesMax ? (['long context'] as const) : []),
+  ...(ownLinesOf(context) > contextLinesMax ? (['long context'] as const) : []),
 ];

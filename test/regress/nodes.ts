@@ -9,6 +9,7 @@ import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { portRole, testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import type { Health } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { patientEnv, portUrl } from '../harness/sql-port.ts';
 import { objectsSql, tablesSql, type Described, type Table } from './catalog.ts';
@@ -18,6 +19,13 @@ import { Psql } from './psql.ts';
 export interface Breach {
   readonly kind: 'stop' | 'pause' | 'dead letter' | 'silent difference';
   readonly why: string;
+}
+
+/** These parts of a file's history may excuse a difference between the nodes. */
+export interface Excuses {
+  readonly warnings: string[];
+  /** The `explain` statements that create something. They fire no event trigger, so health must report the object. */
+  readonly explained: string[];
 }
 
 /** The cluster is of no further use. */
@@ -201,9 +209,9 @@ export class Nodes implements AsyncDisposable {
 
   /**
    * Compares the schemas, and the rows of the tables that `isTouched` chooses. Returns the new differences that neither
-   * health nor one of the `warnings` reports.
+   * health nor one of the warnings reports.
    */
-  async compare(warnings: readonly string[], isTouched: (name: string) => boolean): Promise<Breach[]> {
+  async compare({ warnings, explained }: Excuses, isTouched: (name: string) => boolean): Promise<Breach[]> {
     await this.caughtUp();
     const objects = this.#differences(await this.#objects());
     const tables = await this.#everywhere<Table>(tablesSql, 'tables');
@@ -220,9 +228,12 @@ export class Nodes implements AsyncDisposable {
     const localKinds = warnings.flatMap(
       (text) => /^[A-Z]+ ([A-Z ]+) is not replicated/.exec(text)?.[1] ?? [],
     );
-    const silent = objects.filter(
-      ({ name }) => !localKinds.some((kind) => name.toUpperCase().startsWith(kind)),
-    );
+    const silent: Described[] = [];
+    for (const object of objects) {
+      if (localKinds.some((kind) => object.name.toUpperCase().startsWith(kind))) continue;
+      const word = object.name.split('.').at(-1)!;
+      if (!mentions(explained, word) || !(await this.#isReportedAsDifferent(word))) silent.push(object);
+    }
     for (const difference of this.#differences(digests)) {
       const table = tables.flat().find(({ name }) => difference.name === `rows of ${name}`)!;
       if (table.isReplicated || !(await this.#isReportedAsLocal(table, warnings))) silent.push(difference);
@@ -238,14 +249,19 @@ export class Nodes implements AsyncDisposable {
 
   async #isReportedAsLocal({ words, root }: Table, warnings: readonly string[]): Promise<boolean> {
     if (words.some((word) => mentions(warnings, word))) return true;
-    const isListed = async (): Promise<boolean> => {
-      const { localTables = [] } = await this.cluster.client().cluster.health();
-      return localTables.some(({ table }) => table === root);
-    };
-    // Health keeps its answer for a moment.
-    return eventually(`health lists ${root}`, isListed, { withinMs: 15_000, everyMs: 250 }).catch(
-      () => false,
+    return this.#healthSays(({ localTables = [] }) => localTables.some(({ table }) => table === root));
+  }
+
+  #isReportedAsDifferent(name: string): Promise<boolean> {
+    return this.#healthSays(({ problems }) =>
+      problems.some(({ code, what }) => code === 'schemas_differ' && mentions([what], name)),
     );
+  }
+
+  /** Health keeps its answers for some time. */
+  #healthSays(holds: (health: Health) => boolean): Promise<boolean> {
+    const ask = async () => holds(await this.cluster.client().cluster.health());
+    return eventually('health reports it', ask, { withinMs: 60_000, everyMs: 500 }).catch(() => false);
   }
 
   /** The names whose definition is not the same on all nodes, each with what the nodes have. */

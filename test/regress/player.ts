@@ -4,7 +4,7 @@
  */
 import { rmSync } from 'node:fs';
 import { classOf, classes, flawsOf, isOurs, type Answer, type Class } from './answers.ts';
-import { Halt, Nodes, type Breach } from './nodes.ts';
+import { Halt, Nodes, type Breach, type Excuses } from './nodes.ts';
 import { PlainPostgres, stepSequencesSql } from './plain.ts';
 import type { Step } from './steps.ts';
 
@@ -92,7 +92,7 @@ export class Player implements AsyncDisposable {
     report: (fault: Fault) => void,
   ): Promise<(Answer | undefined)[]> {
     const answers: (Answer | undefined)[] = [];
-    const warnings: string[] = [];
+    const excuses: Excuses = { warnings: [], explained: [] };
     let current = end;
     const note = ({ kind, why }: Breach) =>
       report({ kind, line: current.line, statement: current.text, why });
@@ -107,18 +107,20 @@ export class Player implements AsyncDisposable {
           const next = steps.findIndex((later, place) => place > at && !destroys(later));
           const recent = steps.slice(comparedAt, next < 0 ? undefined : next);
           const text = recent.map((one) => one.text.toLowerCase()).join('\n');
-          (await nodes.compare(warnings, (name) => text.includes(name.toLowerCase()))).forEach(note);
+          (await nodes.compare(excuses, (name) => text.includes(name.toLowerCase()))).forEach(note);
           comparedAt += recent.length;
         }
         answers.push(undefined);
         const beganMs = performance.now();
         const answer = (answers[at] = await nodes.watching(psql.play(step)));
         addTime(outcome, step, performance.now() - beganMs);
-        warnings.push(...answer.notices.filter(isOurs).map(({ text }) => text));
+        excuses.warnings.push(...answer.notices.filter(isOurs).map(({ text }) => text));
+        if (/^explain\b[^]*\b(create|select\b[^]*\binto)\b/i.test(step.text))
+          excuses.explained.push(step.text);
       }
       current = end;
       await psql.play({ ...end, text: 'rollback; discard temp;' });
-      (await nodes.compare(warnings, () => true)).forEach(note);
+      (await nodes.compare(excuses, () => true)).forEach(note);
       await session.disposeAsync();
       if (!(await nodes.startOver())) await this.#endCluster();
     } catch (cause) {

@@ -47,7 +47,7 @@ const faultMeanings: Readonly<Record<Fault['kind'], string>> = {
   'silent difference': 'the nodes have differed, and neither a warning nor health has called that local',
   'internal error': 'a statement has failed in the SQL of pgquorum',
   'no hint': 'a refusal has not said what to write instead',
-  'long context': 'a refusal has come with more than three lines of context',
+  'long context': 'a refusal has come with more than three lines of our context',
 };
 
 /** Replaces the names of the suites' objects, so that the refusals of one kind have one message. */
@@ -127,7 +127,8 @@ ${wrapped(provenance)}
 
 The schemas and rows of the nodes are compared after each file, and before a \`drop\` or \`truncate\` outside a
 transaction. The values of sequences are not compared. Neither is what stays on its node, and what health reports: large
-objects, the index that a failed build has left, and the index that \`cluster … using\` remembers.
+objects, the index that a failed build has left, and the index that \`cluster … using\` remembers. A table or view
+that \`explain analyze\` has created stays on its node too, and counts as a fault unless health reports it.
 
 ${table(['fault', 'times'], faultRows)}
 
@@ -150,9 +151,9 @@ ${table(['message', 'statements'], refusalRows(results))}
 ## What is left out
 
 The files are played by an owner who is no superuser, and may not create roles. A file that needs more rights is played
-too: its statements that lack them fail on both sides. Each file starts in an empty database, with the tables of the
-suite's setup that it names. Commands of psql that only describe or format, such as \`\\d\`, are skipped, and so are
-these files:
+too: its statements that lack them fail on both sides. The same holds for ICU and XML if the server was built without
+them, as the embedded one is. Each file starts in an empty database, with the tables of the suite's setup that it names.
+Commands of psql that only describe or format, such as \`\\d\`, are skipped, and so are these files:
 
 ${Object.entries(leftOut)
   .map(([file, reason]) => `- \`${file}\`: ${reason}.`)

@@ -58,12 +58,12 @@ test('the judge finds a row and a definition that differ on a node, but not the 
   const script = `create table kept (id int primary key, n int default 1); insert into kept values (1);
     create table keyless (n int); insert into keyless values (1);`;
   for (const step of split(script)) expect((await psql.play(step)).error).toBeUndefined();
-  expect(await nodes.compare([], () => true)).toEqual([]);
+  expect(await nodes.compare({ warnings: [], explained: [] }, () => true)).toEqual([]);
 
   // No peer reads the changes of a session that has a replication origin.
   await plant(`select pg_replication_origin_create('planted'); select pg_replication_origin_session_setup('planted');
     alter table kept disable trigger user; update kept set n = 2; alter table kept alter n set default 3`);
-  const [breach] = await nodes.compare([], () => true);
+  const [breach] = await nodes.compare({ warnings: [], explained: [] }, () => true);
   expect(breach?.kind).toBe('silent difference');
   expect(breach?.why).toMatch(/^default value for public\.kept\.n: .* has 3/m);
   expect(breach?.why).toMatch(/^rows of public\.kept: /m);
