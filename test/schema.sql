@@ -935,6 +935,46 @@ $$;
 COMMENT ON FUNCTION pgquorum.check_leases(resources text[], epochs bigint[]) IS 'Raises an error unless this node has these leases with these epochs. Returns the index of its leases, or null if the transaction cannot see newer ones.';
 
 --
+-- Name: check_local_rows(oid, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_local_rows(of_table oid, event jsonb) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  before jsonb := event -> 'before' -> of_table::text;
+  whole regclass := coalesce(pg_partition_root(of_table), of_table);
+  -- With --merge, the operator has said what becomes of these rows.
+  others text := (select array_to_string(k.filled_on, ', ') from pgquorum.keyless_table k
+    join pgquorum.quiesce q on q.id = k.permit and q.merge is null where k.relation = whole);
+begin
+  -- pgquorum.gain_key judges a new primary key.
+  if others is null or before -> 'hasKey' = 'false' and pgquorum.key_of(of_table) is not null then return; end if;
+  if event -> 'rewritten' = 'true' or exists (
+    select from pg_attribute a, lateral (select before -> 'columns' -> a.attnum::text) was (b)
+    where before is not null and a.attrelid = of_table and a.attnum > 0 and a.attnotnull
+      and (b -> 'notNull' = 'false' or b is null and not a.atthasdef and a.attidentity = '')
+    union all select from pg_constraint k
+    where before is not null and k.conrelid = of_table and k.contype in ('u', 'x', 'c', 'f') and k.convalidated
+      and before -> 'constraints' -> k.oid::text is distinct from 'true'
+    union all select from jsonb_array_elements(event -> 'objects') o join pg_index i on i.indexrelid = (o ->> 'id')::oid
+    where event ->> 'tag' = 'CREATE INDEX' and i.indrelid = of_table and i.indisunique
+  ) then
+    perform pgquorum.refuse_schema_change(
+      format('it checks the rows of the local table %s, and might fail for those on %s', whole, others),
+      format('Empty the table there, or first replicate it: pgquorum attach %s --fix', whole));
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION check_local_rows(of_table oid, event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_local_rows(of_table oid, event jsonb) IS 'Refuses a statement that another node might fail to repeat because of its own rows. Only a permit tells of them.';
+
+--
 -- Name: check_members(text, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2496,7 +2536,8 @@ CREATE FUNCTION pgquorum.describe_index(of_index oid) RETURNS jsonb
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
   select jsonb_build_object('schema', n.nspname, 'name', r.relname, 'table', t.relname,
-    'fingerprint', pgquorum.index_fingerprint(r.oid), 'parsingRunsCode', exists (
+    'fingerprint', pgquorum.index_fingerprint(r.oid), 'needsTransaction', (i.indpred::text !~ '[{]VAR ') is true
+    or exists (
       select from regexp_matches(concat(i.indexprs, i.indpred), ':consttype ([0-9]+)', 'g') m (id)
       join pg_type c on c.oid = m.id[1]::oid join pg_type e on e.oid in (c.oid, c.typelem)
       where e.typtype not in ('b', 'e') and e.typnamespace <> 'pg_catalog'::regnamespace))
@@ -3130,6 +3171,7 @@ begin
     reason := pgquorum.why_quiesce(of_table, event);
     if reason is not null then perform pgquorum.require_quiesced('it ' || reason); end if;
   end if;
+  if exists_now and whole is null then perform pgquorum.check_local_rows(of_table, event); end if;
   if entry is not null then
     perform pgquorum.follow_collection(entry);
     entries := entries || entry;
@@ -3287,7 +3329,8 @@ CREATE FUNCTION pgquorum.has_made_values(of_table oid, attnum integer) RETURNS b
     AS $$
   select a.attgenerated = '' and (a.attidentity <> '' or d.tree ~ 'SQLVALUEFUNCTION|COERCEVIAIO' or exists (
     select from regexp_matches(d.tree, ':(?:op)?funcid ([0-9]+)', 'g') m (id) join pg_proc p on p.oid = m.id[1]::oid
-    where p.provolatile <> 'i')) is true
+    -- Postgres does not check that a function of the application, or a default of its arguments, is immutable.
+    where p.provolatile <> 'i' or p.oid >= 16384 and p.probin is null)) is true
   from pg_attribute a join pg_type t on t.oid = a.atttypid, lateral (select coalesce(
     (select f.adbin from pg_attrdef f where f.adrelid = a.attrelid and f.adnum = a.attnum), t.typdefaultbin
   )::text) d (tree)

@@ -129,17 +129,11 @@ test('health reports the index that CLUSTER remembers on one node', async () => 
 });
 
 test('the other node repeats consecutive transactions in one session', async () => {
-  // Each node computes this default by itself, and keeps it in the catalog as the value of older rows. A bare call
-  // would ask for the permit, which no replicator could give.
-  const adding = (name: string) => `alter table steps add ${name} int default 0 + pid()`;
-  await run(`create table steps (id int primary key);
-    create function pid() returns int language plpgsql immutable as 'begin return pg_backend_pid(); end'`);
-  await whileStopped(() => run(adding('a'), adding('b'), adding('c')));
+  // Each node runs the query of a materialized view by itself.
+  const creating = (name: string) => `create materialized view ${name} as select pg_backend_pid()`;
+  await whileStopped(() => run(creating('pid_a'), creating('pid_b'), creating('pid_c')));
   await repeated();
-  const values = await textsOf(
-    1,
-    `select attmissingval::text from pg_attribute where attrelid = 'steps'::regclass and atthasmissing`,
-  );
+  const values = await textsOf(1, 'table pid_a union all table pid_b union all table pid_c');
   expect(values).toEqual([values[0], values[0], values[0]]);
 });
 
@@ -299,9 +293,51 @@ test('an index that a failed build has left on one node cannot become part of a 
   await repeated();
 });
 
+test('an index keeps a condition that is always true, also if it is built concurrently', async () => {
+  await run('create table always (id int primary key, n int); insert into always values (1, 1)');
+  await run('create unique index concurrently always_n on always (n) where 1 = 1');
+  await repeated();
+  await eventually(
+    'the index is built',
+    async () => (await textsOf(1, 'select 1 from pgquorum.index_build')).length === 0,
+  );
+  expect(await agreed(`select pg_get_indexdef('always_n'::regclass)`)).toEqual([
+    expect.stringContaining('WHERE'),
+  ]);
+});
+
+test('a new column has the same values everywhere, also if its default only claims to be immutable', async () => {
+  await run(
+    `create function lucky(n float8 default random()) returns float8 immutable return n;
+      create table drawn (id int primary key); insert into drawn values (1)`,
+    'alter table drawn add n float8 default lucky()',
+  );
+  await repeated();
+  expect(await equal('drawn')).toHaveLength(1);
+});
+
 test('a local table may lose its last column', async () => {
   await run('create table bare (n int); insert into bare values (1)', 'alter table bare drop n');
   expect(await agreed(`select pgquorum.table_fingerprint('bare')`)).toHaveLength(1);
+});
+
+test('a statement may not check a local table in which another node has rows, and may change it otherwise', async () => {
+  await run(`create table memo (word text, unused int); insert into memo values ('1')`);
+  await repeated();
+  await asApp(cluster, 1, `insert into memo values (null), ('a'), ('a')`);
+  for (const sql of [
+    'alter table memo alter word set not null',
+    `alter table memo add check (word <> 'a')`,
+    'alter table memo alter word type int using word::int',
+    'create unique index on memo (word)',
+  ])
+    expect(await refusalOf(sql)).toMatchObject({
+      message: expect.stringContaining('local table public.memo, and might fail for those on n2'),
+      hint: expect.stringContaining('pgquorum attach public.memo --fix'),
+    });
+  await run(`alter table memo drop unused, add n int not null default 0, add check (word <> 'a') not valid`);
+  expect(await agreed(`select pgquorum.table_fingerprint('memo')`)).toHaveLength(1);
+  await run('drop table memo');
 });
 
 test('a foreign key to a local table is accepted where the other nodes need not check rows', async () => {

@@ -16,10 +16,12 @@ export interface NewIndex extends TableName {
   readonly table: string;
   readonly fingerprint: string;
   /**
-   * Whether the definition has a constant whose type may contain a domain. The parser runs the checks of that domain,
-   * and they could call `reset role`. Only pgquorum.run_as_migration_role prevents that, and it needs a transaction.
+   * Whether the index must be built without `concurrently`. There are two reasons:
+   * - The definition has a constant whose type may contain a domain. The parser runs the checks of that domain, and
+   *   they could call `reset role`. Only pgquorum.run_as_migration_role prevents that, and it needs a transaction.
+   * - Its condition names no column. `reindex concurrently` drops a condition that is always true.
    */
-  readonly parsingRunsCode: boolean;
+  readonly needsTransaction: boolean;
 }
 
 export interface IndexChange {
@@ -56,7 +58,7 @@ export async function runConcurrentPart(
   if (found?.isSame === true && concurrent !== undefined) return null;
   // Otherwise an invalid index is left from a client's build that has failed on this node.
   const hasFailed = found?.isValid === false;
-  if (concurrent === undefined || index.parsingRunsCode) {
+  if (concurrent === undefined || index.needsTransaction) {
     if (hasFailed) await client.query(`drop index ${quoteTable(index)}`);
     return text;
   }
