@@ -1,7 +1,8 @@
 /**
  * Schema changes from all nodes at once, without `pgquorum migrate`, while all nodes write. They run during each fault
  * of a drawn configuration, in the schema `live`. The columns of the table `kept` come and go. The table `reborn` is
- * dropped and created again, and each of its rows names the generation of the table into which it was written.
+ * dropped and created again, and each of its rows names the generation of the table into which it was written. The
+ * table `loose` has no key, so each node has rows of its own, until an operator repairs it during the first fault.
  */
 import { randomBytes } from 'node:crypto';
 import { inspect } from 'node:util';
@@ -23,6 +24,9 @@ const largeText = randomBytes(2400).toString('base64');
 const rebornSql = (generation: number): string =>
   `create table live.reborn (id int primary key, generation int default ${generation}, n int, large text);
   insert into live.reborn (id) values (0)`;
+
+const looseSql = (id: number, place: number): string =>
+  `insert into live.loose values (${id}, ${place}) returning id, place`;
 
 /** Each node repeats these statements, with a new number each time. */
 const cycle: readonly ((number: number) => string)[] = [
@@ -50,11 +54,12 @@ export class SchemaChangers {
   /** For each node, the statements that it has committed. A comment makes the text of each attempt unique. */
   readonly #committed: string[][] = [[], [], []];
   /** The acknowledged rows. */
-  readonly #rows = { kept: [] as Row[], reborn: [] as Row[] };
+  readonly #rows = { kept: [] as Row[], reborn: [] as Row[], loose: [] as Row[] };
   readonly #avoided = new Set<number>();
   /** The place of each running statement. */
   readonly #busy: number[] = [];
   #loops: Promise<void>[] = [];
+  #repair: Promise<void> | undefined;
   #highestNumber = 2;
   #ids = 0;
   #hasKilled = false;
@@ -75,8 +80,10 @@ export class SchemaChangers {
       cluster.client().replication.replicateSchemaChanges({ schemas: ['live'] }),
     );
     const keptSql = 'create table live.kept (id int primary key, renamed_1 int, renamed_2 int)';
-    await asApp(cluster, 0, `${keptSql}; ${rebornSql(-1)}`);
+    await asApp(cluster, 0, `${keptSql}; ${rebornSql(-1)}; create table live.loose (id int, place int)`);
     await eventually('all nodes have the tables', () => cluster.everywhere('table live.reborn'));
+    for (const place of this.#committed.keys())
+      this.#rows.loose.push(...(await this.#on(place, looseSql((this.#ids += 1), place))));
   }
 
   readonly workload: Workload = () =>
@@ -106,6 +113,8 @@ export class SchemaChangers {
   async keptFrom(place: number): Promise<Disposable> {
     this.#avoided.add(place);
     await eventually('the schema changes have left the node', () => !this.#busy.includes(place), longWait);
+    // The caller restores the node, which loses the rows of its local tables.
+    this.#rows.loose = this.#rows.loose.filter((row) => row['place'] !== place);
     return { [Symbol.dispose]: () => void this.#avoided.delete(place) };
   }
 
@@ -132,8 +141,9 @@ export class SchemaChangers {
         select * from json_populate_record(null::live.kept, '{"id": ${id}, ${fields.join()}}') returning *`,
       reborn: `with updated as (update live.reborn set n = ${id} where id = (select max(id) from live.reborn))
         insert into live.reborn (id, large) values (${id}, '${largeText}') returning id, generation`,
+      loose: looseSql(id, place),
     };
-    const table = choice.of(['kept', 'reborn'] as const);
+    const table = choice.of(['kept', 'reborn', 'loose'] as const);
     try {
       this.#rows[table].push(...(await this.#on(place, statements[table])));
       return true;
@@ -150,7 +160,7 @@ export class SchemaChangers {
 
   /** Resolves when the statements that the faults have begun are committed. */
   async ended(): Promise<void> {
-    await Promise.all(this.#loops);
+    await Promise.all([...this.#loops, this.#repair]);
   }
 
   /**
@@ -177,8 +187,22 @@ export class SchemaChangers {
       await replicator.kill();
       await replicator.start();
     }
+    this.#repair ??= run.guard('the repair of a local table', () => this.#repairLoose(run));
     return () => (isOver = true);
   };
+
+  /** The repair needs all nodes, so a fault may fail its job. The operator then repeats the command. */
+  async #repairLoose(run: Run): Promise<void> {
+    const cluster = this.#cluster;
+    const request = { schemas: ['live'], tables: ['live.loose'], fix: true, merge: 'all' };
+    const attempt = async (): Promise<boolean> => {
+      const { job } = await cluster.client().collections.attachSchemas(request);
+      const { state, error } = await cluster.finished(job!.id, longWait);
+      run.say(`  the repair of live.loose: ${state} ${error?.detail ?? ''}`);
+      return state === 'done';
+    };
+    await eventually('the local table is repaired', attempt, { ...longWait, everyMs: 1000 });
+  }
 
   /** Repeats the next statement of the node until it has committed. */
   async #change(run: Run, place: number): Promise<void> {
@@ -258,6 +282,10 @@ export class SchemaChangers {
         Object.fromEntries(columns.map((column) => [column, row['id']])),
       );
     }
+
+    const loose = await this.#agreed<Row>('select id, place from live.loose order by id');
+    expect(loose).toEqual(expect.arrayContaining(this.#rows.loose));
+    expect(new Set(loose.map((row) => row['id'])).size).toBe(loose.length);
 
     await this.#agreed('select id, n, md5(large) from live.reborn order by id');
     const reborn = await this.#agreed<Row>('select id, generation from live.reborn order by id');
