@@ -149,6 +149,7 @@ export class TransactionJoin {
   private readonly spill: JoinOptions['spill'];
   private spilled: SpilledRows | null = null;
   private schema: SchemaChange | null = null;
+  private awaitingVersions: { readonly collection: string; readonly key: string }[] = [];
 
   constructor(options: JoinOptions) {
     this.spill = options.spill;
@@ -272,15 +273,22 @@ export class TransactionJoin {
    * Collections with rows that have no version in this transaction. Transactions that apply replicated changes do not
    * count: they may write a row back unchanged, which needs no version. Those transactions are recognized by versions
    * with `applied` set.
+   *
+   * A function or a trigger can change the schema in the middle of a statement. The rows that the statement has written
+   * until then get their versions at its end, so they are judged with the next part.
    */
   private unversioned(): string[] {
+    const earlier = this.awaitingVersions.splice(0);
     if (this.dropped) return [];
     const versions = [...this.versions.values()];
     if (versions.some((keys) => keys.values().some(({ applied }) => applied))) return [];
     const lacks = (collection: string, key: string): boolean => !this.versions.get(collection)?.has(key);
-    return [...this.rows]
-      .filter(([collection, keys]) => keys.keys().some((key) => lacks(collection, key)))
-      .map(([collection]) => collection);
+    const left = earlier.filter(({ collection, key }) => lacks(collection, key));
+    for (const [collection, rows] of this.rows)
+      for (const key of rows.keys()) if (lacks(collection, key)) left.push({ collection, key });
+    if (this.schema === null) return [...new Set(left.map(({ collection }) => collection))];
+    this.awaitingVersions = left;
+    return [];
   }
 
   /** Returns everything added since the last call. A large transaction is taken in several parts. */
