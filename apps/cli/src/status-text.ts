@@ -153,9 +153,10 @@ function byCause({ health, nodes }: Status): HealthProblem[][] {
   return [...Map.groupBy(health.problems, pattern).values()];
 }
 
-function subjectOf({ code, node, origin, collection }: HealthProblem): string {
+function subjectOf({ code, node, origin, collection, what }: HealthProblem): string {
   const where = origin === undefined ? node : `${origin} to ${node}`;
-  return [collection, where].filter((part) => part !== undefined).join(' on ') || code;
+  const object = collection ?? /^table (\S+)/.exec(what)?.[1];
+  return [object, where].filter((part) => part !== undefined).join(' on ') || code;
 }
 
 interface Screen {

@@ -467,7 +467,7 @@ export const keepLocal = command({
     await cli.client.collections.declareLocal({ tables, undo });
     cli.print(
       { tables, isDeclared: !undo },
-      `${undo ? 'No longer declared local' : 'Declared local'}: ${args.tables.join(', ')}`,
+      `${undo ? 'Not declared local now' : 'Declared local'}: ${args.tables.join(', ')}`,
     );
   },
 });

@@ -214,7 +214,8 @@ function keyNotes(table: ExistingTable): Note[] {
       {
         reason: `${target} has no primary key: pgquorum needs one to identify a row on all nodes`,
         wayOut: canHaveKey(table)
-          ? `alter table ${target} add primary key (…), for example with a new column: ${addKeySql(table)}`
+          ? `alter table ${target} add primary key (…), for example with a new column: ${addKeySql(table)}; ` +
+            'pgquorum attach --fix does that on all nodes'
           : 'partition it by columns instead of an expression, and add a primary key',
       },
     ];

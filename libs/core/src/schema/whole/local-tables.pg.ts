@@ -60,8 +60,8 @@ export async function declareLocal(
   const unknown = tables.map(quoteTable).filter((table) => !local.has(table));
   if (unknown.length > 0)
     throw invalid(
-      `tables: no node has a local table ${unknown.join(', ')}; detach a collection first, and name a partitioned ` +
-        'table instead of its partition',
+      `tables: no node has a local table ${unknown.join(', ')}; check the spelling; if it is a collection, detach ` +
+        'it first; if it is a partition, name its table',
     );
   await changeDeclared(nodes, { add: tables, by });
 }

@@ -116,7 +116,14 @@ export async function planSchemas(open: readonly Place[], options: PlanOptions):
     }),
     nodes: databases.map((database, at) => nodePlan(database, rights[at]!.script, lacks[at - 1])),
     refusals: [...new Map(all.map((refusal) => [JSON.stringify(refusal), refusal])).values()],
-    notes: [...meaningsOf(tables, switchesOff), note, ...[numbers, ...lacks].flatMap(({ notes }) => notes)],
+    notes: [
+      ...meaningsOf(
+        tables.filter(({ action }) => action !== 'refused'),
+        switchesOff,
+      ),
+      note,
+      ...[numbers, ...lacks].flatMap(({ notes }) => notes),
+    ],
   };
   return { plan, tables, creations, source, sequences, schemaNode, switchesOff };
 }
@@ -273,7 +280,9 @@ function checkRequest(
     ...(from === undefined || from === name ? [] : [`from: there is no node ${from}`]),
     ...([undefined, 'all', `only:${name}`].includes(merge)
       ? []
-      : ['merge: must name the node whose objects the others get']),
+      : [
+          'merge: must be all, or only:<node> with a node of this cluster; with from, it must be the same node',
+        ]),
     ...schemas.flatMap((schema) =>
       /^(pg_|information_schema$|pgquorum(_ddl)?$)/.test(schema)
         ? `schemas: ${quoteName(schema)} is a system schema`
