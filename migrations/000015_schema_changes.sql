@@ -745,7 +745,7 @@ begin
       and o ->> 'schema' not in (select s.name from pgquorum_ddl.replicated_schema s)
       and made -> (o ->> 'schema') is null
   ) then
-    perform pgquorum.refuse_schema_change('it also changes objects of a schema that is not replicated',
+    perform pgquorum.refuse_schema_change('it also changes temporary objects, or a schema that is not replicated',
       'Use one statement for each schema, and do not move objects between them.');
   end if;
   if tag = 'ALTER DOMAIN' or tag = 'ALTER TYPE' and not exists (
@@ -1201,6 +1201,21 @@ end
 $$;
 comment on function pgquorum.require_all_nodes(regclass) is 'Raises an error unless all other nodes are closed.';
 
+create function pgquorum.ask_for_local_rows(of_table regclass) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  -- A tool that is still building its table should not have to wait for all nodes.
+  if pgquorum.is_just_made(of_table, 0) or exists (
+    select from pgquorum.schema_change c join pgquorum.node n on n.name = c.node
+    where c.made_at > clock_timestamp() - interval '1 hour' and c.tag in ('CREATE TABLE', 'CREATE SCHEMA')
+      and c.fingerprint ? of_table::text
+  ) then return; end if;
+  perform pgquorum.require_quiesced(format('other nodes may have rows of their own in %s', of_table));
+end
+$$;
+comment on function pgquorum.ask_for_local_rows(regclass) is
+  'Gets the permit, which fills pgquorum.keyless_table. A table that this node has created within an hour needs none.';
+
 create function pgquorum.has_copies(of_table oid) returns boolean
   language sql set search_path = pg_catalog, pg_temp as $$
   select pgquorum.is_just_made(of_table, 0) or exists (select from pgquorum.keyless_table k
@@ -1255,12 +1270,13 @@ declare
   wanted text;
 begin
   if has_rows and not pgquorum.is_just_made(of_table, 0) then perform pgquorum.require_all_nodes(of_table); end if;
+  perform pgquorum.ask_for_local_rows(of_table);
   select k.filled_on, q.merge into others, wanted
     from pgquorum.keyless_table k join pgquorum.quiesce q on q.id = k.permit where k.relation = of_table;
-  -- If they are copies of each other, a new key may make several rows of each.
-  if cardinality(others) + has_rows::integer > 1 and wanted is null then
+  -- They may be outdated. If they are copies of each other, a new key may make several rows of each.
+  if others is not null and wanted is null then
     perform pgquorum.refuse_schema_change(
-      format('table %s gets a primary key, and has rows on several nodes, also on %s', of_table,
+      format('table %s would now be replicated, with the rows that it has on %s', of_table,
         array_to_string(others, ', ')),
       format('To keep only the rows of this node: pgquorum migrate --merge %s. To keep those of all nodes:'
         ' pgquorum migrate --merge all', only_here));
@@ -1405,35 +1421,71 @@ $$;
 comment on function pgquorum.check_foreign_keys(oid, jsonb) is
   'Refuses a statement that has checked replicated rows against those of a local table.';
 
-create function pgquorum.check_local_rows(of_table oid, event jsonb) returns void
-  language plpgsql set search_path = pg_catalog, pg_temp as $$
-declare
-  before jsonb := event -> 'before' -> of_table::text;
-  whole regclass := coalesce(pg_partition_root(of_table), of_table);
-  -- With --merge, the operator has said what becomes of these rows.
-  others text := (select array_to_string(k.filled_on, ', ') from pgquorum.keyless_table k
-    join pgquorum.quiesce q on q.id = k.permit and q.merge is null where k.relation = whole);
-begin
-  -- pgquorum.gain_key judges a new primary key.
-  if others is null or before -> 'hasKey' = 'false' and pgquorum.key_of(of_table) is not null then return; end if;
-  if event -> 'rewritten' = 'true' or exists (
-    select from pg_attribute a, lateral (select before -> 'columns' -> a.attnum::text) was (b)
-    where before is not null and a.attrelid = of_table and a.attnum > 0 and a.attnotnull
+create function pgquorum.checks_rows(of_table oid, event jsonb) returns boolean
+  language sql stable set search_path = pg_catalog, pg_temp as $$
+  select event -> 'rewritten' = 'true' or exists (
+    select from pg_attribute a, lateral (select t.before -> 'columns' -> a.attnum::text) was (b)
+    where t.before is not null and a.attrelid = of_table and a.attnum > 0 and a.attnotnull
       and (b -> 'notNull' = 'false' or b is null and not a.atthasdef and a.attidentity = '')
     union all select from pg_constraint k
-    where before is not null and k.conrelid = of_table and k.contype in ('u', 'x', 'c', 'f') and k.convalidated
-      and before -> 'constraints' -> k.oid::text is distinct from 'true'
+    where t.before is not null and k.conrelid = of_table and k.contype in ('u', 'x', 'c', 'f') and k.convalidated
+      and t.before -> 'constraints' -> k.oid::text is distinct from 'true'
     union all select from jsonb_array_elements(event -> 'objects') o join pg_index i on i.indexrelid = (o ->> 'id')::oid
     where event ->> 'tag' = 'CREATE INDEX' and i.indrelid = of_table and i.indisunique
-  ) then
-    perform pgquorum.refuse_schema_change(
-      format('it checks the rows of the local table %s, and might fail for those on %s', whole, others),
-      format('Empty the table there, or first replicate it: pgquorum attach %s --fix', whole));
-  end if;
+  ) from (select event -> 'before' -> of_table::text) t (before)
+$$;
+comment on function pgquorum.checks_rows(oid, jsonb) is
+  'Whether a statement has checked or converted the rows of a table, so that it could fail for other rows.';
+
+create function pgquorum.check_local_rows(of_table regclass) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  perform pgquorum.ask_for_local_rows(of_table);
+  -- With --merge, the operator has said what becomes of these rows.
+  perform pgquorum.refuse_schema_change(
+    format('it checks the rows of the local table %s, and might fail for those on %s', of_table,
+      array_to_string(k.filled_on, ', ')),
+    format('Empty the table there, or first replicate it: pgquorum attach %s --fix', of_table))
+  from pgquorum.keyless_table k join pgquorum.quiesce q on q.id = k.permit and q.merge is null
+  where k.relation = of_table and k.filled_on is not null;
 end
 $$;
-comment on function pgquorum.check_local_rows(oid, jsonb) is
-  'Refuses a statement that another node might fail to repeat because of its own rows. Only a permit tells of them.';
+comment on function pgquorum.check_local_rows(regclass) is
+  'Refuses a statement that checks the rows of a local table, if another node has rows of its own in it.';
+
+create function pgquorum.check_reruns(of_table regclass, is_new boolean) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  one record;
+begin
+  perform pgquorum.refuse_schema_change(
+    format('trigger %I would run again on each node, and could change the rows of %s there', g.tgname, of_table),
+    'Write ENABLE TRIGGER, so that it runs only where a row is written. Or make it an AFTER trigger.')
+  from pg_trigger g
+  -- The bits say: for each row, before, insert or update.
+  where g.tgrelid = of_table and g.tgenabled in ('A', 'R') and g.tgtype & 3 = 3 and g.tgtype & 20 <> 0
+    and (is_new or age(g.xmin) <= 0 and g.tgparentid = 0) and g.tgname !~ '^[!~]?pgquorum';
+  for one in
+    select k.conname, concat(pg_get_constraintdef(k.oid), ' ', f.code)
+      ~* '[[:<:]](current_setting|current_user|current_role|session_user)[[:>:]]' as reads_session
+    from pg_constraint k, lateral (
+      select count(*), string_agg(concat(p.prosrc, pg_get_function_sqlbody(p.oid)), ' ')
+      from regexp_matches(k.conbin::text, ':(?:op)?funcid ([0-9]+)', 'g') m (id)
+      join pg_proc p on p.oid = m.id[1]::oid and p.provolatile <> 'i') f (count, code)
+    where k.conrelid = of_table and k.contype = 'c' and (is_new or age(k.xmin) <= 0 and k.conislocal)
+      and (f.count > 0 or k.conbin::text ~ 'SQLVALUEFUNCTION')
+  loop
+    perform pgquorum.refuse_schema_change(
+      format('constraint %I of %s reads the session, which the other nodes lack', one.conname, of_table),
+      'Check that in a trigger or a policy. They run only where a row is written.') where one.reads_session;
+    raise warning 'constraint % of % is not immutable, and each node checks it again, later and in its own time zone',
+      quote_ident(one.conname), of_table
+      using hint = 'A row that fails there becomes a dead letter. If that can happen, check it in a trigger instead.';
+  end loop;
+end
+$$;
+comment on function pgquorum.check_reruns(regclass, boolean) is
+  'Judges the new triggers and constraints of a collection that also run for replicated rows. is_new: all of them.';
 
 create function pgquorum.follow_table(of_table oid, event jsonb) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -1481,7 +1533,6 @@ begin
     reason := pgquorum.why_quiesce(of_table, event);
     if reason is not null then perform pgquorum.require_quiesced('it ' || reason); end if;
   end if;
-  if exists_now and whole is null then perform pgquorum.check_local_rows(of_table, event); end if;
   if entry is not null then
     perform pgquorum.follow_collection(entry);
     entries := entries || entry;
@@ -1497,13 +1548,18 @@ begin
       entries := entries || entry;
     end if;
   end if;
+  if pgquorum.is_replicated(of_table) then
+    perform pgquorum.check_reruns(of_table, whole is null);
+  elsif exists_now and pgquorum.checks_rows(of_table, event) then
+    perform pgquorum.check_local_rows(coalesce(pg_partition_root(of_table), of_table));
+  end if;
   return entries;
 end
 $$;
 comment on function pgquorum.follow_table(oid, jsonb) is
   'Checks what a statement has done to one table, and reconciles our objects with it. Returns the entries.';
 
-create function pgquorum.repartition(here pgquorum.collection) returns jsonb
+create function pgquorum.repartition(here pgquorum.collection, event jsonb) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
   now jsonb := pgquorum.partitions_of(here.relation);
@@ -1522,6 +1578,9 @@ begin
   ) then
     perform pgquorum.require_quiesced(format('the default partition of %s may get rows of the new one', here.relation));
   end if;
+  perform pgquorum.check_local_rows(i.inhrelid) from pg_inherits i
+    where event ->> 'tag' = 'ALTER TABLE' and i.inhrelid = any (came) and i.inhparent <> all (came)
+      and not exists (select from pgquorum.collection c where c.relation = i.inhrelid);
   -- The other nodes delete the rows that move before they run the statement, and get them again afterwards.
   if went <> '{}' then perform pgquorum.delete_vanished(here, false); end if;
   for other in select * from pgquorum.collection c where c.relation = any (came) and c.definition ? 'attached' loop
@@ -1547,7 +1606,7 @@ begin
   return entries;
 end
 $$;
-comment on function pgquorum.repartition(pgquorum.collection) is
+comment on function pgquorum.repartition(pgquorum.collection, jsonb) is
   'Checks the partitions that a statement has added or taken away. A table that is attached stops being a collection,'
   ' and one that is detached becomes one. Returns their entries.';
 
@@ -1567,9 +1626,12 @@ begin
   execute format(
     'select exists (select from %s t where not exists (select from pgquorum.%I v where not v.deleted and %s))',
     here.relation, 'version_' || here.name, pgquorum.same_key_sql(here, 't')) into has_new_keys;
-  if has_new_keys or here.definition ? 'replicationFactor' or here.definition ->> 'writes' = 'leased' then
+  if has_new_keys then
+    perform pgquorum.refuse_schema_change(format('it computes other keys for the rows of %s', here.relation),
+      'Change only the type, and then the values with UPDATE.');
+  elsif here.definition ? 'replicationFactor' or here.definition ->> 'writes' = 'leased' then
     perform pgquorum.refuse_schema_change(
-      format('it computes keys of %s, or values that other nodes write', here.relation),
+      format('it computes values for rows of %s that other nodes write', here.relation),
       'Add a column without a default, and fill it with UPDATE.');
   end if;
   select a.attname into written from pg_attribute a where a.attrelid = here.relation and a.attnum > 0
@@ -1581,6 +1643,9 @@ begin
   -- The triggers of users must not see this. The setting ends with the refresh in which this runs.
   set local session_replication_role = replica;
   execute format('update %s set %2$I = %2$I', here.relation, written);
+exception when check_violation then
+  perform pgquorum.refuse_schema_change(format('it must send all rows of %s again, but %s', here.relation, sqlerrm),
+    'Correct these rows first, or drop the constraint.');
 end
 $$;
 comment on function pgquorum.send_made_values(pgquorum.collection, jsonb) is
@@ -1640,7 +1705,7 @@ begin
     where r.relkind = 'm' and r.oid = to_regclass(quote_ident(change.index ->> 'schema') || '.'
       || quote_ident(change.index ->> 'table'));
   foreach here in array moved loop
-    change.collections := change.collections || pgquorum.repartition(here);
+    change.collections := change.collections || pgquorum.repartition(here, event);
   end loop;
   for one in
     select distinct t.oid, coalesce(r.oid::regclass::text, t.named) as named
@@ -1907,7 +1972,7 @@ comment on function pgquorum.run_schema_change(jsonb, text) is
   'Runs the statement of another node''s schema change as the migration role. Returns false if it has run here before.';
 
 revoke execute on function pgquorum.place_wait_triggers, pgquorum.require_quiesced, pgquorum.has_rows,
-  pgquorum.check_dependents, pgquorum.check_local_rows,
+  pgquorum.check_dependents, pgquorum.check_local_rows, pgquorum.ask_for_local_rows, pgquorum.check_reruns,
   pgquorum.await_permit, pgquorum.require_keys, pgquorum.as_create_table, pgquorum.check_foreign_keys,
   pgquorum.open_range, pgquorum.renew_sequence, pgquorum.drop_leftover_indexes, pgquorum.queue_index_build,
   pgquorum.step_sequences, pgquorum.new_sequences, pgquorum.place_moved_triggers, pgquorum.repartition,

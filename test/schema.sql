@@ -166,6 +166,31 @@ $$;
 COMMENT ON FUNCTION pgquorum.as_create_table(event jsonb) IS 'Turns the event of CREATE TABLE AS or SELECT INTO into that of a plain CREATE TABLE. The other nodes must not run the query: they would compute rows of their own. They get the rows when the table gets its key.';
 
 --
+-- Name: ask_for_local_rows(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.ask_for_local_rows(of_table regclass) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  -- A tool that is still building its table should not have to wait for all nodes.
+  if pgquorum.is_just_made(of_table, 0) or exists (
+    select from pgquorum.schema_change c join pgquorum.node n on n.name = c.node
+    where c.made_at > clock_timestamp() - interval '1 hour' and c.tag in ('CREATE TABLE', 'CREATE SCHEMA')
+      and c.fingerprint ? of_table::text
+  ) then return; end if;
+  perform pgquorum.require_quiesced(format('other nodes may have rows of their own in %s', of_table));
+end
+$$;
+
+--
+-- Name: FUNCTION ask_for_local_rows(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.ask_for_local_rows(of_table regclass) IS 'Gets the permit, which fills pgquorum.keyless_table. A table that this node has created within an hour needs none.';
+
+--
 -- Name: ask_replicas(text, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -935,44 +960,30 @@ $$;
 COMMENT ON FUNCTION pgquorum.check_leases(resources text[], epochs bigint[]) IS 'Raises an error unless this node has these leases with these epochs. Returns the index of its leases, or null if the transaction cannot see newer ones.';
 
 --
--- Name: check_local_rows(oid, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: check_local_rows(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.check_local_rows(of_table oid, event jsonb) RETURNS void
+CREATE FUNCTION pgquorum.check_local_rows(of_table regclass) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
-declare
-  before jsonb := event -> 'before' -> of_table::text;
-  whole regclass := coalesce(pg_partition_root(of_table), of_table);
-  -- With --merge, the operator has said what becomes of these rows.
-  others text := (select array_to_string(k.filled_on, ', ') from pgquorum.keyless_table k
-    join pgquorum.quiesce q on q.id = k.permit and q.merge is null where k.relation = whole);
 begin
-  -- pgquorum.gain_key judges a new primary key.
-  if others is null or before -> 'hasKey' = 'false' and pgquorum.key_of(of_table) is not null then return; end if;
-  if event -> 'rewritten' = 'true' or exists (
-    select from pg_attribute a, lateral (select before -> 'columns' -> a.attnum::text) was (b)
-    where before is not null and a.attrelid = of_table and a.attnum > 0 and a.attnotnull
-      and (b -> 'notNull' = 'false' or b is null and not a.atthasdef and a.attidentity = '')
-    union all select from pg_constraint k
-    where before is not null and k.conrelid = of_table and k.contype in ('u', 'x', 'c', 'f') and k.convalidated
-      and before -> 'constraints' -> k.oid::text is distinct from 'true'
-    union all select from jsonb_array_elements(event -> 'objects') o join pg_index i on i.indexrelid = (o ->> 'id')::oid
-    where event ->> 'tag' = 'CREATE INDEX' and i.indrelid = of_table and i.indisunique
-  ) then
-    perform pgquorum.refuse_schema_change(
-      format('it checks the rows of the local table %s, and might fail for those on %s', whole, others),
-      format('Empty the table there, or first replicate it: pgquorum attach %s --fix', whole));
-  end if;
+  perform pgquorum.ask_for_local_rows(of_table);
+  -- With --merge, the operator has said what becomes of these rows.
+  perform pgquorum.refuse_schema_change(
+    format('it checks the rows of the local table %s, and might fail for those on %s', of_table,
+      array_to_string(k.filled_on, ', ')),
+    format('Empty the table there, or first replicate it: pgquorum attach %s --fix', of_table))
+  from pgquorum.keyless_table k join pgquorum.quiesce q on q.id = k.permit and q.merge is null
+  where k.relation = of_table and k.filled_on is not null;
 end
 $$;
 
 --
--- Name: FUNCTION check_local_rows(of_table oid, event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION check_local_rows(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.check_local_rows(of_table oid, event jsonb) IS 'Refuses a statement that another node might fail to repeat because of its own rows. Only a permit tells of them.';
+COMMENT ON FUNCTION pgquorum.check_local_rows(of_table regclass) IS 'Refuses a statement that checks the rows of a local table, if another node has rows of its own in it.';
 
 --
 -- Name: check_members(text, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -997,6 +1008,50 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.check_members(of_collection text, names text[]) IS 'Raises an error unless every member holds the collection, and these are the members in byte order (null = any). This stays so until the end of the transaction.';
+
+--
+-- Name: check_reruns(regclass, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_reruns(of_table regclass, is_new boolean) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  one record;
+begin
+  perform pgquorum.refuse_schema_change(
+    format('trigger %I would run again on each node, and could change the rows of %s there', g.tgname, of_table),
+    'Write ENABLE TRIGGER, so that it runs only where a row is written. Or make it an AFTER trigger.')
+  from pg_trigger g
+  -- The bits say: for each row, before, insert or update.
+  where g.tgrelid = of_table and g.tgenabled in ('A', 'R') and g.tgtype & 3 = 3 and g.tgtype & 20 <> 0
+    and (is_new or age(g.xmin) <= 0 and g.tgparentid = 0) and g.tgname !~ '^[!~]?pgquorum';
+  for one in
+    select k.conname, concat(pg_get_constraintdef(k.oid), ' ', f.code)
+      ~* '[[:<:]](current_setting|current_user|current_role|session_user)[[:>:]]' as reads_session
+    from pg_constraint k, lateral (
+      select count(*), string_agg(concat(p.prosrc, pg_get_function_sqlbody(p.oid)), ' ')
+      from regexp_matches(k.conbin::text, ':(?:op)?funcid ([0-9]+)', 'g') m (id)
+      join pg_proc p on p.oid = m.id[1]::oid and p.provolatile <> 'i') f (count, code)
+    where k.conrelid = of_table and k.contype = 'c' and (is_new or age(k.xmin) <= 0 and k.conislocal)
+      and (f.count > 0 or k.conbin::text ~ 'SQLVALUEFUNCTION')
+  loop
+    perform pgquorum.refuse_schema_change(
+      format('constraint %I of %s reads the session, which the other nodes lack', one.conname, of_table),
+      'Check that in a trigger or a policy. They run only where a row is written.') where one.reads_session;
+    raise warning 'constraint % of % is not immutable, and each node checks it again, later and in its own time zone',
+      quote_ident(one.conname), of_table
+      using hint = 'A row that fails there becomes a dead letter. If that can happen, check it in a trigger instead.';
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION check_reruns(of_table regclass, is_new boolean); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_reruns(of_table regclass, is_new boolean) IS 'Judges the new triggers and constraints of a collection that also run for replicated rows. is_new: all of them.';
 
 --
 -- Name: check_settled(text, integer[], boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1104,7 +1159,7 @@ begin
       and o ->> 'schema' not in (select s.name from pgquorum_ddl.replicated_schema s)
       and made -> (o ->> 'schema') is null
   ) then
-    perform pgquorum.refuse_schema_change('it also changes objects of a schema that is not replicated',
+    perform pgquorum.refuse_schema_change('it also changes temporary objects, or a schema that is not replicated',
       'Use one statement for each schema, and do not move objects between them.');
   end if;
   if tag = 'ALTER DOMAIN' or tag = 'ALTER TYPE' and not exists (
@@ -1149,6 +1204,32 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.check_writer(of_collection text, wanted integer[], generations bigint[]) IS 'For the gateway, before it reads or writes a row of a leased collection.';
+
+--
+-- Name: checks_rows(oid, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.checks_rows(of_table oid, event jsonb) RETURNS boolean
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select event -> 'rewritten' = 'true' or exists (
+    select from pg_attribute a, lateral (select t.before -> 'columns' -> a.attnum::text) was (b)
+    where t.before is not null and a.attrelid = of_table and a.attnum > 0 and a.attnotnull
+      and (b -> 'notNull' = 'false' or b is null and not a.atthasdef and a.attidentity = '')
+    union all select from pg_constraint k
+    where t.before is not null and k.conrelid = of_table and k.contype in ('u', 'x', 'c', 'f') and k.convalidated
+      and t.before -> 'constraints' -> k.oid::text is distinct from 'true'
+    union all select from jsonb_array_elements(event -> 'objects') o join pg_index i on i.indexrelid = (o ->> 'id')::oid
+    where event ->> 'tag' = 'CREATE INDEX' and i.indrelid = of_table and i.indisunique
+  ) from (select event -> 'before' -> of_table::text) t (before)
+$$;
+
+--
+-- Name: FUNCTION checks_rows(of_table oid, event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.checks_rows(of_table oid, event jsonb) IS 'Whether a statement has checked or converted the rows of a table, so that it could fail for other rows.';
 
 --
 -- Name: claim_requests(uuid[], text[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3171,7 +3252,6 @@ begin
     reason := pgquorum.why_quiesce(of_table, event);
     if reason is not null then perform pgquorum.require_quiesced('it ' || reason); end if;
   end if;
-  if exists_now and whole is null then perform pgquorum.check_local_rows(of_table, event); end if;
   if entry is not null then
     perform pgquorum.follow_collection(entry);
     entries := entries || entry;
@@ -3186,6 +3266,11 @@ begin
       perform pgquorum.follow_collection(entry);
       entries := entries || entry;
     end if;
+  end if;
+  if pgquorum.is_replicated(of_table) then
+    perform pgquorum.check_reruns(of_table, whole is null);
+  elsif exists_now and pgquorum.checks_rows(of_table, event) then
+    perform pgquorum.check_local_rows(coalesce(pg_partition_root(of_table), of_table));
   end if;
   return entries;
 end
@@ -3232,12 +3317,13 @@ declare
   wanted text;
 begin
   if has_rows and not pgquorum.is_just_made(of_table, 0) then perform pgquorum.require_all_nodes(of_table); end if;
+  perform pgquorum.ask_for_local_rows(of_table);
   select k.filled_on, q.merge into others, wanted
     from pgquorum.keyless_table k join pgquorum.quiesce q on q.id = k.permit where k.relation = of_table;
-  -- If they are copies of each other, a new key may make several rows of each.
-  if cardinality(others) + has_rows::integer > 1 and wanted is null then
+  -- They may be outdated. If they are copies of each other, a new key may make several rows of each.
+  if others is not null and wanted is null then
     perform pgquorum.refuse_schema_change(
-      format('table %s gets a primary key, and has rows on several nodes, also on %s', of_table,
+      format('table %s would now be replicated, with the rows that it has on %s', of_table,
         array_to_string(others, ', ')),
       format('To keep only the rows of this node: pgquorum migrate --merge %s. To keep those of all nodes:'
         ' pgquorum migrate --merge all', only_here));
@@ -4965,7 +5051,7 @@ begin
     where r.relkind = 'm' and r.oid = to_regclass(quote_ident(change.index ->> 'schema') || '.'
       || quote_ident(change.index ->> 'table'));
   foreach here in array moved loop
-    change.collections := change.collections || pgquorum.repartition(here);
+    change.collections := change.collections || pgquorum.repartition(here, event);
   end loop;
   for one in
     select distinct t.oid, coalesce(r.oid::regclass::text, t.named) as named
@@ -5530,10 +5616,10 @@ $$;
 COMMENT ON FUNCTION pgquorum.renumbered_columns(crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, me smallint, drawn bigint) IS 'Gives the unconfirmed changes of a restored node a dot of its new number. Cells keep their names and sums, because the other nodes may have the same increments from the lost history.';
 
 --
--- Name: repartition(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: repartition(pgquorum.collection, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.repartition(here pgquorum.collection) RETURNS jsonb
+CREATE FUNCTION pgquorum.repartition(here pgquorum.collection, event jsonb) RETURNS jsonb
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
@@ -5554,6 +5640,9 @@ begin
   ) then
     perform pgquorum.require_quiesced(format('the default partition of %s may get rows of the new one', here.relation));
   end if;
+  perform pgquorum.check_local_rows(i.inhrelid) from pg_inherits i
+    where event ->> 'tag' = 'ALTER TABLE' and i.inhrelid = any (came) and i.inhparent <> all (came)
+      and not exists (select from pgquorum.collection c where c.relation = i.inhrelid);
   -- The other nodes delete the rows that move before they run the statement, and get them again afterwards.
   if went <> '{}' then perform pgquorum.delete_vanished(here, false); end if;
   for other in select * from pgquorum.collection c where c.relation = any (came) and c.definition ? 'attached' loop
@@ -5581,10 +5670,10 @@ end
 $$;
 
 --
--- Name: FUNCTION repartition(here pgquorum.collection); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION repartition(here pgquorum.collection, event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.repartition(here pgquorum.collection) IS 'Checks the partitions that a statement has added or taken away. A table that is attached stops being a collection, and one that is detached becomes one. Returns their entries.';
+COMMENT ON FUNCTION pgquorum.repartition(here pgquorum.collection, event jsonb) IS 'Checks the partitions that a statement has added or taken away. A table that is attached stops being a collection, and one that is detached becomes one. Returns their entries.';
 
 --
 -- Name: repartitioned(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6193,9 +6282,12 @@ begin
   execute format(
     'select exists (select from %s t where not exists (select from pgquorum.%I v where not v.deleted and %s))',
     here.relation, 'version_' || here.name, pgquorum.same_key_sql(here, 't')) into has_new_keys;
-  if has_new_keys or here.definition ? 'replicationFactor' or here.definition ->> 'writes' = 'leased' then
+  if has_new_keys then
+    perform pgquorum.refuse_schema_change(format('it computes other keys for the rows of %s', here.relation),
+      'Change only the type, and then the values with UPDATE.');
+  elsif here.definition ? 'replicationFactor' or here.definition ->> 'writes' = 'leased' then
     perform pgquorum.refuse_schema_change(
-      format('it computes keys of %s, or values that other nodes write', here.relation),
+      format('it computes values for rows of %s that other nodes write', here.relation),
       'Add a column without a default, and fill it with UPDATE.');
   end if;
   select a.attname into written from pg_attribute a where a.attrelid = here.relation and a.attnum > 0
@@ -6207,6 +6299,9 @@ begin
   -- The triggers of users must not see this. The setting ends with the refresh in which this runs.
   set local session_replication_role = replica;
   execute format('update %s set %2$I = %2$I', here.relation, written);
+exception when check_violation then
+  perform pgquorum.refuse_schema_change(format('it must send all rows of %s again, but %s', here.relation, sqlerrm),
+    'Correct these rows first, or drop the constraint.');
 end
 $_$;
 

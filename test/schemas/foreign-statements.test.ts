@@ -137,7 +137,7 @@ test('a table with rows on several nodes gets a key only if the user says which 
   await run(`insert into visit values ('a')`);
   await expect(quietly(cluster, addKey('seat'))).rejects.toMatchObject({
     code: 'PQ065',
-    message: expect.stringContaining('also on n2'),
+    message: expect.stringContaining('the rows that it has on n2'),
     hint: expect.stringContaining('--merge only:n1'),
   });
   await expect(quietly(cluster, addKey('seat'), { merge: 'only:n2' })).rejects.toThrow(

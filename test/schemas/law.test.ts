@@ -135,6 +135,7 @@ test('the other node repeats consecutive transactions in one session', async () 
   await repeated();
   const values = await textsOf(1, 'table pid_a union all table pid_b union all table pid_c');
   expect(values).toEqual([values[0], values[0], values[0]]);
+  await run('drop materialized view pid_a, pid_b, pid_c');
 });
 
 test('an unlogged table is replicated with its rows when it becomes logged', async () => {
@@ -165,8 +166,8 @@ test('a statement that reads settings of its session takes them along, and no ot
     `set app.tenant = '7'; set app.region = 'eu'; set app.most = '9'; set app.secret = 'hidden'`,
     `alter table note add tenant int not null default current_setting('app.tenant')::int`,
     'alter table note add home place',
-    `alter table note add check (tenant < current_setting('app.most')::int)`,
-    `alter table note drop constraint note_tenant_check, alter home set default current_setting('app.secret')`,
+    `alter table note alter tenant type bigint using least(tenant, current_setting('app.most')::int)`,
+    `alter table note alter home set default current_setting('app.secret')`,
   );
   await repeated();
   expect(await equal('note')).toEqual(['(1,7,eu)']);
@@ -321,7 +322,7 @@ test('a local table may lose its last column', async () => {
   expect(await agreed(`select pgquorum.table_fingerprint('bare')`)).toHaveLength(1);
 });
 
-test('a statement may not check a local table in which another node has rows, and may change it otherwise', async () => {
+test('a statement may not check a local table that another node has filled, but may change it otherwise', async () => {
   await run(`create table memo (word text, unused int); insert into memo values ('1')`);
   await repeated();
   await asApp(cluster, 1, `insert into memo values (null), ('a'), ('a')`);
@@ -338,6 +339,50 @@ test('a statement may not check a local table in which another node has rows, an
   await run(`alter table memo drop unused, add n int not null default 0, add check (word <> 'a') not valid`);
   expect(await agreed(`select pgquorum.table_fingerprint('memo')`)).toHaveLength(1);
   await run('drop table memo');
+});
+
+test('the old rows of another node do not come back unasked when an empty table becomes replicated', async () => {
+  await asApp(
+    cluster,
+    1,
+    `create table job (id int not null); insert into job values (1);
+      create table all_jobs (id int primary key) partition by list (id)`,
+  );
+  for (const sql of [
+    'alter table job add primary key (id)',
+    'alter table all_jobs attach partition job default',
+  ])
+    await eventually('n1 has the tables, and refuses', async () => {
+      expect(await refusalOf(sql)).toMatchObject({
+        code: 'PQ065',
+        message: expect.stringContaining('on n2'),
+      });
+      return true;
+    });
+  await run('drop table job, all_jobs');
+});
+
+test('a constraint that is not immutable gets a warning', async () => {
+  const sql = `create table offer (id int primary key check (id > 0),
+    until date constraint open check (until > current_date))`;
+  expect(await run(sql)).toEqual([
+    expect.stringContaining('constraint open of public.offer is not immutable'),
+  ]);
+});
+
+test('rows keep their versions if a trigger changes the schema in the middle of their statement', async () => {
+  await run(
+    `create table client (name text primary key);
+      create function welcome() returns trigger language plpgsql as
+        $$ begin execute format('create view %I as select 1', new.name); return null; end $$;
+      create trigger welcome after insert on client for each row execute function welcome()`,
+    `insert into client values ('acme'), ('apex')`,
+  );
+  await agreed('table acme union all table apex');
+  expect(await equal('client')).toHaveLength(2);
+  expect(await textsOf(0, 'select name from pgquorum.collection where unversioned_at is not null')).toEqual(
+    [],
+  );
 });
 
 test('a foreign key to a local table is accepted where the other nodes need not check rows', async () => {
@@ -384,6 +429,32 @@ test.each([
     `create function pg_temp.f() returns trigger language plpgsql as 'begin return null; end';
       create trigger g after insert on bulk execute function pg_temp.f()`,
     /temporary function/,
+  ],
+  [`alter table bulk add check (id = current_setting('app.id')::int) not valid`, /reads the session/],
+  [
+    `create function me() returns text stable return current_user;
+      create table mine (id text primary key check (id = me()))`,
+    /reads the session/,
+  ],
+  [
+    `create trigger same before update on bulk for each row execute function suppress_redundant_updates_trigger();
+      alter table bulk enable always trigger same`,
+    /trigger same would run again/,
+  ],
+  [`create function f() returns int set work_mem from current return 1`, /own value of work_mem/],
+  [
+    `create function f() returns int language sql as 'insert into public.drawn values (7) returning id';
+      create materialized view writing as select f()`,
+    /writes to a replicated table/,
+  ],
+  [
+    `create function f() returns int language sql as 'update public.drawn set n = n + 1 returning id';
+      alter table city add serial_number int default f()`,
+    /writes to a replicated table/,
+  ],
+  [
+    'alter table drawn add check (id < 0) not valid; alter table drawn add r float8 default random()',
+    /must send all rows of public.drawn again/,
   ],
   ['alter table bulk enable row level security, force row level security', /row-level security.*bypassrls/],
 ])('a refusal is short, and says what to write instead: %s', async (sql, reason) => {

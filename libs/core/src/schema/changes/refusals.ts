@@ -90,4 +90,33 @@ begin
 end
 $$;`;
 
-export const refusalsSql = [refuse, statements, temporary, bounds, children].join('\n\n');
+/** The other nodes get only a few settings of the session, such as the search path. */
+const settings = String.raw`create or replace function pgquorum_ddl.refuse_current_settings(tag text, sent text)
+  returns void language plpgsql ${pinned} as $$
+begin
+  if tag !~ '^(CREATE|ALTER) (FUNCTION|PROCEDURE|ROUTINE)$' or sent !~* '\mcurrent\M' then return; end if;
+  perform pgquorum_ddl.refuse(format('each node would take its own value of %s', m.name[1]),
+    'Write the value instead of FROM CURRENT.')
+  from pgquorum_ddl.statements_of(sent) s (sql),
+    regexp_matches(s.sql, '\mset\s+"?([\w.]+)"?\s+from\s+current\M', 'gi') m (name)
+  where lower(m.name[1]) <> 'search_path';
+end
+$$;`;
+
+/**
+ * A default or the query of a materialized view may call a function that writes to a collection. Those writes are
+ * replicated, and the other nodes would make them a second time. Returns a number that each such write raises. It is
+ * null if another event trigger may write as well, because that one does not run on the other nodes.
+ */
+const writes = `create or replace function pgquorum_ddl.count_writes(tag text) returns jsonb
+  language plpgsql ${pinned} as $$
+begin
+  if tag not in ('ALTER TABLE', 'CREATE MATERIALIZED VIEW')
+    or exists (select from pg_event_trigger t where t.evtname !~ '^pgquorum_' and t.evtenabled <> 'D')
+  then return null; end if;
+  return (select to_jsonb(sum(pg_stat_get_xact_tuples_inserted(r.oid) + pg_stat_get_xact_tuples_updated(r.oid)))
+    from pg_class r where r.relnamespace = 'pgquorum'::regnamespace and r.relkind = 'r' and r.relname ~ '^version_');
+end
+$$;`;
+
+export const refusalsSql = [refuse, statements, temporary, bounds, children, settings, writes].join('\n\n');

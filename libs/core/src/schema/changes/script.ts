@@ -276,6 +276,7 @@ begin
   context := lower(case when context like e'%\n%' then context else current_query() end);
   perform set_config('pgquorum_ddl.dropped', '', true), set_config('pgquorum_ddl.rewritten', '', true);
   perform set_config('pgquorum_ddl.stamp', coalesce(pgquorum_ddl.stamp(tg_tag)::text, ''), true);
+  perform set_config('pgquorum_ddl.writes', coalesce(pgquorum_ddl.count_writes(tg_tag)::text, ''), true);
   -- Postgres does not say yet which table it is about.
   perform set_config('pgquorum_ddl.before', case
     when tg_tag in ('GRANT', 'REVOKE') then to_jsonb(pgquorum_ddl.privileges())
@@ -453,6 +454,11 @@ begin
   sent := case context when '' then current_query()
     else split_part(substring(context from '^SQL statement "(.*)'), e'"\nPL/pgSQL', 1) end;
   perform pgquorum_ddl.refuse_temporary(tg_tag, sent), pgquorum_ddl.refuse_computed_bounds(tg_tag, sent);
+  perform pgquorum_ddl.refuse_current_settings(tg_tag, sent);
+  if pgquorum_ddl.count_writes(tg_tag) > pgquorum_ddl.noted('writes') then
+    perform pgquorum_ddl.refuse('it calls a function that writes to a replicated table, and each node would call it',
+      'Call the function in an UPDATE or INSERT. Create a materialized view WITH NO DATA, and then refresh it.');
+  end if;
   perform pgquorum_ddl.require_right();
   perform pgquorum_ddl.call_pgquorum(format('select pgquorum.record_schema_change(%L)', jsonb_build_object(
     'tag', tg_tag, 'query', current_query(), 'context', context, 'ordinal', ordinal, 'objects', objects,
