@@ -86,8 +86,8 @@ export interface CreateOptions extends CollectionRequest {
   readonly place?: ((topology: Topology) => readonly (readonly string[])[]) | undefined;
 }
 
-/** How long a creation waits until all nodes have followed a `drop schema public`. */
-const resetWithinMs = 10_000;
+/** How long a change waits for a schema change that it depends on, such as `drop schema public`, to be recorded. */
+const recordedWithinMs = 10_000;
 
 /**
  * Returns the number of the last schema change that has dropped or created the schema public, or 0. Returns null if the
@@ -114,7 +114,7 @@ async function lastReset(change: OpenChange, leavesOut: boolean): Promise<number
 /** Creates the collection. `created` is false if it already exists with the same definition. */
 export async function createCollection(options: CreateOptions): Promise<{ created: boolean }> {
   const outcome =
-    (await until(() => tryCreation(options, false), { everyMs: 200, withinMs: resetWithinMs })) ??
+    (await until(() => tryCreation(options, false), { everyMs: 200, withinMs: recordedWithinMs })) ??
     (await tryCreation(options, true));
   if (outcome !== null) return outcome;
   throw new PgquorumError(
@@ -259,6 +259,13 @@ class EdgesNeeded extends Error {
   }
 }
 
+/** A schema change has made the collection on a node. The topology learns of that only after the commit. */
+class NotRecorded extends PgquorumError {
+  constructor(name: string) {
+    super('not_ready', `the cluster has not recorded the new collection ${name} yet: try again`);
+  }
+}
+
 /**
  * Runs `work` with an open transaction on the nodes, and commits them afterwards. After a transient error, such as a
  * deadlock with changes that are being applied, everything runs again.
@@ -299,8 +306,17 @@ export async function changing<T>(
       if (!isCommitted) await closed;
     }
   };
+  const whenRecorded = (opensEdges: boolean): Promise<T> =>
+    retry(() => attempt(opensEdges), {
+      on: (cause) => cause instanceof NotRecorded,
+      everyMs: 200,
+      withinMs: recordedWithinMs,
+    });
   const run = (opensEdges: boolean): Promise<T> =>
-    retry(() => attempt(opensEdges), { on: (cause) => isKind(cause, 'deadlock'), attempts: transientTries });
+    retry(() => whenRecorded(opensEdges), {
+      on: (cause) => isKind(cause, 'deadlock'),
+      attempts: transientTries,
+    });
   return run(true).catch(async (cause: unknown) => {
     if (!(cause instanceof EdgesNeeded)) throw cause;
     await openEdges(edgesOn(nodes), cause.needed, { withinMs: edgesWithinMs, by: options.by });
@@ -435,9 +451,13 @@ export class OpenChange {
 
   /** Throws `collection_not_found`. */
   get live(): LiveCollection {
-    const { name, live } = this.decided;
-    if (live === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
-    return live;
+    const { name, live, revision } = this.decided;
+    if (live !== null) return live;
+    const isAhead = ({ state: { here, done } }: Locked): boolean =>
+      here?.definition.attached !== undefined && done.revision >= revision;
+    if (schemaChangesOf(this.#topology) !== null && this.#locked.values().some(isAhead))
+      throw new NotRecorded(name);
+    throw new PgquorumError('collection_not_found', `collection ${name}`);
   }
 
   /** The epoch for the next collection of this name. */
