@@ -82,7 +82,8 @@ function outdatedViews(views: readonly OnNode[]): Finding[] {
       cause: 'other',
       why: `a refresh stays on its node, and none has run on ${node} since it became the writer`,
       ...advise`through the SQL port, run: ${named.map((view) => `refresh materialized view ${view};`).join(' ')} if
-        the application refreshes a view often enough by itself, run for example ${actions.keepLocal(first)}`,
+        the application refreshes a view often enough by itself, run for example
+        ${actions.keepLocal(first).command}`,
     },
   ];
 }
