@@ -103,8 +103,10 @@ export class Nodes implements AsyncDisposable {
       }),
     );
     for (const [place, { url }] of cluster.nodes.entries()) {
-      const script = schemaChangeScript({ ownRole: new URL(url).username, migrationRole: portRole });
-      await cluster.asSuper(place, `${createOwnerSql}; ${script}`);
+      const ownRole = new URL(url).username;
+      const script = schemaChangeScript({ ownRole, migrationRole: portRole });
+      // The manual asks for this attribute before row-level security is forced.
+      await cluster.asSuper(place, `${createOwnerSql}; alter role ${ownRole} bypassrls; ${script}`);
     }
     await Promise.all([cluster.replicator.start(), cluster.gateways[0]!.start()]);
     // The cluster chooses a writer for the first session.

@@ -107,6 +107,9 @@ regression suites of Postgres and pgvector judge that rule. Each file is played 
 [the SQL port](../guides/sql-port.md) of three nodes, and on one plain Postgres. \`npm run regress\`
 [writes this page](../internals/testing.md#postgress-own-suite).
 
+pgquorum's role has \`bypassrls\`, as [forced row-level security](../operating/schema-changes.md#row-level-security)
+requires.
+
 ## Equal statements
 
 ${table(
