@@ -362,6 +362,27 @@ test('the old rows of another node do not come back unasked when an empty table 
   await run('drop table job, all_jobs');
 });
 
+test('a schema change does not wait for a prepared transaction that has another one', async () => {
+  await run(`begin; create table undecided (id int primary key); prepare transaction 'open'`);
+  expect(await refusalOf('create table next (id int primary key)')).toMatchObject({
+    code: '55P03',
+    hint: expect.stringContaining('pg_prepared_xacts'),
+  });
+  await run(`commit prepared 'open'`, 'insert into undecided values (1)');
+  await repeated();
+  expect(await equal('undecided')).toEqual(['(1)']);
+});
+
+test('the API can change a collection as soon as its table is created', async () => {
+  await run('create table newest (id int primary key)');
+  await cluster
+    .client()
+    .collections.change('newest', { conflicts: { strategy: 'vector-clock' } }, { retries: 0 });
+  expect(await cluster.client().collections.get('newest')).toMatchObject({
+    definition: { conflicts: { strategy: 'vector-clock' } },
+  });
+});
+
 test('a constraint that is not immutable gets a warning', async () => {
   const sql = `create table offer (id int primary key check (id > 0),
     until date constraint open check (until > current_date))`;

@@ -137,16 +137,6 @@ $$;`;
 export const word = String.raw`(?:"[^"]+"|[[:alpha:]_][\w$]*)`;
 export const qualified = String.raw`${word}(?:\.${word})?`;
 
-/** Comments and strings. The first group is a quoted name, which may look like either. */
-export const noise = [
-  '("[^"]*")',
-  String.raw`--[^\n]*`,
-  String.raw`/\*(?:[^*]|\*+[^*/])*\*+/`,
-  `''[^'']*''`,
-  String.raw`\m[eE]''(?:[^''\\]|\\.|'''')*''`,
-  String.raw`\$\w*\$(?:[^$]|\$[^[:alpha:]_$])*\$\w*\$`,
-].join('|');
-
 const foreseeing = String.raw`-- Finds an object as the caller would.
 -- If there is none, returns only the schema in which it would be created.
 create or replace function pgquorum_ddl.look_up(
@@ -236,8 +226,7 @@ begin
   for statement in
     select lower(m[1]) as verb, lower(m[2]) as manner, lower(m[3]) as kind, m[4] is not null as is_concurrent,
       m[5] is not null as is_optional, m[6] as name, m[7] as rest
-    from string_to_table(regexp_replace(regexp_replace(sent,
-      '${noise}', '\1', 'g'), '\s+', ' ', 'g'), ';') s (sql),
+    from pgquorum_ddl.statements_of(sent) t (sql), regexp_replace(t.sql, '\s+', ' ', 'g') s (sql),
       regexp_match(s.sql, '^ ?(create|alter|drop) (?:or replace )?(?:(unique|unlogged|materialized|temp\w*) )?'
         '(table|index|view|sequence|type|domain|function|procedure|trigger|policy|schema|extension) (concurrently )?'
         '(if (?:not )?exists )?(?:only )?(${qualified}) ?(.*)', 'i') m

@@ -2,7 +2,7 @@
  * The part of the script (script.ts) that refuses statements for what only the caller's session shows: its temporary
  * objects, and the text that it has sent. migrations/000015_schema_changes.sql has the other refusals. Pure.
  */
-import { noise, pinned, qualified, word } from './asking.ts';
+import { pinned, qualified, word } from './asking.ts';
 
 const refuse = `create or replace function pgquorum_ddl.refuse(what text, way_out text) returns void
   language plpgsql ${pinned} as $$
@@ -53,6 +53,16 @@ begin
   end if;
 end
 $$;`;
+
+/** Comments and strings. The first group is a quoted name, which may look like either. */
+const noise = [
+  '("[^"]*")',
+  String.raw`--[^\n]*`,
+  String.raw`/\*(?:[^*]|\*+[^*/])*\*+/`,
+  `''[^'']*''`,
+  String.raw`\m[eE]''(?:[^''\\]|\\.|'''')*''`,
+  String.raw`\$\w*\$(?:[^$]|\$[^[:alpha:]_$])*\$\w*\$`,
+].join('|');
 
 const statements = String.raw`-- The statements of a text, without their comments and strings.
 create or replace function pgquorum_ddl.statements_of(sent text) returns setof text

@@ -343,6 +343,12 @@ const duringCommand = `create or replace function pgquorum_ddl.call_pgquorum(sta
 declare
   temporary text := pgquorum_ddl.temporary_objects();
 begin
+  if exists (select from pg_prepared_xacts) and exists (select from pg_locks l join pg_database d on d.oid = l.database
+    where l.pid is null and l.relation = 'pgquorum_ddl.pending'::regclass and d.datname = current_database())
+  then
+    raise exception 'schema changes run one after the other, and a prepared transaction has one'
+      using errcode = 'lock_not_available', hint = 'Commit it or roll it back first. pg_prepared_xacts lists it.';
+  end if;
   -- This waits for the transaction of any other schema change.
   insert into pgquorum_ddl.pending values ('as_pgquorum', '{"pgquorum_ddl.following": true}', statement);
   refresh materialized view pgquorum_ddl.as_pgquorum;
