@@ -56,6 +56,9 @@ function forOwner(sources: string, script: string): Step[] {
       if (/^\\c(onnect)?\b/.test(text)) return { ...step, text: '\\connect' };
       return /^\\(set (?!VERBOSITY|SHOW_|ECHO|QUIET)|unset|if|pset null)/.test(text) ? step : [];
     }
+    // The judge must see the warning by which pgquorum reports a statement as local.
+    if (/^set\s+client_min_messages\b.*\berror\b/i.test(text))
+      return { ...step, text: text.replace(/error/i, 'warning') };
     const path = join(sources, 'postgres', file);
     if (!/^copy\b[^]*\bfrom\s+:'filename'/i.test(text) || file === '' || !existsSync(path)) return step;
     return {

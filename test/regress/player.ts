@@ -115,7 +115,7 @@ export class Player implements AsyncDisposable {
         const answer = (answers[at] = await nodes.watching(psql.play(step)));
         addTime(outcome, step, performance.now() - beganMs);
         excuses.warnings.push(...answer.notices.filter(isOurs).map(({ text }) => text));
-        if (/^explain\b[^]*\b(create|select\b[^]*\binto)\b/i.test(step.text))
+        if (/\bexplain\b[^]*\b(create|select\b[^]*\binto)\b/i.test(step.text))
           excuses.explained.push(step.text);
       }
       current = end;
