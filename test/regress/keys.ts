@@ -11,6 +11,8 @@ const column = `added_key bigint not null default nextval('public.added_keys')`;
 /** Returns undefined if no table of the script can get a key. */
 export function withKeys(steps: readonly Step[]): Step[] | undefined {
   const script = steps.map(({ text }) => text).join('\n');
+  // Postgres refuses to prepare a transaction with a temporary table. If it succeeded, its locks would stay forever.
+  const preparesTransactions = /\bprepare\s+transaction\b/i.test(script);
   /** The original columns of the changed tables, because the input of `copy` lacks the new one. */
   const columnsOf = new Map<string, readonly string[]>();
   const changed = steps.map((step) => {
@@ -19,7 +21,7 @@ export function withKeys(steps: readonly Step[]): Step[] | undefined {
     const columns = columnsOf.get(copied?.toLowerCase() ?? '');
     if (columns !== undefined)
       return { ...step, text: step.text.replace(copy!, `$& (${columns.join(', ')})`) };
-    const text = permanent(step.text);
+    const text = preparesTransactions ? step.text : permanent(step.text);
     const table = definitionIn(text);
     if (table === undefined) return { ...step, text };
     columnsOf.delete(table.name);
