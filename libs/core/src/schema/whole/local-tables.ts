@@ -47,8 +47,8 @@ const attachedSchemasSql = `array(with attached as (
     and p.name = '${schemaChangesSetting}' and p.value::jsonb #> '{value,schemas}' ? s.nspname::text)`;
 
 /** SQL: the tables in `attachedSchemasSql` that are not collections, as one JSON value. */
-export const localTablesSql = `(select coalesce(json_agg(json_build_object('schema', t.schema, 'name', t.name, 'table', t."table",
-    'reason', t.reason, 'isDeclared', l.is_declared is true, 'filledSinceMs', ${msSql('f.since')},
+export const localTablesSql = `(select coalesce(json_agg(json_build_object('schema', t.schema, 'name', t.name,
+    'table', t."table", 'reason', t.reason, 'isDeclared', l.is_declared is true, 'filledSinceMs', ${msSql('f.since')},
     'outdatedSinceMs', ${msSql('o.since')})), '[]')
   from (${listedTablesSql(attachedSchemasSql)}) t
   left join pgquorum.local_table l on l.relation = t.relation
