@@ -348,7 +348,7 @@ test.each([
   'write_appeared(null)',
   'follow_partitions(null)',
   'place_moved_triggers()',
-  'repartition(null)',
+  'repartition(null, null)',
 ])('the application cannot call %s', async (call) => {
   await expect(asApp(cluster, 0, `select from pgquorum.${call}`)).rejects.toThrow(
     'permission denied for function',
