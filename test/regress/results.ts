@@ -75,6 +75,17 @@ function refusalRows(results: readonly Result[]): [string, number][] {
     .toSorted((a, b) => b[1] - a[1]);
 }
 
+const filesListed = 8;
+
+/** Counts the unequal statements of each file, in both modes. */
+function worstFileRows(results: readonly Result[]): [string, number][] {
+  const unequal = classNames.filter((name) => classes[name].counts === 'unequal');
+  return [...Map.groupBy(results, ({ file }) => file)]
+    .map(([file, own]): [string, number] => [`\`${file}\``, sum(unequal.map((name) => countOf(own, name)))])
+    .toSorted((a, b) => b[1] - a[1])
+    .slice(0, filesListed);
+}
+
 /** `plays` are all that the suites have, and `versions` names the suites. */
 export function pageOf(results: readonly Result[], plays: readonly Play[], versions: string): string {
   const inMode = <T extends Play>(list: readonly T[], mode: Mode): T[] =>
@@ -141,7 +152,11 @@ These statements count as unequal:
 
 ${table(['class', 'statements', 'meaning'], classRows('unequal'))}
 
-These are not counted. Neither is the order of rows compared, nor the warnings that pgquorum adds.
+One refused table makes all later statements about it unequal. So a few files have most of them:
+
+${table(['file', 'unequal statements'], worstFileRows(results))}
+
+These classes are not counted. Neither is the order of rows compared, nor the warnings that pgquorum adds.
 
 ${table(['class', 'statements', 'meaning'], classRows('not'))}
 
