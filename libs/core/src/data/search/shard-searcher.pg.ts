@@ -137,14 +137,18 @@ export class ShardSearcher {
   }
 
   /**
-   * Assigns the shards to as few nodes as possible. Nodes that are late or locked, or that have not caught up after
-   * being down, are only asked for shards that no other node has.
+   * Assigns the shards to as few nodes as possible. Nodes that are late or locked, that have not caught up after being
+   * down, or that have refused the map, are only asked for shards that no other node has.
    */
-  #assignShards(items: readonly Routed[], { collection, tried }: RouteState<Node>): Assignment<Routed, Node> {
+  #assignShards(
+    items: readonly Routed[],
+    { collection, tried, refused }: RouteState<Node>,
+  ): Assignment<Routed, Node> {
     const { nodes } = this.#router;
     const candidates = this.#nodesFor(collection).filter((node) => node.isUp && !tried.has(node));
     const avoided = candidates.filter(
-      (node) => node.isLate || nodes.isBehind(node) || node.locks.stopsWrites(collection.name),
+      (node) =>
+        refused.has(node) || node.isLate || nodes.isBehind(node) || node.locks.stopsWrites(collection.name),
     );
     const wanted = new Set(items.map(({ shard }) => shard));
     const cover = coverShards(

@@ -52,6 +52,13 @@ test('keeps the answers of the other nodes if a node fails or its shard has move
   expect(await search(sharded(['n1'], ['n2']), moved, sharded(['n3'], ['n2']))).toMatchObject(expected);
 });
 
+test('asks another replica if a node refuses a shard that the newest map still gives it', async () => {
+  expect(await search(sharded(['n1', 'n2']), moved)).toMatchObject({
+    asked: ['n1', 'n2'],
+    outcome: { shardsSearched: 1 },
+  });
+});
+
 test('fails if a shard has no replica left, and asks no node if that is known from the start', async () => {
   const outcome = { code: 'replicas_unavailable', detail: expect.stringContaining('1 of 2 shards') };
   expect(await search(sharded(['n1'], ['n2']), lost)).toMatchObject({ asked: ['n1', 'n2'], outcome });
