@@ -251,19 +251,24 @@ export class Nodes implements AsyncDisposable {
 
   async #isReportedAsLocal({ words, root }: Table, warnings: readonly string[]): Promise<boolean> {
     if (words.some((word) => mentions(warnings, word))) return true;
-    return this.#healthSays(({ localTables = [] }) => localTables.some(({ table }) => table === root));
+    return this.#healthSays(
+      ({ localTables = [] }) => localTables.some(({ table }) => table === root),
+      15_000,
+    );
   }
 
   #isReportedAsDifferent(name: string): Promise<boolean> {
-    return this.#healthSays(({ problems }) =>
-      problems.some(({ code, what }) => code === 'schemas_differ' && mentions([what], name)),
+    return this.#healthSays(
+      ({ problems }) =>
+        problems.some(({ code, what }) => code === 'schemas_differ' && mentions([what], name)),
+      60_000,
     );
   }
 
   /** Health keeps its answers for some time. */
-  #healthSays(holds: (health: Health) => boolean): Promise<boolean> {
+  #healthSays(holds: (health: Health) => boolean, withinMs: number): Promise<boolean> {
     const ask = async () => holds(await this.cluster.client().cluster.health());
-    return eventually('health reports it', ask, { withinMs: 60_000, everyMs: 500 }).catch(() => false);
+    return eventually('health reports it', ask, { withinMs, everyMs: 500 }).catch(() => false);
   }
 
   /** The names whose definition is not the same on all nodes, each with what the nodes have. */

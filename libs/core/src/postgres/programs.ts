@@ -94,6 +94,8 @@ const temporaryTrouble = [
   /statement timeout|lock timeout|could not obtain lock|snapshot identifier|requested snapshot/,
   /too many|Connection refused|timeout expired|server closed|terminating connection|database system is/,
   /server is in hot standby mode/,
+  // An object was dropped while pg_dump read the catalog.
+  /cache lookup failed|could not open relation with OID/,
 ];
 
 /** Returns the output. Throws `pg_dump_failed`, or `not_ready` if another attempt may succeed. */
