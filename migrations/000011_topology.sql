@@ -14,6 +14,7 @@ create table pgquorum.topology (
   reconciled bigint not null default 0,
   lease_index bigint not null default 0,
   lease_generations bigint not null default 0,
+  lease_ceiling bigint not null default 0,
   transaction_index bigint not null default 0,
   current_since timestamptz,
   term bigint not null default 0,
@@ -34,6 +35,8 @@ comment on column pgquorum.topology.reconciled is
   'A replicator has confirmed that all decisions up to this index are reconciled here.';
 comment on column pgquorum.topology.lease_index is 'The index in the Raft log of the last command in pgquorum.lease.';
 comment on column pgquorum.topology.lease_generations is 'Counts the takeovers of shards in leased collections.';
+comment on column pgquorum.topology.lease_ceiling is
+  'The ceiling that the next holder of the writer lease inherits, in ms since 1970. 0 until the SQL port first writes.';
 comment on column pgquorum.topology.transaction_index is
   'The index in the Raft log of the last command in pgquorum.transaction_decision.';
 comment on column pgquorum.topology.current_since is

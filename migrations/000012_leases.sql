@@ -304,6 +304,7 @@ create unlogged table pgquorum.writer_note (
   only_row boolean not null default true,
   epoch bigint,
   problem text collate "C",
+  awaited text collate "C",
   generation bigint,
   handed text[] collate "C",
   constraint writer_note_pkey primary key (only_row),
@@ -311,6 +312,8 @@ create unlogged table pgquorum.writer_note (
 );
 comment on table pgquorum.writer_note is 'What is known about this node as the writer, in at most one row.';
 comment on column pgquorum.writer_note.problem is 'Why it cannot open, or hand over, the lease with this epoch.';
+comment on column pgquorum.writer_note.awaited is
+  'The earlier writer for which it waits, because the operator has ruled out late commits.';
 comment on column pgquorum.writer_note.handed is
   'The leased collections that the previous writer of this generation had open. They need no merge.';
 
@@ -363,12 +366,28 @@ comment on function pgquorum.port_lock_key() is
   'The key of the advisory lock that the writing transactions of the SQL port share. A hand-over sets'
   ' pgquorum.writer_open to 0, and then takes this lock exclusively. After that, none of these transactions is left.';
 
+create function pgquorum.refuse_port_write() returns void
+  language plpgsql as $$
+begin
+  raise exception 'this node is no longer the writer' using errcode = 'admin_shutdown',
+    hint = 'Connect again, and repeat the transaction.';
+end
+$$;
+comment on function pgquorum.refuse_port_write() is 'Raises the error for a session of the port on a former writer.';
+
+create function pgquorum.is_open_writer(epoch bigint) returns boolean
+  language sql volatile
+  return (pg_sequence_last_value('pgquorum.writer_open') = epoch
+    and pg_sequence_last_value('pgquorum.writer_until') >= date_part('epoch', clock_timestamp()) * 1000) is true;
+comment on function pgquorum.is_open_writer(bigint) is 'Whether the port may write here under this epoch of the lease.';
+
 -- The port sets pgquorum.port in its sessions: to the epoch of the writer lease, or to 0 on the nearest node.
 create function pgquorum.report_write() returns void
   language plpgsql as $$
 declare
   epoch bigint := current_setting('pgquorum.port');
   level text := coalesce(lower(nullif(current_setting('pgquorum.consistency', true), '')), 'quorum');
+  ignored text;
 begin
   if level not in ('one', 'quorum', 'all') then
     raise exception 'pgquorum.consistency must be one, quorum or all' using errcode = 'invalid_parameter_value';
@@ -377,12 +396,9 @@ begin
     if not pg_try_advisory_xact_lock_shared(pgquorum.port_lock_key()) then
       perform pgquorum.share_lock(pgquorum.port_lock_key());
     end if;
-    if pg_sequence_last_value('pgquorum.writer_open') is distinct from epoch
-      or pg_sequence_last_value('pgquorum.writer_until') < date_part('epoch', clock_timestamp()) * 1000
-    then
-      raise exception 'this node is no longer the writer' using errcode = 'admin_shutdown',
-        hint = 'Connect again, and repeat the transaction.';
-    end if;
+    if not pgquorum.is_open_writer(epoch) then perform pgquorum.refuse_port_write(); end if;
+    -- From here on, the timestamps of this transaction go through pgquorum.writer_hlc.
+    ignored := set_config('pgquorum.writer_epoch', epoch::text, true);
   end if;
   -- A crash must not lose the commit before the port waits for it.
   if level <> 'one' and current_setting('synchronous_commit') = 'off' then
@@ -390,7 +406,7 @@ begin
   end if;
   raise info '%', level using errcode = 'PQ080';
   -- Once is enough for a transaction.
-  perform set_config('pgquorum.port', '', true);
+  ignored := set_config('pgquorum.port', '', true);
 end
 $$;
 comment on function pgquorum.report_write() is

@@ -3,6 +3,7 @@
  * are all that a replicator does for the control plane. control-plane.bench.ts starts it.
  */
 import { loadSettings } from '#core/platform/config/settings.ts';
+import { closeLateNode } from '#core/membership/identity/close.pg.ts';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
@@ -20,5 +21,8 @@ await Promise.all([
     { node: node.address, listed, settings: controlSettings(settings), logger },
     { everyMs: 0, signal },
   ),
-  runNodeReconciler({ node, nodes, isBehind: () => false, logger }, { everyMs: 500, signal }),
+  runNodeReconciler(
+    { node, nodes, isBehind: () => false, close: (client) => closeLateNode(client, node.name), logger },
+    { everyMs: 500, signal },
+  ),
 ]);

@@ -15,8 +15,9 @@ export const sessionJsonSql = `jsonb_build_object('id', s.id::text, 'opened', s.
 
 /**
  * $1 is the new log index, $2 the log index that the node must have now, $3 the leases to write, $4 the sessions to
- * write, $7 the number of the last writer generation. If a lease ends, the statement takes the lease lock before it
- * changes anything. A witness stores no events, because nobody would read or delete them.
+ * write, $7 the number of the last writer generation, $8 the ceiling. If a lease ends, the statement takes the lease
+ * lock before it changes anything.
+ * A witness stores no events, because nobody would read or delete them.
  */
 const storeSql = (gone: { readonly leases: string; readonly sessions: string }): string => `with given as (
     select g.lease ->> 'resource' as resource, g.lease ->> 'holder' as holder, (g.lease ->> 'epoch')::bigint as epoch,
@@ -29,7 +30,7 @@ const storeSql = (gone: { readonly leases: string; readonly sessions: string }):
       select l.resource, l.holder, l.epoch from pgquorum.lease l where l.resource = g.resource and l.epoch <> g.epoch
       offset 0) l
   ), moved as (
-    update pgquorum.topology set lease_index = $1, lease_generations = $7
+    update pgquorum.topology set lease_index = $1, lease_generations = $7, lease_ceiling = $8
     where lease_index = $2
       and (select case when exists (select from ended) then pgquorum.take_lease_lock() else true end)
     returning 1
@@ -70,11 +71,14 @@ const replace = {
 
 type Client = Querying & Pick<pg.ClientBase, 'query'>;
 
-export async function leaseCounts(client: Client): Promise<Pick<LeaseState, 'index' | 'generations'>> {
-  const { rows } = await client.query<Pick<LeaseState, 'index' | 'generations'>>(
-    'select t.lease_index::float8 as index, t.lease_generations::float8 as generations from pgquorum.topology t',
+type LeaseCounts = Pick<LeaseState, 'index' | 'generations' | 'ceilingMs'>;
+
+export async function leaseCounts(client: Client): Promise<LeaseCounts> {
+  const { rows } = await client.query<LeaseCounts>(
+    `select t.lease_index::float8 as index, t.lease_generations::float8 as generations,
+      t.lease_ceiling::float8 as "ceilingMs" from pgquorum.topology t`,
   );
-  return rows[0] ?? { index: Infinity, generations: 0 };
+  return rows[0] ?? { index: Infinity, generations: 0, ceilingMs: 0 };
 }
 
 /**
@@ -82,7 +86,7 @@ export async function leaseCounts(client: Client): Promise<Pick<LeaseState, 'ind
  * written.
  */
 export async function storeLeases(client: Client, state: LeaseState, before?: LeaseState): Promise<void> {
-  const { index, generations, leases, sessions } = state;
+  const { index, generations, ceilingMs, leases, sessions } = state;
   const write = async (statement: typeof change, expected: number, rows: unknown[][], names: string[][]) => {
     const values = [
       index,
@@ -90,6 +94,7 @@ export async function storeLeases(client: Client, state: LeaseState, before?: Le
       ...rows.map((tableRows) => JSON.stringify(tableRows)),
       ...names,
       generations,
+      ceilingMs,
     ];
     return (await runPrepared(client, { ...statement, values })).rowCount === 1;
   };

@@ -317,6 +317,7 @@ export class TopologyStore implements AsyncDisposable {
       term: Math.max(...reached.map(({ term }) => term)) + termsPerEra,
       voters: wanted.length > 0 ? wanted : members,
       generations: Math.max(...leases.map(({ generations }) => generations)) + generationsLeap,
+      ceilingMs: Math.max(...leases.map(({ ceilingMs }) => ceilingMs)),
       decisions: await readAllDecisions(reached[decided.indexOf(Math.max(...decided))]!.client),
     };
     const first = withVoters(topology, group.voters);

@@ -158,13 +158,15 @@ export async function beginLog(
     term,
     voters,
     generations = 0,
+    ceilingMs = 0,
     decisions = [],
   }: Pick<MemberStatus, 'member' | 'term' | 'voters'> & {
     readonly generations?: number;
+    readonly ceilingMs?: number;
     readonly decisions?: readonly TransactionDecision[];
   },
 ): Promise<void> {
-  const leases = { ...noLeases, index: topology.index, generations };
+  const leases = { ...noLeases, index: topology.index, generations, ceilingMs };
   // The old log may have aborted any transaction that is still running. With `forgotten` at the new log index, the
   // cluster refuses to commit any transaction that began before that index.
   const transactions = { index: topology.index, forgotten: topology.index, decisions };

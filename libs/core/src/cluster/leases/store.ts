@@ -301,6 +301,11 @@ export class LeaseStore implements AsyncDisposable {
         isHeld,
         remainingMs,
         release,
+        raise: (ceilingMs) =>
+          this.#decided(
+            session,
+            session.send({ kind: 'raise', resource: lease.resource, epoch: lease.epoch, ceilingMs }),
+          ),
         // The holder need not read its lease first, which saves a round trip.
         transfer: (how) =>
           isHeld()
@@ -383,6 +388,7 @@ interface Holding {
   readonly isHeld: () => boolean;
   readonly remainingMs: () => number;
   readonly release: () => Promise<void>;
+  readonly raise: (ceilingMs: number) => Promise<void>;
   readonly transfer: (how: Transfer) => Promise<Held | Lost>;
 }
 
@@ -439,6 +445,15 @@ export class WriterLease implements AsyncDisposable {
     const outcome = await this.#holding.transfer({ to, ...how });
     void this.release();
     return outcome;
+  }
+
+  /**
+   * Raises the ceiling of the writer lease.
+   *
+   * @internal
+   */
+  raiseCeiling(ceilingMs: number): Promise<void> {
+    return this.#holding.raise(ceilingMs);
   }
 
   /** Never rejects. If the cluster cannot decide now, the lease ends as soon as the cluster can decide again. */

@@ -74,6 +74,7 @@ export const commandVersions: Readonly<Record<AnyCommand['kind'], number>> = {
   'transfer-leadership': 1,
   resume: 1,
   set: 1,
+  'set-all': 1,
   'lease-steps': 1,
   'end-sessions': 1,
   'commit-transaction': 1,

@@ -73,13 +73,25 @@ export type Command =
    * own databases.
    */
   | { readonly kind: 'resume'; readonly names: readonly string[] }
-  | { readonly kind: 'set'; readonly name: string; readonly revision: number; readonly value: unknown };
+  | SetCommand
+  /** Applies all of its commands, or none. */
+  | { readonly kind: 'set-all'; readonly commands: readonly SetCommand[] };
+
+/** It is refused unless the setting still has this revision. */
+export interface SetCommand {
+  readonly kind: 'set';
+  readonly name: string;
+  readonly revision: number;
+  readonly value: unknown;
+}
 
 export interface TopologyProposal {
   readonly id: string;
   readonly by: string;
   readonly at: string;
   readonly command: Command;
+  /** If set, the proposal is ignored unless the writer lease still has this epoch (machine-state.ts). */
+  readonly writerEpoch?: number;
 }
 
 /**
@@ -154,19 +166,20 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
     }
     case 'resume':
       return topology;
-    case 'set': {
-      const { name, value } = command;
-      const revision = topology.settings.get(name)?.revision ?? 0;
-      if (revision !== command.revision)
-        throw new PgquorumError('version_mismatch', `the setting ${name} already has revision ${revision}`);
-      return {
-        ...topology,
-        settings: withEntry(topology.settings, name, { value, revision: revision + 1, by }),
-      };
-    }
+    case 'set':
+      return withSetting(topology, command, by);
+    case 'set-all':
+      return command.commands.reduce((before, one) => withSetting(before, one, by), topology);
     default:
       return withNodes(topology, changedNodes(topology, command), index);
   }
+}
+
+function withSetting(topology: Topology, { name, value, ...command }: SetCommand, by: string): Topology {
+  const revision = topology.settings.get(name)?.revision ?? 0;
+  if (revision !== command.revision)
+    throw new PgquorumError('version_mismatch', `the setting ${name} already has revision ${revision}`);
+  return { ...topology, settings: withEntry(topology.settings, name, { value, revision: revision + 1, by }) };
 }
 
 function withLiveness(
@@ -246,6 +259,8 @@ function describe(command: Command): string {
       return `let ${command.names.join(', ')} resume without the missing voters`;
     case 'set':
       return `set ${command.name} to ${JSON.stringify(command.value)}`;
+    case 'set-all':
+      return command.commands.map(describe).join('; ');
     default:
       return describeNodeCommand(command);
   }

@@ -31,7 +31,7 @@ export {
   type CollectionChange,
   type CollectionCommand,
 } from './collection-commands.ts';
-export type { Command } from './decide.ts';
+export type { Command, SetCommand } from './decide.ts';
 export { countedNodes, edgeBetween, guardiansOf, peersOf, surplusEdges, withEdges } from './edges.ts';
 export { followedNumber, followedSetting, type FollowCommand } from './followed-schema.ts';
 export {
@@ -50,7 +50,7 @@ export {
   type Fence,
   type LeaseInfo,
 } from './lease-names.ts';
-export { ownPrefix, type Lease, type WriterGeneration } from './lease-state.ts';
+export { ceilingAheadMs, ownPrefix, type Lease, type WriterGeneration } from './lease-state.ts';
 export { steadyNeededMs } from './liveness.ts';
 export { latestStatus, type MemberStatus } from './member-status.ts';
 export {
@@ -86,9 +86,11 @@ export {
   schemaChangesOf,
   schemaChangesRevision,
   schemaChangesSetting,
+  schemaCutsOf,
   schemasAfter,
   type MadeSchemas,
   type SchemaChanges,
+  type SchemaCut,
 } from './schema-changes.ts';
 export { isSameAddress, openAddress, storedAddress } from './stored-address.ts';
 export { ShardPlacement, type PlacementSettings } from './shard-placement.ts';

@@ -195,7 +195,7 @@ describe('any log', () => {
       else if (first?.epoch !== step.epoch) return;
       else if (step.kind === 'release') this.claims = without(first);
       else if (step.kind === 'adopt') Object.assign(first, { session, ticket: step.ticket });
-      else {
+      else if (step.kind === 'transfer') {
         const next = waiting.find((waiter) => waiter.holder === step.to);
         if (next !== undefined) this.claims = [next, ...without(first, next)];
       }

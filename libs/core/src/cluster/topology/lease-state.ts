@@ -29,6 +29,19 @@ export interface WriterGeneration {
   readonly number: number;
 }
 
+/**
+ * The bound for the timestamps that the SQL port writes under the writer lease, in ms since 1970. The next writer
+ * begins above it, so that late writes lose whatever the clocks say (docs/internals/writer.md).
+ */
+export interface Ceiling {
+  readonly ms: number;
+  /** The bound of the earlier holders. It is 0 once this holder has opened, and has raised its own. */
+  readonly inheritedMs: number;
+}
+
+/** How far a ceiling is set ahead of the clock. */
+export const ceilingAheadMs = 30_000;
+
 export interface Lease extends Claim {
   readonly resource: string;
   /** The log index of the command that granted the lease. */
@@ -38,6 +51,8 @@ export interface Lease extends Claim {
   /** The claims that wait for the lease. The first one gets it next. */
   readonly waiting: readonly Claim[];
   readonly generation: WriterGeneration | null;
+  /** Only the writer lease has one, and only since the SQL port has first written in this cluster. */
+  readonly ceiling?: Ceiling;
 }
 
 export interface SessionState {
@@ -56,12 +71,20 @@ export interface LeaseState {
   readonly index: number;
   /** The number of the last writer generation. */
   readonly generations: number;
+  /** The ceiling that the next holder of the writer lease inherits, or 0. */
+  readonly ceilingMs: number;
   /** By resource. A free resource has no entry. */
   readonly leases: ReadonlyMap<string, Lease>;
   readonly sessions: ReadonlyMap<string, SessionState>;
 }
 
-export const noLeases: LeaseState = { index: 0, generations: 0, leases: new Map(), sessions: new Map() };
+export const noLeases: LeaseState = {
+  index: 0,
+  generations: 0,
+  ceilingMs: 0,
+  leases: new Map(),
+  sessions: new Map(),
+};
 
 /**
  * If the Raft log may have lost commands, the count of writer generations jumps by this number. It is more than the
@@ -77,6 +100,8 @@ export type LeaseStep = { readonly resource: string } & (
   /** Moves the lease to this session, which keeps it alive from now on. Its holder and epoch do not change. */
   | { readonly kind: 'adopt'; readonly epoch: number; readonly ticket: number }
   | { readonly kind: 'release'; readonly epoch: number }
+  /** Raises the ceiling. The holder must have opened, which puts the inherited ceiling on record. */
+  | { readonly kind: 'raise'; readonly epoch: number; readonly ceilingMs: number }
   /** Does nothing unless `to` waits for the lease. If it is not orderly, a new writer generation begins. */
   | { readonly kind: 'transfer'; readonly epoch: number; readonly to: string; readonly isOrderly?: false }
 );
@@ -135,11 +160,13 @@ class NextState {
   readonly #at: string;
   readonly #index: number;
   #generations: number;
+  #ceilingMs: number;
 
   constructor(before: LeaseState, { at }: LeaseCommand, index: number) {
     this.sessions = new Map(before.sessions);
     this.#leases = new Map(before.leases);
     this.#generations = before.generations;
+    this.#ceilingMs = before.ceilingMs;
     this.#newGeneration = { epoch: index, number: before.generations + 1 };
     this.#at = at;
     this.#index = index;
@@ -149,6 +176,7 @@ class NextState {
     return {
       index: this.#index,
       generations: this.#generations,
+      ceilingMs: this.#ceilingMs,
       leases: this.#leases,
       sessions: this.sessions,
     };
@@ -173,6 +201,8 @@ class NextState {
         this.#touch(lease);
         this.#leases.set(lease.resource, { ...lease, session, ticket: step.ticket });
         return;
+      case 'raise':
+        return this.#put(lease, { ms: Math.max(lease.ceiling?.ms ?? 0, step.ceilingMs), inheritedMs: 0 });
       case 'transfer': {
         const next = lease.waiting.find(({ holder }) => holder === step.to);
         if (next === undefined) return;
@@ -207,14 +237,15 @@ class NextState {
     const generation = isForWrites ? (handed ?? this.#newGeneration) : null;
     this.#generations = Math.max(this.#generations, generation?.number ?? 0);
     this.#touch(first);
-    this.#leases.set(resource, {
-      ...first,
-      resource,
-      epoch: this.#index,
-      since: this.#at,
-      waiting,
-      generation,
-    });
+    const lease = { ...first, resource, epoch: this.#index, since: this.#at, waiting, generation };
+    if (resource !== writerLease || this.#ceilingMs === 0) return void this.#leases.set(resource, lease);
+    // The lease comes with a ceiling, so that the first writes need not wait for another decision.
+    this.#put(lease, { ms: Date.parse(this.#at) + ceilingAheadMs, inheritedMs: this.#ceilingMs });
+  }
+
+  #put(lease: Lease, ceiling: Ceiling): void {
+    this.#leases.set(lease.resource, { ...lease, ceiling });
+    this.#ceilingMs = Math.max(ceiling.ms, ceiling.inheritedMs);
   }
 
   #touch({ session: id }: Claim): void {
@@ -224,7 +255,7 @@ class NextState {
 }
 
 /** The state as JSON, for snapshots. */
-export interface StoredLeases extends Pick<LeaseState, 'index' | 'generations'> {
+export interface StoredLeases extends Pick<LeaseState, 'index' | 'generations' | 'ceilingMs'> {
   readonly leases: readonly Lease[];
   readonly sessions: readonly SessionState[];
 }

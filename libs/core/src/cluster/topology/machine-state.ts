@@ -1,4 +1,5 @@
 /** Applies a topology proposal or a lease command to the state. control/machine.pg.ts stores the result. Pure. */
+import { writerLease } from '../../collections/writers.ts';
 import {
   decideLeases,
   isLeaseCommand,
@@ -23,6 +24,9 @@ export function nextMachineState(
   index: number,
 ): MachineState {
   if (isLeaseCommand(proposal)) return { topology, leases: decideLeases(leases, proposal, index) };
+  const { writerEpoch } = proposal;
+  if (writerEpoch !== undefined && writerEpoch !== leases.leases.get(writerLease)?.epoch)
+    return { topology, leases };
   const next = decide(topology, proposal, index);
   // A change of the nodes also raises the log index of the leases. Only that index proves that a node has applied the
   // change, because other processes may store a topology on the node before its Raft log has reached that topology.
@@ -40,6 +44,11 @@ export function inNewEra({ topology, leases }: MachineState, index: number, leap
   const settings = withEntry(topology.settings, eraSetting, { value, revision, by: 'pgquorum' });
   return {
     topology: { ...topology, index, settings },
-    leases: { ...noLeases, index, generations: leases.generations + leaps * generationsLeap },
+    leases: {
+      ...noLeases,
+      index,
+      generations: leases.generations + leaps * generationsLeap,
+      ceilingMs: leases.ceilingMs,
+    },
   };
 }
