@@ -513,6 +513,7 @@ begin
   end loop;
   select n.number, greatest(pgquorum.transaction_hlc(), (n.floors ->> here.name)::bigint) into strict me, floor
     from pgquorum.identity n;
+  floor := pgquorum.allowed_hlc(floor);
   execute format('select pgquorum.advance_dot(max((coalesce(v.seen, v.clock) ->> $1::text)::bigint)) from %s v',
     version) using me;
   -- Siblings and the rows that lost a clash stay open: see outlastsWritesSql in libs/core/src/model/changes.
@@ -521,8 +522,9 @@ begin
       select v.*, nextval('pgquorum.dot') as __counter from %1$s v
       where not v.deleted and not exists (select from %2$s t where %3$s)
     ), deleted as (
-      update %1$s v set hlc = greatest($2, v.hlc + 16), origin = $1, counter = g.__counter, seen = null, request = null,
-        clock = coalesce(v.seen, v.clock) || jsonb_build_object($1, g.__counter), deleted = true, applied = false
+      update %1$s v set hlc = pgquorum.hlc_above(v.hlc + 16, $2), origin = $1, counter = g.__counter, seen = null,
+        clock = coalesce(v.seen, v.clock) || jsonb_build_object($1, g.__counter), deleted = true, applied = false,
+        request = null
       from gone g where %4$s and (v.origin, v.counter) = (g.origin, g.counter) returning v.*
     ) update pgquorum.conflict c set state = 'superseded', state_hlc = $2, state_origin = $1, applied = false
     from deleted v where c.collection = $3 and %5$s and c.state = 'open' and c.kind <> 'clash' and $4 $sql$,

@@ -141,7 +141,7 @@ begin
     perform pgquorum.advance_dot(last_own);
     crdt_execute.counter := nextval('pgquorum.dot');
   end if;
-  crdt_execute.hlc := pgquorum.transaction_hlc();
+  crdt_execute.hlc := pgquorum.allowed_hlc(pgquorum.transaction_hlc());
   crdt_execute.repeated := false;
   if wanted is null then
     changed := pgquorum.crdt_apply(version.crdt, target.fields, operations,

@@ -7,6 +7,7 @@
 create table pgquorum.schema_change (
   number bigint not null,
   node text collate "C" not null,
+  revision bigint not null,
   made_at timestamptz not null default clock_timestamp(),
   tag text collate "C" not null,
   query text collate "C" not null,
@@ -24,6 +25,8 @@ create table pgquorum.schema_change (
 );
 comment on table pgquorum.schema_change is 'The schema changes that have run on this node, numbered without gaps.';
 comment on column pgquorum.schema_change.node is 'The node on which the application has run the statement.';
+comment on column pgquorum.schema_change.revision is
+  'The revision of the setting that had made that node the schema node. See pgquorum.is_late_change.';
 comment on column pgquorum.schema_change.query is
   'The query string with all its statements. If nested, the text that a function has run, and the context after it.';
 comment on column pgquorum.schema_change.ordinal is
@@ -662,6 +665,7 @@ create function pgquorum.finish_schema_change(change pgquorum.schema_change, is_
 declare
   entry jsonb;
 begin
+  perform pgquorum.check_schema_fence(change, is_origin);
   if change.schemas is not null then perform pgquorum.follow_schemas(change.schemas); end if;
   perform pgquorum.drop_leftover_indexes();
   if pgquorum.place_moved_triggers() or change.collections <> '[]' then perform pgquorum.place_wait_triggers(); end if;
@@ -1664,6 +1668,9 @@ create function pgquorum.send_schema_change(change pgquorum.schema_change) retur
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
   if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
+  -- This marks a transaction of the SQL port, although it may write no row.
+  perform pgquorum.allowed_hlc(pgquorum.now_hlc());
+  change.revision := (select coalesce(max(s.revision), 0) from pgquorum_ddl.replicated_schema s);
   insert into pgquorum.signing_key select where not exists (select from pgquorum.signing_key);
   change.signature := pgquorum.signature_of(change, (select k.key from pgquorum.signing_key k order by 1 limit 1));
   perform pgquorum.finish_schema_change(change, true);

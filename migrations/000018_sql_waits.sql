@@ -53,22 +53,60 @@ comment on function pgquorum.applied_position(bigint, bigint) is
   'This node has read all relevant changes that the origin committed before this position. Null during a resync.'
   ' edges_index is the last decision about the edges of the origin.';
 
--- The message of a dead letter may contain values, and any role can see this text.
-create function pgquorum.why_unapplied(of_origin bigint) returns text
-  language plpgsql stable set search_path = pg_catalog, pg_temp as $$
+-- An edge passes a change that it cannot apply, after it has set the change aside. So a position alone does not say
+-- what the node has. The message of a dead letter may contain values, and any role can see these texts, so they leave
+-- it out.
+create function pgquorum.progress_of(
+  of_origin bigint, edges_index bigint, of_collections text[] default null,
+  out reached bigint, out applied bigint, out why_unapplied text, out has_missed boolean,
+  out stored bigint, out why_unstored text, out confirmed_at_most bigint
+) language plpgsql stable set search_path = pg_catalog, pg_temp as $$
+declare
+  missed text;
+  lacking bigint;
 begin
-  return coalesce(
+  reached := pgquorum.applied_position(of_origin, edges_index);
+  applied := reached;
+  stored := reached;
+  has_missed := false;
+  if not (exists (select from pgquorum.dead_letter d where d.origin = of_origin)
+    or exists (select from pgquorum.pause u where u.origin = of_origin and u.missed)
+    or exists (select from pgquorum.parked k where k.origin = of_origin))
+  then
+    return;
+  end if;
+  missed := (select format('has missed changes of collection %s', u.collection) from pgquorum.pause u
+    where u.origin = of_origin and u.missed and (of_collections is null or u.collection = any (of_collections))
+    limit 1);
+  has_missed := missed is not null;
+  why_unapplied := coalesce(
     (select format('has a dead letter in collection %s', d.collection) from pgquorum.dead_letter d
-      where d.origin = of_origin limit 1),
-    (select format('has missed changes of collection %s', u.collection) from pgquorum.pause u
-      where u.origin = of_origin and u.missed limit 1),
+      where d.origin = of_origin and (of_collections is null or d.collection = any (of_collections)) limit 1),
+    missed,
     (select format('has parked changes of collection %s', k.collection) from pgquorum.parked k
-      where k.origin = of_origin limit 1)
+      where k.origin = of_origin and (of_collections is null or k.collection = any (of_collections)) limit 1)
   );
+  if why_unapplied is not null then applied := null; end if;
+  select o.position, o.problem into lacking, why_unstored from (
+    select 0 as position, missed as problem where has_missed
+    union all
+    (select coalesce(k.position, 0), format('lacks values of a parked change in collection %s', k.collection)
+      from pgquorum.parked k where k.origin = of_origin and k.lacks_row order by k.position nulls first limit 1)
+    union all
+    (select coalesce(d.position, 0), format('lacks values of a dead letter in collection %s', d.collection)
+      from pgquorum.dead_letter d where d.origin = of_origin and d.lacks_row order by d.position nulls first limit 1)
+  ) o order by o.position limit 1;
+  if lacking is null then return; end if;
+  if reached is not null then stored := least(reached, lacking - 1); end if;
+  -- Kafka may deliver a change again. The node may then have confirmed commits beyond it.
+  confirmed_at_most := (select min(greatest(k.position - 1, k.reached)) from pgquorum.parked k
+    where k.origin = of_origin and k.lacks_row and k.position is not null);
 end
 $$;
-comment on function pgquorum.why_unapplied(bigint) is
-  'Null if this node has applied all that it has read of the origin.';
+comment on function pgquorum.progress_of(bigint, bigint, text[]) is
+  'How far this node has the log of the origin. reached: it has read the log up to here. applied: the same, but null'
+  ' while a change of these collections is set aside or missed. stored: it has all values up to here, applied or not.'
+  ' confirmed_at_most: if a parked change lacks values, the node has confirmed no commit beyond this.';
 
 -- Each check wakes a process. So the pauses grow quickly to 8 ms, which is short compared with a round trip to another
 -- region.
@@ -98,7 +136,7 @@ begin
   end loop;
   -- A change is set aside before the position passes it, so this must be read afterwards.
   problem := case when applied is null then 'has no complete edge from that node, or is resyncing'
-    else pgquorum.why_unapplied(of_origin) end;
+    else (pgquorum.progress_of(of_origin, edges_index)).why_unapplied end;
 end
 $$;
 comment on function pgquorum.await_position(bigint, bigint, bigint, integer) is
@@ -111,32 +149,37 @@ create function pgquorum.await_stored(
   of_origin bigint, wanted bigint, edges_index bigint, topology_index bigint, within_ms integer,
   out stored bigint, out problem text
 ) language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  has record;
 begin
   select a.applied, a.problem into stored, problem
     from pgquorum.await_position(of_origin, wanted, edges_index, within_ms) a;
   if stored is null or problem is null then return; end if;
   -- This is one statement, because a parked change may become a dead letter at any time.
-  select least(stored, o.position - 1), o.problem into stored, problem from (select) always left join (
-    select 0 as position, format('has missed changes of collection %s', u.collection) as problem
-      from pgquorum.pause u where u.origin = of_origin and u.missed
-    union all
-    select 0, 'does not have the newest collections yet' from pgquorum.topology t
-      where t.index < topology_index or exists (
-        select from pgquorum.topology_collection c left join pgquorum.reconciled r on r.collection = c.name
-        where r.epoch is distinct from c.epoch
-          and exists (select from pgquorum.parked k where k.collection = c.name and k.origin = of_origin))
-    union all
-    (select coalesce(k.position, 0), format('lacks values of a parked change in collection %s', k.collection)
-      from pgquorum.parked k where k.origin = of_origin and k.lacks_row order by k.position nulls first limit 1)
-    union all
-    (select coalesce(d.position, 0), format('lacks values of a dead letter in collection %s', d.collection)
-      from pgquorum.dead_letter d where d.origin = of_origin and d.lacks_row order by d.position nulls first limit 1)
-  ) o on o.position <= wanted order by o.position limit 1;
+  select p.stored, p.why_unstored, t.index < topology_index or exists (
+      select from pgquorum.topology_collection c left join pgquorum.reconciled r on r.collection = c.name
+      where r.epoch is distinct from c.epoch
+        and exists (select from pgquorum.parked k where k.collection = c.name and k.origin = of_origin)) as is_behind
+    into has from pgquorum.progress_of(of_origin, edges_index) p left join pgquorum.topology t on true;
+  stored := case when has.is_behind then -1 else has.stored end;
+  problem := case when has.is_behind then 'does not have the newest collections yet'
+    when stored is null then 'is resyncing' when stored < wanted then has.why_unstored end;
 end
 $$;
 comment on function pgquorum.await_stored(bigint, bigint, bigint, bigint, integer) is
   'Waits for a position of the origin. This node has all values of all changes before the returned position, applied or'
   ' not. The problem says why that position is null, or less than the wanted one.';
+
+-- The heartbeats show that the replicator runs, so the delay is not its fault.
+create function pgquorum.why_not_in_kafka() returns text
+  language sql volatile set search_path = pg_catalog, pg_temp as $$
+  select format('Kafka has not taken the last changes of node %s, because its brokers are down or slow', n.name)
+  from pgquorum.node n, pgquorum.source s left join pgquorum.progress g on (g.origin, g.log) = (s.origin, s.log)
+  where s.log = 'capture' and s.origin = n.number and (s.problem like '%Kafka, topic %' or exists (
+    select from pgquorum.pulse p where p.position > g.position and p.at < clock_timestamp() - interval '2.5 seconds'))
+$$;
+comment on function pgquorum.why_not_in_kafka() is
+  'Null unless the other nodes lack commits of this one because of Kafka.';
 
 -- Waiting for replicas
 -- -----------------------------------------------------------------------------

@@ -252,7 +252,7 @@ export const mistakes = [
     guarantee: 'Causal',
     name: 'trigger-trusts-the-clock',
     file: `${core}/collections/trigger.ts`,
-    text: 'hlc = greatest(__floor, v.hlc + ${writeStep}),',
+    text: 'hlc = pgquorum.hlc_above(v.hlc + ${writeStep}, __floor),',
     replacement: 'hlc = __floor,',
     testFile: 'test/capture/trigger-versions.test.ts',
     test: 'the hlc is above the old one, however far the wall clock is behind',

@@ -107,6 +107,50 @@ $_$;
 COMMENT ON FUNCTION pgquorum.advance_sequences() IS 'For a new writer: advances each sequence beyond the numbers in its columns. The node keeps its own share.';
 
 --
+-- Name: writer_hlc(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.writer_hlc(least_hlc bigint) RETURNS bigint
+    LANGUAGE plpgsql
+    AS $$
+declare
+  epoch bigint := current_setting('pgquorum.writer_epoch');
+  hlc bigint := greatest(least_hlc, pg_sequence_last_value('pgquorum.writer_floor') << 16);
+  ignored text;
+begin
+  while hlc >> 16 >= coalesce(pg_sequence_last_value('pgquorum.writer_ceiling'), 0) loop
+    if not pgquorum.is_open_writer(epoch) then perform pgquorum.refuse_port_write(); end if;
+    perform setval('pgquorum.writer_wanted', greatest(hlc >> 16, pg_sequence_last_value('pgquorum.writer_wanted')));
+    perform pg_sleep(0.005);
+  end loop;
+  if current_setting('pgquorum.is_marked', true) is distinct from 'on' then
+    ignored := pgquorum.mark_port_commit(epoch);
+  end if;
+  return hlc;
+end
+$$;
+
+--
+-- Name: FUNCTION writer_hlc(least_hlc bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.writer_hlc(least_hlc bigint) IS 'The timestamp for a write of the SQL port: at least the floor. Waits until the ceiling is above it.';
+
+--
+-- Name: allowed_hlc(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.allowed_hlc(least_hlc bigint) RETURNS bigint
+    LANGUAGE sql
+    RETURN CASE WHEN (current_setting('pgquorum.writer_epoch'::text, true) <> ''::text) THEN pgquorum.writer_hlc(least_hlc) ELSE least_hlc END;
+
+--
+-- Name: FUNCTION allowed_hlc(least_hlc bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.allowed_hlc(least_hlc bigint) IS 'Like pgquorum.writer_hlc in a transaction of the SQL port on the writer. In all others, the argument itself.';
+
+--
 -- Name: applied_position(bigint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -384,7 +428,7 @@ begin
   end loop;
   -- A change is set aside before the position passes it, so this must be read afterwards.
   problem := case when applied is null then 'has no complete edge from that node, or is resyncing'
-    else pgquorum.why_unapplied(of_origin) end;
+    else (pgquorum.progress_of(of_origin, edges_index)).why_unapplied end;
 end
 $$;
 
@@ -442,27 +486,21 @@ CREATE FUNCTION pgquorum.await_stored(of_origin bigint, wanted bigint, edges_ind
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
+declare
+  has record;
 begin
   select a.applied, a.problem into stored, problem
     from pgquorum.await_position(of_origin, wanted, edges_index, within_ms) a;
   if stored is null or problem is null then return; end if;
   -- This is one statement, because a parked change may become a dead letter at any time.
-  select least(stored, o.position - 1), o.problem into stored, problem from (select) always left join (
-    select 0 as position, format('has missed changes of collection %s', u.collection) as problem
-      from pgquorum.pause u where u.origin = of_origin and u.missed
-    union all
-    select 0, 'does not have the newest collections yet' from pgquorum.topology t
-      where t.index < topology_index or exists (
-        select from pgquorum.topology_collection c left join pgquorum.reconciled r on r.collection = c.name
-        where r.epoch is distinct from c.epoch
-          and exists (select from pgquorum.parked k where k.collection = c.name and k.origin = of_origin))
-    union all
-    (select coalesce(k.position, 0), format('lacks values of a parked change in collection %s', k.collection)
-      from pgquorum.parked k where k.origin = of_origin and k.lacks_row order by k.position nulls first limit 1)
-    union all
-    (select coalesce(d.position, 0), format('lacks values of a dead letter in collection %s', d.collection)
-      from pgquorum.dead_letter d where d.origin = of_origin and d.lacks_row order by d.position nulls first limit 1)
-  ) o on o.position <= wanted order by o.position limit 1;
+  select p.stored, p.why_unstored, t.index < topology_index or exists (
+      select from pgquorum.topology_collection c left join pgquorum.reconciled r on r.collection = c.name
+      where r.epoch is distinct from c.epoch
+        and exists (select from pgquorum.parked k where k.collection = c.name and k.origin = of_origin)) as is_behind
+    into has from pgquorum.progress_of(of_origin, edges_index) p left join pgquorum.topology t on true;
+  stored := case when has.is_behind then -1 else has.stored end;
+  problem := case when has.is_behind then 'does not have the newest collections yet'
+    when stored is null then 'is resyncing' when stored < wanted then has.why_unstored end;
 end
 $$;
 
@@ -1010,6 +1048,26 @@ $$;
 COMMENT ON FUNCTION pgquorum.check_members(of_collection text, names text[]) IS 'Raises an error unless every member holds the collection, and these are the members in byte order (null = any). This stays so until the end of the transaction.';
 
 --
+-- Name: check_port_commit(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_port_commit() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  if pgquorum.may_commit(new.epoch) is not true then perform pgquorum.refuse_port_write(); end if;
+  return null;
+end
+$$;
+
+--
+-- Name: FUNCTION check_port_commit(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_port_commit() IS 'Lets a transaction of the SQL port pass the fence.';
+
+--
 -- Name: check_reruns(regclass, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1052,6 +1110,130 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.check_reruns(of_table regclass, is_new boolean) IS 'Judges the new triggers and constraints of a collection that also run for replicated rows. is_new: all of them.';
+
+--
+-- Name: schema_change; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.schema_change (
+    number bigint NOT NULL,
+    node text NOT NULL COLLATE pg_catalog."C",
+    revision bigint NOT NULL,
+    made_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    tag text NOT NULL COLLATE pg_catalog."C",
+    query text NOT NULL COLLATE pg_catalog."C",
+    nested boolean NOT NULL,
+    ordinal integer NOT NULL,
+    settings jsonb NOT NULL,
+    collections jsonb NOT NULL,
+    fingerprint jsonb NOT NULL,
+    sequences jsonb,
+    schemas jsonb,
+    copies jsonb,
+    index jsonb,
+    signature text NOT NULL COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE schema_change; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.schema_change IS 'The schema changes that have run on this node, numbered without gaps.';
+
+--
+-- Name: COLUMN schema_change.node; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.node IS 'The node on which the application has run the statement.';
+
+--
+-- Name: COLUMN schema_change.revision; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.revision IS 'The revision of the setting that had made that node the schema node. See pgquorum.is_late_change.';
+
+--
+-- Name: COLUMN schema_change.query; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.query IS 'The query string with all its statements. If nested, the text that a function has run, and the context after it.';
+
+--
+-- Name: COLUMN schema_change.ordinal; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.ordinal IS 'The position of the statement in the query. Only statements that fire event triggers count.';
+
+--
+-- Name: COLUMN schema_change.collections; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.collections IS 'The collections that it has made, changed or dropped.';
+
+--
+-- Name: COLUMN schema_change.fingerprint; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.fingerprint IS 'For each table that it has changed, the state afterwards.';
+
+--
+-- Name: COLUMN schema_change.sequences; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.sequences IS 'The sequences that it has made, and the place of each node. With the tag SETVAL, the numbers that are used.';
+
+--
+-- Name: COLUMN schema_change.schemas; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.schemas IS 'The schemas that it has created or dropped, and whether each name is replicated afterwards.';
+
+--
+-- Name: COLUMN schema_change.copies; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.copies IS 'Tables and materialized views whose rows on the other nodes are only old copies. True: they are deleted, and the new rows follow. False: they are deleted if the statement fails because of them.';
+
+--
+-- Name: COLUMN schema_change.index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.index IS 'With the tag CREATE INDEX, the result of pgquorum.describe_index.';
+
+--
+-- Name: check_schema_fence(pgquorum.schema_change, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_schema_fence(change pgquorum.schema_change, is_origin boolean) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  setting jsonb := pgquorum.writer_setting();
+  fence bigint;
+  is_held boolean := pgquorum.is_late_change(change.number, change.revision) or pgquorum.has_late_change();
+begin
+  if not is_held and setting #>> array['terms', change.node, 'epoch'] is not null then
+    fence := pgquorum.read_fence();
+    -- The fence holds until the next writer has opened. It does not hold for a node that has got the lease since.
+    is_held := fence > coalesce((setting #>> '{last,epoch}')::bigint, 0) and not exists (
+      select from pgquorum.lease l, pgquorum.node n
+      where l.resource = 'pgquorum:writer' and l.epoch > fence and l.holder in (n.name, change.node)
+    );
+  end if;
+  if is_held then
+    raise exception 'a failover takes the role of the schema node from node %', change.node
+      using errcode = case when is_origin then '55P03' else 'PQ066' end,
+        hint = 'Run the statement again on the next writer, or through the SQL port.';
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION check_schema_fence(change pgquorum.schema_change, is_origin boolean); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_schema_fence(change pgquorum.schema_change, is_origin boolean) IS 'Keeps the number of schema changes on this node from growing while a failover counts them, and refuses late ones.';
 
 --
 -- Name: check_settled(text, integer[], boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2028,7 +2210,7 @@ begin
     perform pgquorum.advance_dot(last_own);
     crdt_execute.counter := nextval('pgquorum.dot');
   end if;
-  crdt_execute.hlc := pgquorum.transaction_hlc();
+  crdt_execute.hlc := pgquorum.allowed_hlc(pgquorum.transaction_hlc());
   crdt_execute.repeated := false;
   if wanted is null then
     changed := pgquorum.crdt_apply(version.crdt, target.fields, operations,
@@ -2350,88 +2532,6 @@ $_$;
 COMMENT ON FUNCTION pgquorum.definition_for(of_table oid, definition jsonb) IS 'The definition of a collection, with the columns for embeddings and metadata that its table has now.';
 
 --
--- Name: schema_change; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.schema_change (
-    number bigint NOT NULL,
-    node text NOT NULL COLLATE pg_catalog."C",
-    made_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    tag text NOT NULL COLLATE pg_catalog."C",
-    query text NOT NULL COLLATE pg_catalog."C",
-    nested boolean NOT NULL,
-    ordinal integer NOT NULL,
-    settings jsonb NOT NULL,
-    collections jsonb NOT NULL,
-    fingerprint jsonb NOT NULL,
-    sequences jsonb,
-    schemas jsonb,
-    copies jsonb,
-    index jsonb,
-    signature text NOT NULL COLLATE pg_catalog."C"
-);
-
---
--- Name: TABLE schema_change; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.schema_change IS 'The schema changes that have run on this node, numbered without gaps.';
-
---
--- Name: COLUMN schema_change.node; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.node IS 'The node on which the application has run the statement.';
-
---
--- Name: COLUMN schema_change.query; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.query IS 'The query string with all its statements. If nested, the text that a function has run, and the context after it.';
-
---
--- Name: COLUMN schema_change.ordinal; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.ordinal IS 'The position of the statement in the query. Only statements that fire event triggers count.';
-
---
--- Name: COLUMN schema_change.collections; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.collections IS 'The collections that it has made, changed or dropped.';
-
---
--- Name: COLUMN schema_change.fingerprint; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.fingerprint IS 'For each table that it has changed, the state afterwards.';
-
---
--- Name: COLUMN schema_change.sequences; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.sequences IS 'The sequences that it has made, and the place of each node. With the tag SETVAL, the numbers that are used.';
-
---
--- Name: COLUMN schema_change.schemas; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.schemas IS 'The schemas that it has created or dropped, and whether each name is replicated afterwards.';
-
---
--- Name: COLUMN schema_change.copies; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.copies IS 'Tables and materialized views whose rows on the other nodes are only old copies. True: they are deleted, and the new rows follow. False: they are deleted if the statement fails because of them.';
-
---
--- Name: COLUMN schema_change.index; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.index IS 'With the tag CREATE INDEX, the result of pgquorum.describe_index.';
-
---
 -- Name: delete_copies(pgquorum.schema_change, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2487,6 +2587,7 @@ begin
   end loop;
   select n.number, greatest(pgquorum.transaction_hlc(), (n.floors ->> here.name)::bigint) into strict me, floor
     from pgquorum.identity n;
+  floor := pgquorum.allowed_hlc(floor);
   execute format('select pgquorum.advance_dot(max((coalesce(v.seen, v.clock) ->> $1::text)::bigint)) from %s v',
     version) using me;
   -- Siblings and the rows that lost a clash stay open: see outlastsWritesSql in libs/core/src/model/changes.
@@ -2495,8 +2596,9 @@ begin
       select v.*, nextval('pgquorum.dot') as __counter from %1$s v
       where not v.deleted and not exists (select from %2$s t where %3$s)
     ), deleted as (
-      update %1$s v set hlc = greatest($2, v.hlc + 16), origin = $1, counter = g.__counter, seen = null, request = null,
-        clock = coalesce(v.seen, v.clock) || jsonb_build_object($1, g.__counter), deleted = true, applied = false
+      update %1$s v set hlc = pgquorum.hlc_above(v.hlc + 16, $2), origin = $1, counter = g.__counter, seen = null,
+        clock = coalesce(v.seen, v.clock) || jsonb_build_object($1, g.__counter), deleted = true, applied = false,
+        request = null
       from gone g where %4$s and (v.origin, v.counter) = (g.origin, g.counter) returning v.*
     ) update pgquorum.conflict c set state = 'superseded', state_hlc = $2, state_origin = $1, applied = false
     from deleted v where c.collection = $3 and %5$s and c.state = 'open' and c.kind <> 'clash' and $4 $sql$,
@@ -3025,6 +3127,7 @@ CREATE FUNCTION pgquorum.finish_schema_change(change pgquorum.schema_change, is_
 declare
   entry jsonb;
 begin
+  perform pgquorum.check_schema_fence(change, is_origin);
   if change.schemas is not null then perform pgquorum.follow_schemas(change.schemas); end if;
   perform pgquorum.drop_leftover_indexes();
   if pgquorum.place_moved_triggers() or change.collections <> '[]' then perform pgquorum.place_wait_triggers(); end if;
@@ -3406,6 +3509,64 @@ $$;
 COMMENT ON FUNCTION pgquorum.has_its_key(collection text, of_table regclass) IS 'Whether the key columns still have their names and their kinds of type. Costs nothing once a statement is planned.';
 
 --
+-- Name: topology_part; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.topology_part (
+    kind text NOT NULL COLLATE pg_catalog."C",
+    name text NOT NULL COLLATE pg_catalog."C",
+    value jsonb NOT NULL
+);
+
+--
+-- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
+
+--
+-- Name: writer_setting(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.writer_setting() RETURNS jsonb
+    LANGUAGE sql STABLE
+    RETURN (SELECT (p.value -> 'value'::text) FROM pgquorum.topology_part p WHERE ((p.kind = 'settings'::text) AND (p.name = 'writer'::text)));
+
+--
+-- Name: FUNCTION writer_setting(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.writer_setting() IS 'See WriterSetting in libs/core/src/shards/writers/terms.ts.';
+
+--
+-- Name: is_late_change(bigint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.is_late_change(number bigint, revision bigint) RETURNS boolean
+    LANGUAGE sql STABLE
+    RETURN (EXISTS (SELECT FROM jsonb_to_recordset((pgquorum.writer_setting() -> 'schemaCuts'::text)) c(number bigint, revision bigint) WHERE ((is_late_change.number > c.number) AND (is_late_change.revision < c.revision))));
+
+--
+-- Name: FUNCTION is_late_change(number bigint, revision bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.is_late_change(number bigint, revision bigint) IS 'Whether a failover has taken the role from the schema node before the next one had this change of it.';
+
+--
+-- Name: has_late_change(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.has_late_change() RETURNS boolean
+    LANGUAGE sql STABLE
+    RETURN COALESCE((SELECT pgquorum.is_late_change(s.number, s.revision) AS is_late_change FROM pgquorum.schema_change s ORDER BY s.number DESC LIMIT 1), false);
+
+--
+-- Name: FUNCTION has_late_change(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.has_late_change() IS 'If true, this node has left the history of the schema for ever.';
+
+--
 -- Name: has_made_values(oid, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3493,6 +3654,20 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.has_vectors(of_table regclass, vectors jsonb) IS 'Whether the table has the column that indexed_vectors describes. Otherwise the index is not used.';
+
+--
+-- Name: hlc_above(bigint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.hlc_above(after_replaced bigint, of_transaction bigint) RETURNS bigint
+    LANGUAGE sql
+    RETURN CASE WHEN (after_replaced > of_transaction) THEN pgquorum.allowed_hlc(after_replaced) ELSE of_transaction END;
+
+--
+-- Name: FUNCTION hlc_above(after_replaced bigint, of_transaction bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.hlc_above(after_replaced bigint, of_transaction bigint) IS 'The timestamp of a version that replaces another one. The old one may be far ahead, if a wrong clock has made it.';
 
 --
 -- Name: hold_shards(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3651,6 +3826,54 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.is_just_made(of_table oid, attnum integer) IS 'Whether this transaction has made the column or its table.';
+
+--
+-- Name: writer_open; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.writer_open
+    START WITH 0
+    INCREMENT BY 1
+    MINVALUE 0
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE writer_open; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.writer_open IS 'The epoch of the writer lease under which this node takes sessions of the SQL port, or 0. It is a sequence because transactions with an old snapshot must see its newest value.';
+
+--
+-- Name: writer_until; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.writer_until
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE writer_until; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.writer_until IS 'When the writer lease may end, in ms since 1970 by the clock of this server. The replicator renews it. A server that was frozen would otherwise run its waiting statements, and they would win against those of the next writer.';
+
+--
+-- Name: is_open_writer(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.is_open_writer(epoch bigint) RETURNS boolean
+    LANGUAGE sql
+    RETURN (((pg_sequence_last_value('pgquorum.writer_open'::regclass) = epoch) AND ((pg_sequence_last_value('pgquorum.writer_until'::regclass))::double precision >= (date_part('epoch'::text, clock_timestamp()) * (1000)::double precision))) IS TRUE);
+
+--
+-- Name: FUNCTION is_open_writer(epoch bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.is_open_writer(epoch bigint) IS 'Whether the port may write here under this epoch of the lease.';
 
 --
 -- Name: is_plain(regclass, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3858,6 +4081,73 @@ CREATE FUNCTION pgquorum.key_type(of_type oid) RETURNS oid
 COMMENT ON FUNCTION pgquorum.key_type(of_type oid) IS 'The type in which version tables hold a key column of this type: the widest one of its kind.';
 
 --
+-- Name: writer_fence; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE SEQUENCE pgquorum.writer_fence
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE writer_fence; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.writer_fence IS 'The highest epoch of the writer lease whose holder has fenced this node. No transaction of the SQL port with a lower epoch can commit here.';
+
+--
+-- Name: read_fence(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.read_fence() RETURNS bigint
+    LANGUAGE sql
+    RETURN COALESCE(pg_sequence_last_value('pgquorum.writer_fence'::regclass), (0)::bigint);
+
+--
+-- Name: FUNCTION read_fence(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.read_fence() IS 'Reads the fence. pgquorum.raise_fence reports the caller until it ends.';
+
+--
+-- Name: cut; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.cut AS
+ SELECT node,
+    number,
+    epoch,
+    successor,
+    "position",
+    "ceilingMs" AS ceiling_ms,
+    state,
+    "isUnknown" AS is_unknown
+   FROM jsonb_to_recordset((pgquorum.writer_setting() -> 'cuts'::text)) c(node text, number smallint, epoch bigint, successor text, "position" bigint, "ceilingMs" bigint, state text, "isUnknown" boolean);
+
+--
+-- Name: VIEW cut; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.cut IS 'For each of the last failovers: how far the successor had the log of the old writer when it opened.';
+
+--
+-- Name: late_from(bigint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.late_from(of_origin bigint, of_epoch bigint) RETURNS bigint
+    LANGUAGE sql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    RETURN COALESCE((SELECT min(c."position") AS min FROM pgquorum.cut c WHERE ((c.number = late_from.of_origin) AND (c.epoch > late_from.of_epoch))), CASE WHEN (pgquorum.read_fence() > GREATEST(of_epoch, ((pgquorum.writer_setting() #>> '{last,epoch}'::text[]))::bigint)) THEN (0)::bigint ELSE '9223372036854775807'::bigint END);
+
+--
+-- Name: FUNCTION late_from(of_origin bigint, of_epoch bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.late_from(of_origin bigint, of_epoch bigint) IS 'Transactions that the SQL port has made on the origin under this epoch may be late from this position on. It is 0 while a failover has not decided its cut.';
+
+--
 -- Name: lease_lock_key(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4040,6 +4330,33 @@ $$;
 COMMENT ON FUNCTION pgquorum.made_schemas(event jsonb) IS 'The value of pgquorum.schema_change.schemas. A dropped schema stays in the list if an operator has put it there, or if the list would become empty, which would switch the event triggers off.';
 
 --
+-- Name: mark_port_commit(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.mark_port_commit(epoch bigint) RETURNS text
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET jit TO 'off'
+    AS $$
+declare
+  place tid;
+begin
+  -- A schema change is recorded in a security-restricted operation, where Postgres allows no deferred trigger.
+  insert into pgquorum.port_commit
+    values (epoch, current_setting('pgquorum_ddl.following', true) is distinct from 'true') returning ctid into place;
+  delete from pgquorum.port_commit c where c.ctid = place;
+  return set_config('pgquorum.is_marked', 'on', true);
+end
+$$;
+
+--
+-- Name: FUNCTION mark_port_commit(epoch bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.mark_port_commit(epoch bigint) IS 'Marks this transaction as one of the SQL port.';
+
+--
 -- Name: mark_transaction(uuid, text, double precision, smallint, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4078,6 +4395,20 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.mark_transaction(id uuid, answer text, kept_ms double precision, confirmed_as smallint, writers text[]) IS 'Writes the marker of a transaction. Returns the index of the decisions that this node has.';
+
+--
+-- Name: may_commit(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.may_commit(epoch bigint) RETURNS boolean
+    LANGUAGE sql
+    RETURN ((pgquorum.read_fence() <= epoch) AND ((pg_sequence_last_value('pgquorum.writer_until'::regclass))::double precision >= (date_part('epoch'::text, clock_timestamp()) * (1000)::double precision)));
+
+--
+-- Name: FUNCTION may_commit(epoch bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.may_commit(epoch bigint) IS 'Whether a transaction of the SQL port may still commit here.';
 
 --
 -- Name: may_count(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4773,6 +5104,63 @@ $_$;
 COMMENT ON FUNCTION pgquorum.possible_counters(of_table oid) IS 'The columns that could be counters, at least after "set not null". It leaves out those that are named like ids.';
 
 --
+-- Name: progress_of(bigint, bigint, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.progress_of(of_origin bigint, edges_index bigint, of_collections text[] DEFAULT NULL::text[], OUT reached bigint, OUT applied bigint, OUT why_unapplied text, OUT has_missed boolean, OUT stored bigint, OUT why_unstored text, OUT confirmed_at_most bigint) RETURNS record
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  missed text;
+  lacking bigint;
+begin
+  reached := pgquorum.applied_position(of_origin, edges_index);
+  applied := reached;
+  stored := reached;
+  has_missed := false;
+  if not (exists (select from pgquorum.dead_letter d where d.origin = of_origin)
+    or exists (select from pgquorum.pause u where u.origin = of_origin and u.missed)
+    or exists (select from pgquorum.parked k where k.origin = of_origin))
+  then
+    return;
+  end if;
+  missed := (select format('has missed changes of collection %s', u.collection) from pgquorum.pause u
+    where u.origin = of_origin and u.missed and (of_collections is null or u.collection = any (of_collections))
+    limit 1);
+  has_missed := missed is not null;
+  why_unapplied := coalesce(
+    (select format('has a dead letter in collection %s', d.collection) from pgquorum.dead_letter d
+      where d.origin = of_origin and (of_collections is null or d.collection = any (of_collections)) limit 1),
+    missed,
+    (select format('has parked changes of collection %s', k.collection) from pgquorum.parked k
+      where k.origin = of_origin and (of_collections is null or k.collection = any (of_collections)) limit 1)
+  );
+  if why_unapplied is not null then applied := null; end if;
+  select o.position, o.problem into lacking, why_unstored from (
+    select 0 as position, missed as problem where has_missed
+    union all
+    (select coalesce(k.position, 0), format('lacks values of a parked change in collection %s', k.collection)
+      from pgquorum.parked k where k.origin = of_origin and k.lacks_row order by k.position nulls first limit 1)
+    union all
+    (select coalesce(d.position, 0), format('lacks values of a dead letter in collection %s', d.collection)
+      from pgquorum.dead_letter d where d.origin = of_origin and d.lacks_row order by d.position nulls first limit 1)
+  ) o order by o.position limit 1;
+  if lacking is null then return; end if;
+  if reached is not null then stored := least(reached, lacking - 1); end if;
+  -- Kafka may deliver a change again. The node may then have confirmed commits beyond it.
+  confirmed_at_most := (select min(greatest(k.position - 1, k.reached)) from pgquorum.parked k
+    where k.origin = of_origin and k.lacks_row and k.position is not null);
+end
+$$;
+
+--
+-- Name: FUNCTION progress_of(of_origin bigint, edges_index bigint, of_collections text[], OUT reached bigint, OUT applied bigint, OUT why_unapplied text, OUT has_missed boolean, OUT stored bigint, OUT why_unstored text, OUT confirmed_at_most bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.progress_of(of_origin bigint, edges_index bigint, of_collections text[], OUT reached bigint, OUT applied bigint, OUT why_unapplied text, OUT has_missed boolean, OUT stored bigint, OUT why_unstored text, OUT confirmed_at_most bigint) IS 'How far this node has the log of the origin. reached: it has read the log up to here. applied: the same, but null while a change of these collections is set aside or missed. stored: it has all values up to here, applied or not. confirmed_at_most: if a parked change lacks values, the node has confirmed no commit beyond this.';
+
+--
 -- Name: queue_index_build(pgquorum.schema_change); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4806,6 +5194,35 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.queue_index_build(change pgquorum.schema_change) IS 'If the index of a schema change is invalid here, leaves it to the replicator to build it.';
+
+--
+-- Name: raise_fence(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.raise_fence(epoch bigint) RETURNS text
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  if epoch > pgquorum.read_fence() then
+    -- Two holders may do this at once, and the fence must not go down.
+    lock table pgquorum.writer_note in share row exclusive mode;
+    perform setval('pgquorum.writer_fence', greatest(epoch, pgquorum.read_fence()));
+  end if;
+  return (
+    select case when count(l.pid) > 0 then 'busy' when count(*) > 0 then 'prepared' else 'clear' end
+    from pg_locks l join pg_database d on d.oid = l.database and d.datname = current_database()
+    where l.relation = 'pgquorum.writer_fence'::regclass and l.mode = 'RowExclusiveLock'
+      and l.pid is distinct from pg_backend_pid()
+  );
+end
+$$;
+
+--
+-- Name: FUNCTION raise_fence(epoch bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.raise_fence(epoch bigint) IS 'For the holder of the writer lease. Says whether transactions that have passed the fence before can still commit: running ones (busy), only prepared ones (prepared), or none (clear).';
 
 --
 -- Name: range_end(numeric); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5409,6 +5826,25 @@ $$;
 COMMENT ON FUNCTION pgquorum.refuse_part(of_collection text, what text) IS 'Raises an error if this node holds only some shards of the collection, unless the session has declared that it means only these shards.';
 
 --
+-- Name: refuse_port_write(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.refuse_port_write() RETURNS void
+    LANGUAGE plpgsql
+    AS $$
+begin
+  raise exception 'this node is no longer the writer' using errcode = 'admin_shutdown',
+    hint = 'Connect again, and repeat the transaction.';
+end
+$$;
+
+--
+-- Name: FUNCTION refuse_port_write(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.refuse_port_write() IS 'Raises the error for a session of the port on a former writer.';
+
+--
 -- Name: refuse_read_only(text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -5762,6 +6198,7 @@ CREATE FUNCTION pgquorum.report_write() RETURNS void
 declare
   epoch bigint := current_setting('pgquorum.port');
   level text := coalesce(lower(nullif(current_setting('pgquorum.consistency', true), '')), 'quorum');
+  ignored text;
 begin
   if level not in ('one', 'quorum', 'all') then
     raise exception 'pgquorum.consistency must be one, quorum or all' using errcode = 'invalid_parameter_value';
@@ -5770,12 +6207,9 @@ begin
     if not pg_try_advisory_xact_lock_shared(pgquorum.port_lock_key()) then
       perform pgquorum.share_lock(pgquorum.port_lock_key());
     end if;
-    if pg_sequence_last_value('pgquorum.writer_open') is distinct from epoch
-      or pg_sequence_last_value('pgquorum.writer_until') < date_part('epoch', clock_timestamp()) * 1000
-    then
-      raise exception 'this node is no longer the writer' using errcode = 'admin_shutdown',
-        hint = 'Connect again, and repeat the transaction.';
-    end if;
+    if not pgquorum.is_open_writer(epoch) then perform pgquorum.refuse_port_write(); end if;
+    -- From here on, the timestamps of this transaction go through pgquorum.writer_hlc.
+    ignored := set_config('pgquorum.writer_epoch', epoch::text, true);
   end if;
   -- A crash must not lose the commit before the port waits for it.
   if level <> 'one' and current_setting('synchronous_commit') = 'off' then
@@ -5783,7 +6217,7 @@ begin
   end if;
   raise info '%', level using errcode = 'PQ080';
   -- Once is enough for a transaction.
-  perform set_config('pgquorum.port', '', true);
+  ignored := set_config('pgquorum.port', '', true);
 end
 $$;
 
@@ -5814,6 +6248,28 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.require_all_nodes(of_table regclass) IS 'Raises an error unless all other nodes are closed.';
+
+--
+-- Name: require_fence(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.require_fence(expected bigint) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  if pgquorum.read_fence() <> expected then
+    raise exception 'the writer has been replaced' using errcode = 'PQ081';
+  end if;
+  return true;
+end
+$$;
+
+--
+-- Name: FUNCTION require_fence(expected bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.require_fence(expected bigint) IS 'For an edge that stores its progress, and has not recorded the transactions of the SQL port before it.';
 
 --
 -- Name: require_keys(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6353,6 +6809,9 @@ CREATE FUNCTION pgquorum.send_schema_change(change pgquorum.schema_change) RETUR
     AS $$
 begin
   if current_setting('pgquorum.port', true) <> '' then perform pgquorum.report_write(); end if;
+  -- This marks a transaction of the SQL port, although it may write no row.
+  perform pgquorum.allowed_hlc(pgquorum.now_hlc());
+  change.revision := (select coalesce(max(s.revision), 0) from pgquorum_ddl.replicated_schema s);
   insert into pgquorum.signing_key select where not exists (select from pgquorum.signing_key);
   change.signature := pgquorum.signature_of(change, (select k.key from pgquorum.signing_key k order by 1 limit 1));
   perform pgquorum.finish_schema_change(change, true);
@@ -7673,6 +8132,26 @@ $$;
 COMMENT ON FUNCTION pgquorum.why_no_counter(of_table oid, name text) IS 'Why a column cannot be a counter. Null if it can.';
 
 --
+-- Name: why_not_in_kafka(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.why_not_in_kafka() RETURNS text
+    LANGUAGE sql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select format('Kafka has not taken the last changes of node %s, because its brokers are down or slow', n.name)
+  from pgquorum.node n, pgquorum.source s left join pgquorum.progress g on (g.origin, g.log) = (s.origin, s.log)
+  where s.log = 'capture' and s.origin = n.number and (s.problem like '%Kafka, topic %' or exists (
+    select from pgquorum.pulse p where p.position > g.position and p.at < clock_timestamp() - interval '2.5 seconds'))
+$$;
+
+--
+-- Name: FUNCTION why_not_in_kafka(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.why_not_in_kafka() IS 'Null unless the other nodes lack commits of this one because of Kafka.';
+
+--
 -- Name: why_not_merged(oid, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -7756,32 +8235,6 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.why_quiesce(of_table oid, event jsonb) IS 'Why a row that another node has written before this change might not fit the table after it. Null if the change only adds.';
-
---
--- Name: why_unapplied(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.why_unapplied(of_origin bigint) RETURNS text
-    LANGUAGE plpgsql STABLE
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-begin
-  return coalesce(
-    (select format('has a dead letter in collection %s', d.collection) from pgquorum.dead_letter d
-      where d.origin = of_origin limit 1),
-    (select format('has missed changes of collection %s', u.collection) from pgquorum.pause u
-      where u.origin = of_origin and u.missed limit 1),
-    (select format('has parked changes of collection %s', k.collection) from pgquorum.parked k
-      where k.origin = of_origin limit 1)
-  );
-end
-$$;
-
---
--- Name: FUNCTION why_unapplied(of_origin bigint); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.why_unapplied(of_origin bigint) IS 'Null if this node has applied all that it has read of the origin.';
 
 --
 -- Name: why_unfit(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -9262,6 +9715,88 @@ COMMENT ON TABLE pgquorum.keyless_table IS 'While there is a permit: the tables 
 COMMENT ON COLUMN pgquorum.keyless_table.filled_on IS 'The nodes that have rows of their own. Null if the table was a collection, so that they have copies.';
 
 --
+-- Name: late_change; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.late_change (
+    origin smallint NOT NULL,
+    "position" bigint NOT NULL,
+    counter bigint NOT NULL,
+    collection text NOT NULL COLLATE pg_catalog."C",
+    key text NOT NULL COLLATE pg_catalog."C",
+    epoch bigint NOT NULL,
+    commit_time timestamp with time zone NOT NULL,
+    collection_epoch bigint NOT NULL,
+    deleted boolean NOT NULL,
+    row_values json,
+    omitted jsonb NOT NULL
+);
+
+ALTER TABLE ONLY pgquorum.late_change REPLICA IDENTITY FULL;
+
+--
+-- Name: TABLE late_change; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.late_change IS 'The writes of the SQL port that this node has read after their writer was replaced. They are applied like all others. Kept until an operator dismisses them. Not replicated.';
+
+--
+-- Name: COLUMN late_change."position"; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.late_change."position" IS 'Where the origin committed the transaction, in its WAL.';
+
+--
+-- Name: COLUMN late_change.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.late_change.epoch IS 'The epoch of the writer lease under which it was made.';
+
+--
+-- Name: COLUMN late_change.omitted; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.late_change.omitted IS 'The names of the columns that row_values lacks.';
+
+--
+-- Name: late_row; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.late_row AS
+ SELECT l.origin,
+    l."position",
+    l.counter,
+    l.collection,
+    l.key,
+    l.commit_time,
+    l.collection_epoch,
+    l.deleted,
+    l.row_values,
+    l.omitted,
+    c.node,
+    c.successor,
+    c.epoch AS cut_epoch
+   FROM pgquorum.late_change l,
+    LATERAL ( SELECT c_1.node,
+            c_1.number,
+            c_1.epoch,
+            c_1.successor,
+            c_1."position",
+            c_1.ceiling_ms,
+            c_1.state,
+            c_1.is_unknown
+           FROM pgquorum.cut c_1
+          WHERE ((c_1.number = l.origin) AND (c_1.epoch > l.epoch) AND (c_1."position" <= l."position"))
+          ORDER BY c_1.epoch
+         LIMIT 1) c;
+
+--
+-- Name: VIEW late_row; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.late_row IS 'The rows of pgquorum.late_change that lie beyond a cut, and are not dismissed.';
+
+--
 -- Name: lease; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -9333,22 +9868,6 @@ CREATE VIEW pgquorum.leftover_index AS
 --
 
 COMMENT ON VIEW pgquorum.leftover_index IS 'The second indexes that REINDEX CONCURRENTLY uses, and leaves if it fails. Rewriting the table makes them valid.';
-
---
--- Name: topology_part; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.topology_part (
-    kind text NOT NULL COLLATE pg_catalog."C",
-    name text NOT NULL COLLATE pg_catalog."C",
-    value jsonb NOT NULL
-);
-
---
--- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
 
 --
 -- Name: local_table; Type: VIEW; Schema: pgquorum; Owner: -
@@ -9844,6 +10363,24 @@ COMMENT ON COLUMN pgquorum.pause.times IS 'How often changes were missed. Only a
 --
 
 COMMENT ON COLUMN pgquorum.pause.place IS 'How far the copy is, and the value of `times` when it began.';
+
+--
+-- Name: port_commit; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.port_commit (
+    epoch bigint NOT NULL,
+    is_deferred boolean NOT NULL
+)
+WITH (vacuum_truncate=off);
+
+ALTER TABLE ONLY pgquorum.port_commit REPLICA IDENTITY FULL;
+
+--
+-- Name: TABLE port_commit; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.port_commit IS 'Always empty. Each transaction of the SQL port that writes on the writer inserts a row, and deletes it again. So the change log says under which epoch of the writer lease it was made.';
 
 --
 -- Name: process; Type: TABLE; Schema: pgquorum; Owner: -
@@ -10643,6 +11180,7 @@ CREATE TABLE pgquorum.topology (
     reconciled bigint DEFAULT 0 NOT NULL,
     lease_index bigint DEFAULT 0 NOT NULL,
     lease_generations bigint DEFAULT 0 NOT NULL,
+    lease_ceiling bigint DEFAULT 0 NOT NULL,
     transaction_index bigint DEFAULT 0 NOT NULL,
     current_since timestamp with time zone,
     term bigint DEFAULT 0 NOT NULL,
@@ -10696,6 +11234,12 @@ COMMENT ON COLUMN pgquorum.topology.lease_index IS 'The index in the Raft log of
 --
 
 COMMENT ON COLUMN pgquorum.topology.lease_generations IS 'Counts the takeovers of shards in leased collections.';
+
+--
+-- Name: COLUMN topology.lease_ceiling; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.lease_ceiling IS 'The ceiling that the next holder of the writer lease inherits, in ms since 1970. 0 until the SQL port first writes.';
 
 --
 -- Name: COLUMN topology.transaction_index; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -11411,6 +11955,40 @@ UNION
 COMMENT ON VIEW pgquorum.whole_schema IS 'The schemas that were attached as a whole, or whose changes are replicated.';
 
 --
+-- Name: writer_ceiling; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.writer_ceiling
+    START WITH 0
+    INCREMENT BY 1
+    MINVALUE 0
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE writer_ceiling; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.writer_ceiling IS 'All timestamps that the SQL port writes on this node are below this.';
+
+--
+-- Name: writer_floor; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.writer_floor
+    START WITH 0
+    INCREMENT BY 1
+    MINVALUE 0
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE writer_floor; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.writer_floor IS 'No timestamp that the SQL port writes on this node is below this. It is the ceiling of the earlier writers whose late commits may still arrive, or 0.';
+
+--
 -- Name: writer_note; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -11418,6 +11996,7 @@ CREATE UNLOGGED TABLE pgquorum.writer_note (
     only_row boolean DEFAULT true NOT NULL,
     epoch bigint,
     problem text COLLATE pg_catalog."C",
+    awaited text COLLATE pg_catalog."C",
     generation bigint,
     handed text[] COLLATE pg_catalog."C",
     CONSTRAINT writer_note_only_row CHECK (only_row)
@@ -11436,16 +12015,22 @@ COMMENT ON TABLE pgquorum.writer_note IS 'What is known about this node as the w
 COMMENT ON COLUMN pgquorum.writer_note.problem IS 'Why it cannot open, or hand over, the lease with this epoch.';
 
 --
+-- Name: COLUMN writer_note.awaited; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.writer_note.awaited IS 'The earlier writer for which it waits, because the operator has ruled out late commits.';
+
+--
 -- Name: COLUMN writer_note.handed; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
 COMMENT ON COLUMN pgquorum.writer_note.handed IS 'The leased collections that the previous writer of this generation had open. They need no merge.';
 
 --
--- Name: writer_open; Type: SEQUENCE; Schema: pgquorum; Owner: -
+-- Name: writer_wanted; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
-CREATE UNLOGGED SEQUENCE pgquorum.writer_open
+CREATE UNLOGGED SEQUENCE pgquorum.writer_wanted
     START WITH 0
     INCREMENT BY 1
     MINVALUE 0
@@ -11453,27 +12038,10 @@ CREATE UNLOGGED SEQUENCE pgquorum.writer_open
     CACHE 1;
 
 --
--- Name: SEQUENCE writer_open; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: SEQUENCE writer_wanted; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON SEQUENCE pgquorum.writer_open IS 'The epoch of the writer lease under which this node takes sessions of the SQL port, or 0. It is a sequence because transactions with an old snapshot must see its newest value.';
-
---
--- Name: writer_until; Type: SEQUENCE; Schema: pgquorum; Owner: -
---
-
-CREATE UNLOGGED SEQUENCE pgquorum.writer_until
-    START WITH 1
-    INCREMENT BY 1
-    NO MINVALUE
-    NO MAXVALUE
-    CACHE 1;
-
---
--- Name: SEQUENCE writer_until; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON SEQUENCE pgquorum.writer_until IS 'When the writer lease may end, in ms since 1970 by the clock of this server. The replicator renews it. A server that was frozen would otherwise run its waiting statements, and they would win against those of the next writer.';
+COMMENT ON SEQUENCE pgquorum.writer_wanted IS 'A transaction waits until the ceiling is above this.';
 
 --
 -- Name: archive archive_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
@@ -12207,6 +12775,18 @@ CREATE INDEX job_listing ON pgquorum.job USING btree (created_at DESC, id);
 CREATE INDEX job_unfinished ON pgquorum.job USING btree (created_at, id) WHERE (state = ANY (ARRAY['waiting'::text, 'running'::text]));
 
 --
+-- Name: late_change_key; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX late_change_key ON pgquorum.late_change USING btree (collection, hashtextextended(key, (0)::bigint));
+
+--
+-- Name: late_change_once; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE UNIQUE INDEX late_change_once ON pgquorum.late_change USING btree (origin, "position", counter, collection, hashtextextended(key, (0)::bigint));
+
+--
 -- Name: lost_write_at; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
@@ -12319,6 +12899,22 @@ CREATE INDEX transaction_part_origin ON pgquorum.transaction_part USING btree (n
 --
 
 CREATE INDEX transaction_part_unfinished ON pgquorum.transaction_part USING btree (collection) WHERE (NOT is_finished);
+
+--
+-- Name: port_commit check_at_commit; Type: TRIGGER; Schema: pgquorum; Owner: -
+--
+
+CREATE CONSTRAINT TRIGGER check_at_commit AFTER INSERT ON pgquorum.port_commit DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN (new.is_deferred) EXECUTE FUNCTION pgquorum.check_port_commit();
+
+ALTER TABLE pgquorum.port_commit ENABLE ALWAYS TRIGGER check_at_commit;
+
+--
+-- Name: port_commit check_at_once; Type: TRIGGER; Schema: pgquorum; Owner: -
+--
+
+CREATE TRIGGER check_at_once AFTER INSERT ON pgquorum.port_commit FOR EACH ROW WHEN ((NOT new.is_deferred)) EXECUTE FUNCTION pgquorum.check_port_commit();
+
+ALTER TABLE pgquorum.port_commit ENABLE ALWAYS TRIGGER check_at_once;
 
 --
 -- Name: conflict conflict_advanced; Type: TRIGGER; Schema: pgquorum; Owner: -

@@ -80,6 +80,8 @@ begin
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
     from pgquorum.node n;
   end if;
+  -- A write of the SQL port must be later than the late writes of earlier writers, and earlier than the next writer.
+  __floor := pgquorum.allowed_hlc(__floor);
 
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
@@ -129,7 +131,7 @@ begin
       ) distinct_keys
     ) k
     on conflict (/* v */"id") do update set
-      hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
       origin = __me,
       counter = case
         when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -221,7 +223,7 @@ begin
         ) distinct_keys
       ) k
       on conflict (/* v */"id") do update set
-        hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
         origin = __me,
         counter = case
           when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -363,6 +365,8 @@ begin
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
     from pgquorum.node n;
   end if;
+  -- A write of the SQL port must be later than the late writes of earlier writers, and earlier than the next writer.
+  __floor := pgquorum.allowed_hlc(__floor);
 
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
@@ -433,7 +437,7 @@ begin
         ) distinct_keys
       ) k
       on conflict (/* v */"id") do update set
-        hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
         origin = __me,
         counter = case
           when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -488,7 +492,7 @@ begin
       -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
       __new_counter := nextval('pgquorum.dot');
       update pgquorum."version_posts" v set
-        hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        hlc = pgquorum.hlc_above(v.hlc + 16, __floor), -- the step leaves a gap for writes of embeddings
         origin = __me,
         counter = __new_counter,
         clock = v.clock || jsonb_build_object(__me, __new_counter),
@@ -562,7 +566,7 @@ begin
           ) distinct_keys
         ) k
         on conflict (/* v */"id") do update set
-          hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+          hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
           origin = __me,
           counter = case
             when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -651,7 +655,7 @@ begin
       ) distinct_keys
     ) k
     on conflict (/* v */"id") do update set
-      hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
       origin = __me,
       counter = case
         when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -788,6 +792,8 @@ begin
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
     from pgquorum.node n;
   end if;
+  -- A write of the SQL port must be later than the late writes of earlier writers, and earlier than the next writer.
+  __floor := pgquorum.allowed_hlc(__floor);
 
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
@@ -837,7 +843,7 @@ begin
       ) distinct_keys
     ) k
     on conflict (/* v */"id") do update set
-      hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
       origin = __me,
       counter = case
         when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -890,7 +896,7 @@ begin
     -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
     __new_counter := nextval('pgquorum.dot');
     update pgquorum."version_posts" v set
-      hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      hlc = pgquorum.hlc_above(v.hlc + 16, __floor), -- the step leaves a gap for writes of embeddings
       origin = __me,
       counter = __new_counter,
       clock = v.clock || jsonb_build_object(__me, __new_counter),
@@ -930,7 +936,7 @@ begin
         ) distinct_keys
       ) k
       on conflict (/* v */"id") do update set
-        hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
         origin = __me,
         counter = case
           when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -1075,6 +1081,8 @@ begin
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
     from pgquorum.node n;
   end if;
+  -- A write of the SQL port must be later than the late writes of earlier writers, and earlier than the next writer.
+  __floor := pgquorum.allowed_hlc(__floor);
 
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
@@ -1120,7 +1128,7 @@ begin
     ) distinct_keys
   ) k
   on conflict (/* v */"id") do update set
-    hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+    hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
     origin = __me,
     counter = case
       when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)

@@ -80,6 +80,8 @@ begin
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
     from pgquorum.node n;
   end if;
+  -- A write of the SQL port must be later than the late writes of earlier writers, and earlier than the next writer.
+  __floor := pgquorum.allowed_hlc(__floor);
 
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
@@ -129,7 +131,7 @@ begin
       ) distinct_keys
     ) k
     on conflict (/* v */"id") do update set
-      hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
       origin = __me,
       counter = case
         when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -221,7 +223,7 @@ begin
         ) distinct_keys
       ) k
       on conflict (/* v */"id") do update set
-        hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
         origin = __me,
         counter = case
           when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -360,6 +362,8 @@ begin
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
     from pgquorum.node n;
   end if;
+  -- A write of the SQL port must be later than the late writes of earlier writers, and earlier than the next writer.
+  __floor := pgquorum.allowed_hlc(__floor);
 
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
@@ -411,7 +415,7 @@ begin
       ) distinct_keys
     ) k
     on conflict (/* v */"id") do update set
-      hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
       origin = __me,
       counter = case
         when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -460,7 +464,7 @@ begin
     -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
     __new_counter := nextval('pgquorum.dot');
     update pgquorum."version_posts" v set
-      hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      hlc = pgquorum.hlc_above(v.hlc + 16, __floor), -- the step leaves a gap for writes of embeddings
       origin = __me,
       counter = __new_counter,
       clock = v.clock || jsonb_build_object(__me, __new_counter),
@@ -500,7 +504,7 @@ begin
         ) distinct_keys
       ) k
       on conflict (/* v */"id") do update set
-        hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
         origin = __me,
         counter = case
           when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -632,6 +636,8 @@ begin
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
     from pgquorum.node n;
   end if;
+  -- A write of the SQL port must be later than the late writes of earlier writers, and earlier than the next writer.
+  __floor := pgquorum.allowed_hlc(__floor);
 
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
@@ -681,7 +687,7 @@ begin
       ) distinct_keys
     ) k
     on conflict (/* v */"id") do update set
-      hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
       origin = __me,
       counter = case
         when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -734,7 +740,7 @@ begin
     -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
     __new_counter := nextval('pgquorum.dot');
     update pgquorum."version_posts" v set
-      hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      hlc = pgquorum.hlc_above(v.hlc + 16, __floor), -- the step leaves a gap for writes of embeddings
       origin = __me,
       counter = __new_counter,
       clock = v.clock || jsonb_build_object(__me, __new_counter),
@@ -772,7 +778,7 @@ begin
         ) distinct_keys
       ) k
       on conflict (/* v */"id") do update set
-        hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
         origin = __me,
         counter = case
           when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
@@ -917,6 +923,8 @@ begin
     select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
     from pgquorum.node n;
   end if;
+  -- A write of the SQL port must be later than the late writes of earlier writers, and earlier than the next writer.
+  __floor := pgquorum.allowed_hlc(__floor);
 
   -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
   if session_user = 'pgquorum' then
@@ -962,7 +970,7 @@ begin
     ) distinct_keys
   ) k
   on conflict (/* v */"id") do update set
-    hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+    hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
     origin = __me,
     counter = case
       when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)

@@ -3,7 +3,7 @@ export { lsnFromText, lsnText } from './lsn.ts';
 export type { ChangeLogReader, ChangeLogWriter } from './port.ts';
 
 export { DebeziumEncoder, type DebeziumOptions } from './encoding/debezium.ts';
-export { numericBytes, numericText } from './encoding/json-value.ts';
+export { jsonValue, numericBytes, numericText } from './encoding/json-value.ts';
 export type { Commit } from './encoding/message.ts';
 export { TransactionPlaces, type PlacedChange } from './encoding/transaction-places.ts';
 

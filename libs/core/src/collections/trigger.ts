@@ -344,7 +344,9 @@ function readNodeAndTime(trigger: Trigger): string {
     if __floor <= pg_sequence_last_value('pgquorum.floor') then
       select greatest(__floor, (n.floors ->> ${collectionName(trigger.table)})::bigint) into __floor
       from pgquorum.node n;
-    end if;`;
+    end if;
+    -- A write of the SQL port must be later than the late writes of earlier writers, and earlier than the next writer.
+    __floor := pgquorum.allowed_hlc(__floor);`;
 }
 
 /**
@@ -467,7 +469,7 @@ function updateOneVersion(trigger: Trigger): string {
   return block`
     update ${versionTable(table)} v set
       ${setWriterEpoch(table)}
-      hlc = greatest(__floor, v.hlc + ${writeStep}), -- the step leaves a gap for writes that only add an embedding
+      hlc = pgquorum.hlc_above(v.hlc + ${writeStep}, __floor), -- the step leaves a gap for writes of embeddings
       origin = __me,
       counter = __new_counter,
       clock = v.clock || ${ownClock('__new_counter')},
@@ -583,7 +585,7 @@ function replaceVersion(trigger: Trigger): string {
   const crdtState = nextCrdtState(trigger);
   return block`
     ${setWriterEpoch(table)}
-    hlc = greatest(excluded.hlc, v.hlc + ${writeStep}), -- the step leaves a gap for writes that only add an embedding
+    hlc = pgquorum.hlc_above(v.hlc + ${writeStep}, excluded.hlc), -- the step leaves a gap for writes of embeddings
     origin = __me,
     counter = case
       when excluded.counter > ${ownCounterSeen}

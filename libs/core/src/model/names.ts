@@ -21,6 +21,7 @@ export const ownPublishedTables = [
   'schema_change',
   'transaction_writers',
   'request_record',
+  'port_commit',
 ];
 
 const forSlot = (cluster: string): string => cluster.replaceAll('-', '_');

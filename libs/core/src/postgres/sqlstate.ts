@@ -109,10 +109,12 @@ const conditions = {
   schema_change_during_join: ['PQ063', 'operator'],
   schema_change_needs_quiesce: ['PQ064', 'operator'],
   schema_change_refused: ['PQ065', 'operator'],
+  schema_change_fenced: ['PQ066', 'operator'],
   not_on_replicas: ['PQ070', 'operator'],
   token_not_reached: ['PQ071', 'operator'],
   number_retired: ['PQ072', 'operator'],
   write_reported: ['PQ080', 'operator'],
+  writer_replaced: ['PQ081', 'operator'],
 } as const satisfies Record<string, readonly [sqlstate: string, ErrorClass]>;
 
 export type Condition = keyof typeof conditions;

@@ -52,6 +52,7 @@ export const header = {
   last: 'tx-last',
   rowByRow: 'row-by-row',
   afterGap: 'after-gap',
+  writerEpoch: 'writer-epoch',
 } as const;
 
 /** Encodes changes as messages. The writer of a topic needs nothing else from a format. */
@@ -186,6 +187,7 @@ export class ChangeHeaders {
       [header.lsn]: lsnText(commit.commitLsn),
       ...(collection === null ? {} : { [header.collection]: collection }),
       ...(commit.afterGap === undefined ? {} : { [header.afterGap]: commit.afterGap }),
+      ...(commit.writerEpoch === undefined ? {} : { [header.writerEpoch]: String(commit.writerEpoch) }),
     };
   }
 }

@@ -28,7 +28,7 @@ import { laterColumns } from '../../model/changes/delta.ts';
 import { toBinary, toForm, type Int64, type ValueForm } from './column-value.ts';
 
 /** The data that all changes of a transaction share. */
-export type Commit = Pick<LogBatch, 'origin' | 'commitTimeMs' | 'commitLsn' | 'afterGap'>;
+export type Commit = Pick<LogBatch, 'origin' | 'commitTimeMs' | 'commitLsn' | 'afterGap' | 'writerEpoch'>;
 
 /** The place of a change in its transaction. */
 export interface TransactionPlace {

@@ -326,10 +326,12 @@ export interface FetchedMessage {
   readonly value: Buffer | null;
   readonly contentType: string | undefined;
   readonly afterGap: string | undefined;
+  readonly writerEpoch: string | undefined;
 }
 
 const contentTypeHeader = Buffer.from(header.contentType, 'utf8');
 const afterGapHeader = Buffer.from(header.afterGap, 'utf8');
+const writerEpochHeader = Buffer.from(header.writerEpoch, 'utf8');
 
 /** The part of a record batch that is used here. */
 interface BatchOfMessages {
@@ -347,6 +349,7 @@ export const messagesOf = ({ firstOffset, records }: BatchOfMessages): FetchedMe
     value,
     contentType: headerValue(headers, contentTypeHeader),
     afterGap: headerValue(headers, afterGapHeader),
+    writerEpoch: headerValue(headers, writerEpochHeader),
   }));
 
 /** Returns the value of a header. A header that occurs twice is ignored. */
@@ -368,6 +371,7 @@ export function* decoded(
       position: offsetPosition(message.offset, epoch),
       bytes: message.value!.length,
       afterGap: message.afterGap,
+      writerEpoch: message.writerEpoch,
     });
 }
 

@@ -34,6 +34,8 @@ export interface Message extends DecodedChange {
   readonly position: Position;
   readonly bytes: number;
   readonly afterGap?: string | undefined;
+  /** The text of the header. */
+  readonly writerEpoch?: string | undefined;
 }
 
 /** The largest batch. A larger transaction is split into several batches. */
@@ -66,8 +68,9 @@ class Open {
   /** The ids of the changes in `parts`. Null until a message comes out of order. */
   #ids: Set<string> | null = null;
 
-  constructor({ origin, commitLsn, commitTimeMs }: Commit) {
-    this.commit = { origin, commitLsn, commitTimeMs };
+  constructor({ origin, commitLsn, commitTimeMs, writerEpoch = '' }: Message) {
+    const mark = /^\d{1,15}$/.test(writerEpoch) && { writerEpoch: Number(writerEpoch) };
+    this.commit = { origin, commitLsn, commitTimeMs, ...mark };
   }
 
   add({ change, place, position, bytes, afterGap }: Message): void {
@@ -106,14 +109,14 @@ class Open {
 const isFull = ({ changes, bytes }: Part): boolean =>
   changes.length >= batchChangesMax || bytes >= batchBytesMax;
 
-const isSame = (commit: Commit, other: Commit): boolean =>
+const isSame = (commit: DecodedChange, other: Commit): boolean =>
   commit.commitLsn === other.commitLsn && commit.origin === other.origin;
 
 /**
  * Whether `one` is an earlier transaction that was sent again. The LSN alone is not enough: if the origin's WAL has
  * gone back, as after a restore or a failover, a new transaction has a lower LSN too, but a later commit time.
  */
-const isEarlier = (commit: Commit, other: Commit): boolean =>
+const isEarlier = (commit: DecodedChange, other: Commit): boolean =>
   commit.origin === other.origin &&
   commit.commitLsn < other.commitLsn &&
   commit.commitTimeMs <= other.commitTimeMs + commitOrderSlackMs;

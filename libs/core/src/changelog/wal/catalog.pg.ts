@@ -322,6 +322,7 @@ export class OriginCatalog {
     if (relation.schema === 'pgquorum' && relation.name === 'conflict')
       return { kind: 'conflicts', table: { collection: '', columns }, at };
     if (relation.schema === 'pgquorum' && relation.name === 'gap') return { kind: 'gaps', at };
+    if (relation.schema === 'pgquorum' && relation.name === 'port_commit') return { kind: 'port', at };
     if (relation.schema === 'pgquorum' && relation.name === 'schema_change')
       return { kind: 'schema', table: { collection: '', columns } };
     if (relation.schema === 'pgquorum' && relation.name === 'request_record')

@@ -50,6 +50,8 @@ export type RelationRole =
   /** The table pgquorum.gap, which lists collections for which some changes were not published. */
   | { readonly kind: 'gaps'; readonly at: Readonly<Record<string, number>> }
   | { readonly kind: 'schema' | 'requests'; readonly table: TableImage }
+  /** The table pgquorum.port_commit. */
+  | { readonly kind: 'port'; readonly at: Readonly<Record<string, number>> }
   | { readonly kind: 'heartbeat' }
   | { readonly kind: 'other' };
 
@@ -89,6 +91,8 @@ export interface Joined {
   readonly bytes: number;
   /** Whether the transaction is too large for memory, so that all its rows are read again. */
   readonly tooLarge: boolean;
+  /** As in LogBatch. The WAL has it before the first version, so all parts of a transaction have it. */
+  readonly writerEpoch?: number;
 }
 
 interface VersionEntry {
@@ -140,6 +144,7 @@ export class TransactionJoin {
   private conflictRefs = new Map<string, ConflictRef>();
   private requests: RequestRecord[] = [];
   private heartbeat = false;
+  private mark: Pick<Joined, 'writerEpoch'> = {};
   private gaps = new Map<string, string>();
   private bytes = 0;
   private dropped = false;
@@ -184,6 +189,9 @@ export class TransactionJoin {
         return void this.requests.push(requestRecordOf(rowJson(role, tuple)));
       case 'heartbeat':
         this.heartbeat = true;
+        return;
+      case 'port':
+        this.mark = { writerEpoch: Number(tuple.message.readBigInt64BE(tuple.startOf(role.at.epoch))) };
         return;
       case 'gaps':
         return this.miss(textOf(tuple, role.at.collection), textOf(tuple, role.at.reason));
@@ -322,6 +330,7 @@ export class TransactionJoin {
       gaps: this.gaps,
       bytes: this.requests.reduce((sum, { content }) => sum + (content?.length ?? 0), this.bytes),
       tooLarge: this.dropped,
+      ...this.mark,
     };
     if (this.schema !== null) this.spilled?.clear();
     this.schema = null;

@@ -205,7 +205,7 @@ export class Rereader {
   }
 
   #batch(
-    { commitLsn, commitTimeMs }: JoinedTransaction,
+    { commitLsn, commitTimeMs, joined: { writerEpoch } }: JoinedTransaction,
     part: Pick<LogBatch, 'changes' | 'bytes' | 'position'> & { readonly rowByRow: RowByRow | undefined },
   ): LogBatch {
     const { changes, bytes, position, rowByRow } = part;
@@ -216,6 +216,7 @@ export class Rereader {
       commitTimeMs,
       commitLsn,
       bytes,
+      ...(writerEpoch !== undefined && { writerEpoch }),
     };
     return rowByRow === undefined ? batch : { ...batch, rowByRow };
   }

@@ -18,7 +18,7 @@ import {
   skipFingerprintSql,
 } from '../../changelog/index.pg.ts';
 import { writerLease } from '../../collections/writers.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { activeSpan, type Span } from '../../platform/observability/tracing.ts';
 import { PendingWork } from '../../platform/pending-work.ts';
 import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
@@ -26,6 +26,7 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { isDatabaseError } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
+import { deadlineIn } from '../../postgres/deadline.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
@@ -33,6 +34,7 @@ import { edgesIndexSql } from '../../replication/apply/reached.ts';
 import { beatSql, expediteEveryMs, expediteSql } from '../../replication/index.pg.ts';
 import { ControlConnections } from '../control/connections.pg.ts';
 import { readTopology } from '../control/tables.pg.ts';
+import type { Nodes } from '../nodes/nodes.pg.ts';
 import { countedNodes, replicaSetsOf } from '../topology/edges.ts';
 import type { Topology } from '../topology/topology.ts';
 import { NearPeers, Tickets, waitLevels, type Round, type WaitLevel } from './tickets.ts';
@@ -63,6 +65,8 @@ const queries = { max: 16, waitMs: 200 };
 const retryPauseMs = 200;
 /** While somebody waits, a round begins at least this often. */
 const repeatMs = 250;
+/** After this time, a wait looks for its reason on the node itself. */
+const slowMs = 1000;
 /** After this time without a call, the connections are closed. */
 const idleMs = 300_000;
 
@@ -94,13 +98,15 @@ type Leases = 'agree' | 'stale' | 'differ';
  *
  * With $2, there is no heartbeat if the WAL is on disk already. The position is then most likely the end of the
  * caller's commit. If not, the peers get it a little later with a keepalive. Kafka carries neither of these positions.
+ * With $3, a caller has waited for long, so the round also asks whether Kafka is the reason.
  */
 const roundSql = `with wal as materialized (select pg_current_wal_insert_lsn() as lsn),
   beat as (${beatSql} and (select pg_current_wal_flush_lsn() < w.lsn or not $2
     or exists (select from pgquorum.source s where s.log <> 'wal') from wal w))
   select (w.lsn - '0/0'::pg_lsn)::text as position, n.number,
     extract(epoch from pg_postmaster_start_time())::text as started, ${edgesIndexSql} as "edgesIndex", t.index::float8,
-    ${skipFingerprintSql} as published, ${ownProblemSql} as problem, ${leasesSql('$1')} as leases
+    ${skipFingerprintSql} as published, ${ownProblemSql} as problem, ${leasesSql('$1')} as leases,
+    case when $3 then pgquorum.why_not_in_kafka() end as unfed
   from wal w, pgquorum.node n, pgquorum.topology t`;
 
 /** The crash of a backend may lose commits, but keeps the start time of the server. It ends all connections. */
@@ -130,6 +136,7 @@ interface Begun {
   readonly published: string;
   readonly problem: string | null;
   readonly leases: Leases;
+  readonly unfed: string | null;
 }
 
 interface Published {
@@ -158,6 +165,21 @@ interface Waiter {
   readonly end: (error?: Error) => void;
 }
 
+/** For a caller whose time is over. Returns null if Kafka is not the reason, or if the node does not say so at once. */
+export async function whyNotInKafka(nodes: Nodes, name: string): Promise<string | null> {
+  try {
+    const found = await nodes
+      .byName(name)
+      ?.run(deadlineIn(300), (client) =>
+        client.query<{ why: string | null }>('select pgquorum.why_not_in_kafka() as why'),
+      );
+    return found?.rows[0]!.why ?? null;
+  } catch (cause) {
+    if (!isDatabaseError(cause) && !isPgquorumError(cause)) throw cause;
+    return null;
+  }
+}
+
 /** Sends nothing while nobody waits, and holds one connection to each node. */
 export class ReplicaWaits implements AsyncDisposable {
   readonly #options: ReplicaWaitsOptions;
@@ -169,6 +191,8 @@ export class ReplicaWaits implements AsyncDisposable {
   /** Oldest first. */
   readonly #waiters = { quorum: new Set<Waiter>(), all: new Set<Waiter>() };
   readonly #running = new PendingWork();
+  /** Set while Kafka keeps the commits from all peers. */
+  #unfed: string | null = null;
   #run: string | undefined;
   #started: string | undefined;
   readonly #lastRound = { ticket: 0, beganMs: -Infinity };
@@ -239,9 +263,17 @@ export class ReplicaWaits implements AsyncDisposable {
   /** Why waits do not end now, as sentences. */
   get problems(): string[] {
     const counting = [this.#options.node.name, ...(this.#chosenPeers ?? this.#tickets.peers)];
-    return [...this.#problems]
-      .flatMap(([name, problem]) => (counting.includes(name) ? `Node ${name} ${problem}.` : []))
-      .sort();
+    const isToBlame = (name: string, problem: string): boolean =>
+      counting.includes(name) && !(this.isForKafka && problem === 'is behind');
+    const ofNodes = [...this.#problems].flatMap(([name, problem]) =>
+      isToBlame(name, problem) ? `Node ${name} ${problem}.` : [],
+    );
+    return [...(this.isForKafka ? [`${this.#unfed}.`] : []), ...ofNodes.sort()];
+  }
+
+  /** Whether the callers wait because Kafka does not take the commits. */
+  get isForKafka(): boolean {
+    return this.#unfed !== null && this.isWaiting;
   }
 
   /** Undefined: all peers. */
@@ -300,8 +332,16 @@ export class ReplicaWaits implements AsyncDisposable {
     const ticket = (this.#lastRound.ticket += 1);
     const { beganMs } = this.#lastRound;
     const chosen = this.#chosenPeers;
-    const [begun] = await rowsOf<Begun>(client, 'round', roundSql, [generation, chosen !== undefined]);
+    const isSlow = waitLevels.some(
+      (level) => beganMs > (this.#waiters[level].values().next().value?.sinceMs ?? Infinity) + slowMs,
+    );
+    const [begun] = await rowsOf<Begun>(client, 'round', roundSql, [
+      generation,
+      chosen !== undefined,
+      isSlow,
+    ]);
     if (begun === undefined) return 'has no topology yet';
+    this.#unfed = begun.unfed;
     this.#started ??= begun.started;
     if (begun.started !== this.#started) return this.#giveUp(node, 'has restarted');
     if (begun.number !== node.number) return this.#giveUp(node, 'has taken a new number');

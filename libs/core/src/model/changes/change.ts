@@ -265,4 +265,6 @@ export interface LogBatch {
    * feeds the topic was created again, or if the topic has lost changes that the slot no longer had.
    */
   readonly afterGap?: string;
+  /** Set if the SQL port has made the transaction on the writer: the epoch of the writer lease. */
+  readonly writerEpoch?: number;
 }

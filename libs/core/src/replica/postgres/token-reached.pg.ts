@@ -13,14 +13,10 @@ import { hasIdSql } from '../../collections/row-address.ts';
 import { int8Array, textArray } from '../../postgres/binary-array.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
-import { hasAppliedSql } from '../../replication/apply/reached.ts';
 import type { Token, TokenWrite } from '../token.ts';
 
 const positionsSql = `(select coalesce(bool_and(p.origin = n.number
-  or (${hasAppliedSql('p')}
-      and not exists (select from pgquorum.parked k where k.collection = $4 and k.origin = p.origin)
-      and not exists (select from pgquorum.pause u where u.collection = $4 and u.origin = p.origin and u.missed)
-      and not exists (select from pgquorum.dead_letter d where d.collection = $4 and d.origin = p.origin))), true)
+  or ((pgquorum.progress_of(p.origin, p.index, array[$4::text])).applied >= p.position) is true), true)
     from unnest($5::bigint[], $6::bigint[], $7::bigint[]) p(origin, position, index), pgquorum.node n)`;
 
 /**
