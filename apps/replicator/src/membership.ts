@@ -2,6 +2,7 @@
 import {
   admitWaiting,
   catchUpSchema,
+  closeLateNode,
   openWitness,
   runFinishJoin,
   watchIdentity,
@@ -86,6 +87,7 @@ export const reconcileTopology: NodeLoop =
         node,
         nodes,
         isBehind: () => view.nodes.missesDecisions(node.name),
+        close: (client) => closeLateNode(client, node.name),
         logger: logger.child({ node: node.name }),
       },
       schedule,

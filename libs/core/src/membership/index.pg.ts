@@ -1,4 +1,5 @@
 /** Other folders import membership/ through this file. These parts talk to servers. */
+export { closeLateNode } from './identity/close.pg.ts';
 export { watchIdentity } from './identity/identity.pg.ts';
 export { startRenumbering } from './identity/renumber.pg.ts';
 export { watchReturned } from './identity/returned.pg.ts';

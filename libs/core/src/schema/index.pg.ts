@@ -15,7 +15,7 @@ export { Drain, refusing, type DrainReason, type Refusal } from './attach/drain.
 export { migrationRoleIn, whyNoSchemaChanges } from './changes/place.pg.ts';
 export { isAlteredByMigrations, runAsMigration } from './changes/own-migration.pg.ts';
 export { serveSchemaAsks } from './changes/asks.pg.ts';
-export { settleSchemaNode } from './changes/role.pg.ts';
+export { fetchSchemaRole, settleSchemaNode } from './changes/role.pg.ts';
 export { whileQuiesced, type QuiesceOptions } from './changes/quiesce.pg.ts';
 export {
   readSchemaChanges,

@@ -9,7 +9,8 @@
 import type pg from 'pg';
 import { isUnreachable } from '../postgres/classify.ts';
 import type { ClusterNode } from '../postgres/cluster-node.ts';
-import { type Schedule, every } from '../platform/loops.ts';
+import { awaitAll } from '../postgres/await-all.ts';
+import { type Schedule, every, until } from '../platform/loops.ts';
 import { WorkChecks } from '../postgres/work-checks.pg.ts';
 import { withConnection } from '../postgres/connect.pg.ts';
 import { withWatchdog } from '../postgres/watchdog.pg.ts';
@@ -24,10 +25,12 @@ import {
   TopologyStore,
 } from '../cluster/control/index.pg.ts';
 import {
+  countedNodes,
   followedNumber,
   followedSetting,
   nodeNamed,
   schemaChangesRevision,
+  schemaCutsOf,
   type DecidedCollection,
   type FollowCommand,
   type Topology,
@@ -52,6 +55,8 @@ export interface NodeReconcilerOptions {
   readonly nodes: readonly ClusterNode[];
   /** Whether other nodes have a newer topology than this one. */
   readonly isBehind: () => boolean;
+  /** Closes the node to writes, because it has a late schema change. It is called again and again. */
+  readonly close: (client: pg.Client) => Promise<void>;
   readonly logger: Logger;
 }
 
@@ -70,6 +75,8 @@ const workSql = (): string => `(exists (select from pgquorum.topology t where t.
 
 /** The most schema changes that one command records in the topology. */
 const followedMax = 200;
+/** How long one round waits for other nodes to run these changes. */
+const followPatience = { everyMs: 30, withinMs: 1000 };
 
 /** The pause while a collection cannot be brought up to date. */
 const afterProblemMs = 2000;
@@ -94,16 +101,26 @@ export async function runNodeReconciler(options: NodeReconcilerOptions, schedule
 
 async function reconcileOnce(
   client: pg.Client,
-  { node, nodes, isBehind, logger }: NodeReconcilerOptions,
+  { node, nodes, isBehind, close, logger }: NodeReconcilerOptions,
   retryAt: Map<string, number>,
 ): Promise<boolean> {
   const topology = isBehind() ? await newestTopology(nodes) : await readTopology(client);
   const peers = nodes.filter(({ name }) => name !== node.name).map(({ address }) => address);
+  // The topology describes other tables than such a node has, so it follows nothing, and proposes nothing.
+  const closeIfLate = async (): Promise<boolean> => {
+    if (schemaCutsOf(topology).length === 0) return false;
+    const isLate = (await client.query('select where pgquorum.has_late_change()')).rowCount === 1;
+    if (isLate) await close(client);
+    return isLate;
+  };
+  if (await closeIfLate()) return false;
   if (schemaChangesRevision(topology) > 0) {
     await using sessions = new Sessions(peers, peerConnection);
     await endAbandonedQuiesce({ name: node.name, node: node.address, client }, sessions, topology);
   }
   const isDone = await reconcileNode(client, topology, { peers, logger, retryAt });
+  // Placing the role has waited for the last schema change of this node.
+  if (await closeIfLate()) return false;
   if (isDone)
     await client.query('update pgquorum.topology set reconciled = $1 where reconciled < $1', [
       topology.index,
@@ -114,9 +131,9 @@ async function reconcileOnce(
   if (rows[0]!.isAltered) await renewTriggers(client, { waits: false });
   if (rows[0]!.isAhead) {
     const { rows: changes } = await client.query<FollowCommand['changes'][number]>(
-      `select s.number::float8, s.collections, s.schemas from pgquorum.schema_change s where s.number > $1
-        order by s.number limit ${followedMax}`,
-      [followedNumber(topology)],
+      `select s.number::float8, s.collections, s.schemas from pgquorum.schema_change s
+        where s.number > $1 and s.number <= $2 order by s.number limit ${followedMax}`,
+      [followedNumber(topology), await lastLastingChange(client, topology, peers)],
     );
     await using store = new TopologyStore(nodes);
     if (changes.length > 0) await store.decide({ kind: 'follow-schema', changes });
@@ -126,6 +143,52 @@ async function reconcileOnce(
     await proposeOwnState(store, client, await store.read());
   }
   return isDone;
+}
+
+/**
+ * Returns the last schema change of this node that no failover can make late. If its node may be the writer, a majority
+ * of the nodes must have it: the next writer hears of all changes that half of the nodes have.
+ */
+async function lastLastingChange(
+  client: pg.Client,
+  topology: Topology,
+  peers: readonly NodeAddress[],
+): Promise<number> {
+  const { rows } = await client.query<{ number: number; signature: string; mayBeCut: boolean }>(
+    `select s.number::float8, s.signature, pgquorum.writer_setting() #>> array['terms', s.node, 'epoch'] is not null
+        and (t.lease_ceiling > 0 or pgquorum.writer_setting() ->> 'failover' = 'wait') as "mayBeCut"
+      from pgquorum.schema_change s, pgquorum.topology t where s.number > $1 order by s.number limit ${followedMax}`,
+    [followedNumber(topology)],
+  );
+  if (!rows.some(({ mayBeCut }) => mayBeCut)) return rows.at(-1)?.number ?? 0;
+  const counted = countedNodes(topology).map(({ name }) => name);
+  const asked = peers.filter(({ name }) => counted.includes(name));
+  const hasSql = `select max(s.number)::float8 as number from pgquorum.schema_change s
+    join unnest($1::bigint[], $2::text[]) o (number, signature) using (number, signature)`;
+  const values = [rows.map(({ number }) => number), rows.map(({ signature }) => signature)];
+  const had = new Map<string, number>();
+  const ofMajority = (): number =>
+    [rows.at(-1)!.number, ...had.values()].toSorted((a, b) => b - a)[Math.floor(counted.length / 2)] ?? 0;
+  // Each peer is asked by itself, so that one that is silent delays nothing.
+  const enough = new AbortController();
+  const ask = (peer: NodeAddress): Promise<unknown> =>
+    withConnection(peer, { ...peerConnection, signal: enough.signal }, (there) =>
+      until(
+        async () => {
+          had.set(
+            peer.name,
+            (await there.query<{ number: number | null }>(hasSql, values)).rows[0]!.number ?? 0,
+          );
+          if (ofMajority() === rows.at(-1)!.number) enough.abort();
+          return false;
+        },
+        { ...followPatience, stop: enough.signal },
+      ),
+    ).catch((cause: unknown) => {
+      if (!enough.signal.aborted && !isUnreachable(cause)) throw cause;
+    });
+  await awaitAll(asked.map(ask));
+  return ofMajority();
 }
 
 /** Returns false if something has to wait. For a collection, the reason is in pgquorum.reconciled. */

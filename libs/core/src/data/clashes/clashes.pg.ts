@@ -24,6 +24,7 @@ import {
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { retry } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { describeTable } from '../../postgres/columns.pg.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -59,12 +60,12 @@ export interface ClashList {
 }
 
 export interface InspectedClash extends Clash {
-  /** The row whose last write is older comes first. */
+  /** The row whose last write is older comes first, unless that write is a late commit of a failed writer. */
   readonly rows: readonly { readonly key: string; readonly node: string; readonly row: RowTexts }[];
 }
 
 export interface ClashDecision {
-  /** The key of the row that stays. Null: the row whose last write is older. */
+  /** The key of the row that stays. Null: the first of `InspectedClash.rows`. */
   readonly keep: string | null;
   /** Whether rows that refer to the deleted row are changed to refer to the row that stays. */
   readonly merge: boolean;
@@ -210,9 +211,12 @@ export class Clashes {
         );
       sides.push(side);
     }
+    // A late row is always the older one, but the other row has been acknowledged.
+    const late = await awaitAll(sides.map((side) => isLate(reached, collection, side)));
+    const lateness = (side: Side): number => Number(late[sides.indexOf(side)]);
     return {
       clash: clashesOf(reports)[0]!,
-      sides: sides.toSorted((a, b) => compareVersions(a.version, b.version)),
+      sides: sides.toSorted((a, b) => lateness(a) - lateness(b) || compareVersions(a.version, b.version)),
     };
   }
 
@@ -246,6 +250,19 @@ export class Clashes {
       );
     return newest;
   }
+}
+
+async function isLate(
+  reached: readonly Reached[],
+  collection: string,
+  { key, version }: Side,
+): Promise<boolean> {
+  const sql = `select from pgquorum.late_change l where l.collection = $1
+    and hashtextextended(l.key, 0) = hashtextextended($2, 0) and (l.origin, l.counter) = ($3::integer, $4::bigint)`;
+  const values = [collection, keyText(key), version.dot.origin, version.dot.counter];
+  return (await awaitAll(reached.map(({ client }) => client.query(sql, values)))).some(
+    ({ rows }) => rows.length > 0,
+  );
 }
 
 async function readNoted(

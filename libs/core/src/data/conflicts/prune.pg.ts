@@ -42,6 +42,10 @@ export async function pruneConflicts(
   );
 }
 
+/** The list of late transactions reads from these records which of their rows have lost. */
+const isOfLateSql = `exists (select from pgquorum.late_change l
+  where l.collection = c.collection and hashtextextended(l.key, 0) = hashtextextended(c.key, 0))`;
+
 async function inSteps(
   client: Pick<pg.Client, 'query'>,
   condition: string,
@@ -50,8 +54,8 @@ async function inSteps(
   for (let gone = 0; ;) {
     const step = await client.query(
       `delete from pgquorum.conflict d where d.state <> 'open' and d.ctid = any(array(
-         select c.ctid from pgquorum.conflict c where c.state <> 'open' and ${condition} order by c.state_hlc, c.id
-         limit ${rowsPerStep}))`,
+         select c.ctid from pgquorum.conflict c where c.state <> 'open' and ${condition} and not ${isOfLateSql}
+         order by c.state_hlc, c.id limit ${rowsPerStep}))`,
       [...values],
     );
     gone += step.rowCount ?? 0;

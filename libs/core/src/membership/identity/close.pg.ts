@@ -45,6 +45,10 @@ export async function closeNode(client: pg.Client, node: string, why: string, ch
   });
 }
 
+/** A late schema change has stopped the replication from this node for ever (docs/internals/writer.md). */
+export const closeLateNode = (client: pg.Client, node: string): Promise<void> =>
+  closeNode(client, node, 'it has a schema change that the next writer lacks, and must be removed');
+
 /**
  * Opens the node to writes of users again, if `isWanted`, which runs in the same transaction, returns true. Throws
  * `table_busy` while somebody holds a lock on a table. May be repeated.

@@ -9,11 +9,12 @@ const reachWithinMs = 5000;
 
 /**
  * What answers at the address of a node: nothing, the node itself, or something else. In the last case `sign` is an
- * SQLSTATE or `other_database`, and an operator may still declare the node lost.
+ * SQLSTATE or `other_database`, and an operator may still declare the node lost. A node that has a late schema change
+ * can hand nothing over.
  */
 type Answer =
   | { readonly kind: 'silence' }
-  | { readonly kind: 'node' }
+  | { readonly kind: 'node'; readonly hasLateChange: boolean }
   | { readonly kind: 'other'; readonly sign: string; readonly detail: string };
 
 async function answerOf({ name, address }: Pick<ClusterNode, 'name' | 'address'>): Promise<Answer> {
@@ -28,13 +29,14 @@ async function answerOf({ name, address }: Pick<ClusterNode, 'name' | 'address'>
         `select to_regclass('pgquorum.node') is not null as initialized`,
       );
       const found = rows[0]!.initialized
-        ? await client.query(
-            'select from pgquorum.node where name = $1 and cluster = coalesce($2, cluster)',
+        ? await client.query<{ hasLateChange: boolean }>(
+            `select pgquorum.has_late_change() as "hasLateChange" from pgquorum.node
+              where name = $1 and cluster = coalesce($2, cluster)`,
             [name, address.expected?.cluster ?? null],
           )
-        : { rowCount: 0 };
-      return found.rowCount === 1
-        ? { kind: 'node' }
+        : { rows: [] };
+      return found.rows[0] !== undefined
+        ? { kind: 'node', ...found.rows[0] }
         : {
             kind: 'other',
             sign: 'other_database',
@@ -62,7 +64,7 @@ export async function refuseAnswering(
   despite: string | null,
 ): Promise<void> {
   const answer = await answerOf(node);
-  if (answer.kind === 'silence') return;
+  if (answer.kind === 'silence' || (answer.kind === 'node' && answer.hasLateChange)) return;
   if (answer.kind === 'node') throw new PgquorumError('node_reachable', `node ${node.name}`);
   if (answer.sign === despite) return;
   throw new PgquorumError(

@@ -13,6 +13,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { until } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
+import { isStoppedByLateSql } from '../apply/schema/run.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { awaitAll, inLanes } from '../../postgres/await-all.ts';
 import { drain, lagText } from '../drain/drain.ts';
@@ -107,7 +108,7 @@ export interface TopicApplied {
  * Resolves when these nodes have applied the topic of a removed node up to `end`. If a node has lost its position in
  * the topic, nobody can say what it lacks. This function does not wait for such a node: the later comparison copies
  * what it lacks. It also does not wait for nodes without an open edge from the removed node, because they do not read
- * the topic.
+ * the topic. For a node that a late schema change has stopped, the topic ends there.
  */
 export async function hasAppliedTopic(
   node: Pick<ClusterNode, 'name' | 'number'>,
@@ -125,7 +126,8 @@ export async function hasAppliedTopic(
       const isApplied = async (): Promise<boolean> => {
         const { rows } = await client.query<{ position: string; lost: boolean }>(
           `select p.position::text,
-            exists (select from pgquorum.resync r where r.origin = $1 and r.phase = 'noting') as lost
+            exists (select from pgquorum.resync r where r.origin = $1 and r.phase = 'noting')
+              or exists (select from pgquorum.source s where s.origin = $1 and ${isStoppedByLateSql}) as lost
            from pgquorum.progress p where p.origin = $1 and p.log = 'kafka'`,
           [node.number],
         );

@@ -12,7 +12,7 @@
  */
 import type pg from 'pg';
 import { cutover } from '../../cluster/edges/index.ts';
-import { nodeNamed, schemaChangesOf, type Topology } from '../../cluster/topology/index.ts';
+import { nodeNamed, schemaChangesOf, schemaCutsOf, type Topology } from '../../cluster/topology/index.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { mergesColumns } from '../../collections/conflict-rules.ts';
 import { mergesSql } from '../../model/changes/conflict-record.ts';
@@ -471,7 +471,13 @@ export async function endAbandonedQuiesce(
     const closer = topology.nodes.get(String(member));
     if (closer === undefined) continue;
     let origins: NodeSession[] = [];
-    if (placed !== undefined) {
+    const isCut = schemaCutsOf(topology).some(({ node }) => node === closer.name);
+    if (isCut && placed?.node != null && placed.node !== closer.name) {
+      // A failover has taken the role. Whatever the closer still commits is late, so only its successor counts.
+      const client = await sessions.onIfUp(placed.node);
+      if (client !== null) origins = [{ ...self, name: placed.node, client }];
+      else if (placed.node !== self.name) continue;
+    } else if (placed !== undefined) {
       const live = await sessions.onLive();
       const origin = closer.removed ? undefined : live.find(({ name }) => name === closer.name);
       if (origin !== undefined) {

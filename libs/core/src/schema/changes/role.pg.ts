@@ -5,12 +5,16 @@
  * decisions. After the first decision no node has the role. The second follows when the old schema node has stored the
  * first decision, and the new schema node has caught up with the old one. If a move ends in between, the next move
  * completes it. Of two moves at once, one fails at a decision, and begins again.
+ *
+ * A failover of the writer is the exception: it moves the role in one decision, without the old schema node. A change
+ * that only that node has is then late, and no other node ever runs it (docs/internals/writer.md).
  */
 import {
   followedNumber,
   lastSchemaNode,
   schemaChangesOf,
   schemaChangesRevision,
+  schemaCutsOf,
 } from '../../cluster/topology/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -44,6 +48,17 @@ export async function settleSchemaNode(nodes: readonly NodeAddress[]): Promise<s
   return node;
 }
 
+/** After a move of the writer: takes the role from the previous writer, if that still has it. */
+export async function fetchSchemaRole(
+  nodes: readonly { readonly address: NodeAddress }[],
+  { from, to }: Readonly<Record<'from' | 'to', string>>,
+  stop: AbortSignal,
+): Promise<void> {
+  const addresses = nodes.map(({ address }) => address);
+  await using cluster = await SchemaCluster.open(addresses, { waiting: { withinMs: 30_000, stop } });
+  if (lastSchemaNode(schemaChangesOf(cluster.topology)) === from) await moveRole(cluster, { node: to });
+}
+
 /** Like `moveRole`, but needs no decision if the node has the role. */
 export async function ensureRole(cluster: SchemaCluster, move: Move): Promise<void> {
   if (schemaChangesOf(cluster.topology)?.node === move.node) {
@@ -59,6 +74,11 @@ export const moveRole = (cluster: SchemaCluster, move: Move): Promise<void> =>
     on: (cause) => hasCode(cause, 'version_mismatch'),
     onRetry: () => cluster.refresh(),
   });
+
+/** The last schema change that is not late. A node that has just returned may not know the cuts $1 itself. */
+const lastInTimeSql = `select coalesce(max(s.number), 0)::float8 as last from pgquorum.schema_change s
+  where not exists (select from jsonb_to_recordset($1) c (number bigint, revision bigint)
+    where s.number > c.number and s.revision < c.revision)`;
 
 async function tryMove(cluster: SchemaCluster, { node, by, ...move }: Move): Promise<void> {
   const before = schemaChangesOf(cluster.topology);
@@ -76,6 +96,8 @@ async function tryMove(cluster: SchemaCluster, { node, by, ...move }: Move): Pro
     );
   const target = live.find(({ name }) => name === node);
   if (target === undefined) throw refused(`node ${node} is down`);
+  if ((await target.client.query('select where pgquorum.has_late_change()')).rowCount === 1)
+    throw refused(`node ${node} has a late schema change, and must be removed: pgquorum status says more`);
   if (old === undefined) await cluster.place(live, placeRole);
   else if (old !== target) {
     await takeRoleFrom(cluster, old, by);
@@ -83,7 +105,11 @@ async function tryMove(cluster: SchemaCluster, { node, by, ...move }: Move): Pro
   } else if (before!.node === null) await giveWay(cluster, old);
 
   // Other nodes count too, because the old schema node may have been restored from a backup.
-  const last = Math.max(...(await awaitAll(live.map(({ client }) => readSchemaNumber(client)))));
+  const cuts = JSON.stringify(schemaCutsOf(cluster.topology));
+  const numbers = await awaitAll(
+    live.map(({ client }) => client.query<{ last: number }>(lastInTimeSql, [cuts])),
+  );
+  const last = Math.max(...numbers.map(({ rows }) => rows[0]!.last));
   const down = cluster.names.filter((name) => !live.some((session) => session.name === name));
   if (last < followedNumber(cluster.topology) && down.length > 0)
     throw refused(

@@ -14,6 +14,7 @@ import type { ChangeLogReader } from '../../../changelog/index.ts';
 import { readStart, resyncForGap, setProblem, type EdgeStart } from '../../../changelog/index.pg.ts';
 import { isDataChange, type LogBatch } from '../../../model/changes/change.ts';
 import { originPrefix } from '../../../model/names.ts';
+import { retry } from '../../../platform/loops.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { countRowByRow } from '../../../platform/observability/row-by-row.ts';
 import { timeoutSignal } from '../../../platform/runtime.ts';
@@ -24,11 +25,13 @@ import { problemText } from '../../../postgres/sqlstate.ts';
 import { recordMissed } from '../parking/parking.pg.ts';
 import { SchemaReplay } from '../schema/replay.pg.ts';
 import type { ApplyCounts } from '../target/outcomes.ts';
+import { WriterReplaced } from '../transaction/write-progress.pg.ts';
 import { EdgeProgress } from './edge-progress.ts';
 import { EdgeSession } from './edge-session.pg.ts';
 import { FlushedPositions } from './flushed.pg.ts';
 import { Lane, LockedTables, type EdgeState } from './lane.pg.ts';
 import { Lanes } from './lanes.ts';
+import { LateCommits } from './late-commits.pg.ts';
 import { RecordsFirst } from './records-first.pg.ts';
 import { asWritten, TransactionQueue } from './transaction-queue.ts';
 
@@ -69,7 +72,13 @@ const drainMs = 10_000;
 export const expediteChannel = 'pgquorum_progress';
 
 /** Runs the edge once: until the signal aborts or something breaks. The caller starts it again. */
-export async function runEdge(options: EdgeOptions, signal: AbortSignal): Promise<void> {
+export const runEdge = (options: EdgeOptions, signal: AbortSignal): Promise<void> =>
+  // The next writer may be waiting for this edge, so it starts again without the usual pause.
+  retry(() => runWithLock(options, signal), {
+    on: (cause) => cause instanceof WriterReplaced && !signal.aborted,
+  });
+
+async function runWithLock(options: EdgeOptions, signal: AbortSignal): Promise<void> {
   const { origin, target, log, logger } = options;
   const lock = await NodeLock.take(target.address, `edge ${log} ${origin.number}`, signal, {
     beside: 'edges',
@@ -99,12 +108,17 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
     reader = await options.openReader(start, control);
     const confirmed = reader;
     const flushed = new FlushedPositions(lock, (position) => confirmed.confirm(position));
-    const running = new RunningEdge({ ...options, lock, flushed }, start, reader, hard.signal);
+    const running = new RunningEdge(
+      { ...options, lock, flushed, late: new LateCommits(control) },
+      start,
+      reader,
+      hard.signal,
+    );
     const work = Promise.all([running.run(signal, control), flushed.run(running.stopped)]);
     work.catch(() => undefined); // if the lock is lost first, nobody awaits this error
     await Promise.race([work, lock.whenLost()]);
   } catch (cause) {
-    if (!signal.aborted)
+    if (!signal.aborted && !(cause instanceof WriterReplaced))
       await setProblem(control, { origin: origin.number, log, problem: problemText(cause) }).catch(
         () => undefined,
       ); // the target itself may be down
@@ -118,6 +132,7 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
 type RunningOptions = EdgeOptions & {
   readonly lock: NodeLock;
   readonly flushed: FlushedPositions;
+  readonly late: LateCommits;
 };
 
 class RunningEdge {
@@ -138,9 +153,12 @@ class RunningEdge {
     this.hard = hard;
     const progress = new EdgeProgress({
       idleProgressMs: options.idleProgressMs,
-      onHeld: (watermark) => options.flushed.record(watermark),
+      onHeld: (watermark) => {
+        options.flushed.record(watermark);
+        options.late.noteStored(watermark.position);
+      },
     });
-    const edge = { progress, lockedTables: new LockedTables(), mayHaveParked: true };
+    const edge = { progress, lockedTables: new LockedTables(), late: options.late, mayHaveParked: true };
     this.queue = new TransactionQueue({
       origin: options.origin.number,
       wholeBytesMax: options.wholeBytesMax,
@@ -230,6 +248,7 @@ class RunningEdge {
     let healthy = false;
     for await (const received of this.reader.read({ from: this.start.from, signal })) {
       await this.recordGaps(received, control);
+      if (received.writerEpoch !== undefined) await this.options.late.take(received, received.writerEpoch);
       if (replay.takes(received)) await records.passed();
       const batch = replay.takes(received) ? await this.replay(replay, received, signal) : received;
       if (!healthy && (await replay.isPastProblem())) {

@@ -31,10 +31,11 @@ import type { Watermark } from '../reached.ts';
 import type { ApplyCounts } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { applyTransaction } from '../transaction/transaction.pg.ts';
-import { tryProgress, writeProgressAlone } from '../transaction/write-progress.pg.ts';
+import { tryProgress, writeProgressAlone, type ProgressWrite } from '../transaction/write-progress.pg.ts';
 import { mayBeFlushedLater } from './early-commits.ts';
 import { watermarkOf, type EdgeProgress } from './edge-progress.ts';
 import { LaneSession, type LaneSessionOptions } from './lane-session.pg.ts';
+import type { LateCommits } from './late-commits.pg.ts';
 import type { Run } from './run.ts';
 import type { SourceTransaction } from './transaction-queue.ts';
 
@@ -42,6 +43,7 @@ import type { SourceTransaction } from './transaction-queue.ts';
 export interface EdgeState {
   readonly progress: EdgeProgress;
   readonly lockedTables: LockedTables;
+  readonly late: LateCommits;
   /**
    * False only while no transaction of the origin is parked. Runs then skip the query for parked transactions. Only the
    * edge parks transactions, and only the head run (run.ts) changes this value.
@@ -161,7 +163,7 @@ export class Lane {
   }
 
   async #applyAsHead(run: Run, signal: AbortSignal): Promise<number | null> {
-    const { origin, log, edge } = this.#options;
+    const { edge } = this.#options;
     const { transactions, reached } = run.taken;
     const head: Head = {
       run,
@@ -183,19 +185,24 @@ export class Lane {
     await this.#connection.use(async (session) => {
       edge.progress.reach(reached);
       const written = edge.progress.toWrite(reached, 0);
-      if (written !== null) await writeProgressAlone(session, { origin, log, watermark: written });
+      if (written !== null) await writeProgressAlone(session, this.#progressOf(written));
       edge.progress.written(written);
     }, signal);
     return null;
   }
 
   async #tryProgress({ taken: { reached } }: Run): Promise<boolean> {
-    const { origin, log, edge, lock } = this.#options;
+    const { edge, lock } = this.#options;
     edge.progress.reach(reached);
     const written = edge.progress.toWrite(reached, 0);
-    if (written !== null && !(await tryProgress(lock, { origin, log, watermark: written }))) return false;
+    if (written !== null && !(await tryProgress(lock, this.#progressOf(written)))) return false;
     edge.progress.written(written);
     return true;
+  }
+
+  #progressOf(watermark: Watermark): ProgressWrite {
+    const { origin, log, edge } = this.#options;
+    return { origin, log, watermark, fence: edge.late.fence };
   }
 
   #readWaits(
@@ -308,12 +315,12 @@ export class Lane {
     watermark: Watermark | null,
     turn?: () => Promise<void>,
   ): Promise<ApplyCounts> {
-    const { origin, log, edge, logger } = this.#options;
+    const { edge, logger } = this.#options;
     const session = this.#connection.current!;
     const counts = await applyTransaction(session, {
       kind: 'log',
       changes,
-      progress: watermark === null ? null : { origin, log, watermark },
+      progress: watermark === null ? null : this.#progressOf(watermark),
       lockTimeoutMs,
       flushedLater: mayBeFlushedLater(changes, wallClockMs()),
       turn,

@@ -31,7 +31,10 @@ export interface CatchUpOptions {
   readonly target: ClusterNode;
   /** A session on the target. */
   readonly control: Querying;
-  /** Nodes that are down. Their changes are not left to their edges, unless Kafka still delivers them. */
+  /**
+   * Set by the writer after a failover: the nodes that are down. Their changes are not left to their edges. Nor is a
+   * change that Kafka does not deliver soon, because a replicator may have failed before it has sent the change.
+   */
   readonly away?: readonly string[];
   readonly logger: Logger;
   readonly signal: AbortSignal;
@@ -44,6 +47,7 @@ const pageChanges = 100;
  * health shows.
  */
 const otherEdge = { everyMs: 50, withinMs: 15_000 };
+const afterFailover = { everyMs: 50, withinMs: 2000 };
 
 /** Returns when the target has the schema changes that the origin has, up to this number. */
 export async function runMissedSchemaChanges(
@@ -77,7 +81,7 @@ async function readPage(source: pg.Client, after: number): Promise<SchemaChangeR
   return rows.map(({ json }) => parseSchemaChange(json));
 }
 
-const hasEdgeSql = `select from pgquorum.source s join pgquorum.member m on m.number = s.origin
+const edgeSql = `select s.log from pgquorum.source s join pgquorum.member m on m.number = s.origin
   where m.name = $1 and s.log <> 'capture' and not m.retired and m.change is distinct from 'lost'
     and not (s.log = 'wal' and m.name = any ($2))`;
 
@@ -86,11 +90,14 @@ const hasEdgeSql = `select from pgquorum.source s join pgquorum.member m on m.nu
  * change on the target.
  */
 export async function obtain(change: SchemaChangeRow, options: CatchUpOptions): Promise<void> {
-  const { origin, target, control, away = [], logger, signal } = options;
+  const { origin, target, control, away, logger, signal } = options;
   if (await hasSchemaChange(control, change)) return;
-  if (change.node !== origin.name && (await control.query(hasEdgeSql, [change.node, away])).rows.length > 0) {
-    if (await until(() => hasSchemaChange(control, change), { ...otherEdge, signal })) return;
-    throw awaited(change, `the edge from node ${change.node}`);
+  const [edge] = (await control.query<{ log: string }>(edgeSql, [change.node, away ?? []])).rows;
+  if (change.node !== origin.name && edge !== undefined) {
+    const mayLack = away !== undefined && edge.log !== 'wal';
+    const patience = mayLack ? afterFailover : otherEdge;
+    if (await until(() => hasSchemaChange(control, change), { ...patience, signal })) return;
+    if (!mayLack) throw awaited(change, `the edge from node ${change.node}`);
   }
   if ((await readSchemaNumber(control)) < change.number - 1)
     await runMissedSchemaChanges(options, change.number - 1);

@@ -23,7 +23,7 @@ import { collectionsOf } from '../parking/waits.ts';
 import type { ApplyCounts } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { applyTransaction } from '../transaction/transaction.pg.ts';
-import { writeProgress } from '../transaction/write-progress.pg.ts';
+import { writeProgress, type ProgressWrite } from '../transaction/write-progress.pg.ts';
 import { runMissedSchemaChanges, obtain, type CatchUpOptions } from './catch-up.pg.ts';
 import {
   awaited,
@@ -42,6 +42,8 @@ export interface ReplayOptions extends CatchUpOptions {
   readonly start: EdgeStart;
   readonly lock: NodeLock;
   readonly batchSize: number;
+  /** See ProgressWrite. */
+  readonly late: Pick<ProgressWrite, 'fence'>;
   readonly onApplied?: (counts: ApplyCounts, durationMs: number) => void;
 }
 
@@ -256,7 +258,8 @@ export class SchemaReplay {
       commitTimeMs,
       changes,
     };
-    await writeProgress(session, { origin: number, log: this.#options.log, watermark });
+    const { log, late } = this.#options;
+    await writeProgress(session, { origin: number, log, watermark, fence: late.fence });
     await session.client.query('commit');
     failpoint('apply-committed');
     this.#open = null;

@@ -23,6 +23,7 @@ export interface SchemaChangeRow extends Omit<StatementPlace, 'index'>, IndexCha
   readonly number: number;
   /** The name of the node where a client has run the statement. */
   readonly node: string;
+  readonly revision: number;
   readonly fingerprint: Readonly<Record<string, string | null>>;
   readonly signature: string;
   readonly collections: readonly { readonly name: string }[];
@@ -32,7 +33,7 @@ const setMergeTag = 'SET MERGE';
 
 export function parseSchemaChange(json: string): SchemaChangeRow {
   const row = JSON.parse(json) as SchemaChangeRow;
-  return { ...row, number: Number(row.number) };
+  return { ...row, number: Number(row.number), revision: Number(row.revision) };
 }
 
 export const schemaNumberSql = '(select coalesce(max(s.number), 0) from pgquorum.schema_change s)';
@@ -47,6 +48,15 @@ export const failed = ({ number, tag }: SchemaChangeRow, why: string, cause?: un
   new PgquorumError('schema_drift', `schema change ${number} (${tag}) has failed: ${why}`, { cause });
 export const awaited = ({ number }: SchemaChangeRow, what: string): PgquorumError =>
   new PgquorumError('not_ready', `schema change ${number} waits for ${what}`);
+
+const lateText = 'is late';
+const late = ({ number, node }: SchemaChangeRow): PgquorumError =>
+  new PgquorumError(
+    'schema_drift',
+    `schema change ${number} ${lateText}: node ${node} has made it, but the next writer has opened without it`,
+  );
+/** SQL, with `s` as a row of pgquorum.source: whether a late schema change has stopped the edge, which is for ever. */
+export const isStoppedByLateSql = `coalesce(s.problem ~ '^\\w+: schema change \\d+ ${lateText}:', false)`;
 
 /** The number of the schema change that the problem of an edge names, or 0. */
 export const stoppedAt = (problem: string | null): number =>
@@ -119,6 +129,7 @@ export async function runSchemaChange(
     await client.query(plansSql('off'));
   } catch (cause) {
     if (isConnectionError(cause) || hasCode(cause, 'not_ready')) throw cause;
+    if (hasCondition(cause, 'schema_change_fenced')) throw awaited(change, 'the end of a failover');
     if (isLockConflict(cause)) throw awaited(change, 'a lock that another session holds');
     throw failed(change, isPgquorumError(cause) ? cause.detail : problemText(cause), cause);
   }
@@ -143,14 +154,18 @@ async function replacementOf(client: pg.Client, change: SchemaChangeRow): Promis
 /**
  * Whether the node has this schema change. Throws if it has a different change under the same number. This happens if a
  * change was lost together with the schema node (the node on which clients run schema changes), and the next schema
- * node has used the number again.
+ * node has used the number again. Also throws if the change is late, so that no node runs it
+ * (docs/internals/writer.md).
  */
 export async function hasSchemaChange(client: Querying, change: SchemaChangeRow): Promise<boolean> {
-  const { rows } = await client.query<{ node: string; isSame: boolean }>(
-    'select s.node, s.node = $2 and s.query = $3 as "isSame" from pgquorum.schema_change s where s.number = $1',
-    [change.number, change.node, change.query],
+  const { rows } = await client.query<{ node: string | null; isSame: boolean | null; isLate: boolean }>(
+    `select s.node, s.node = $2 and s.query = $3 as "isSame", l.is_late as "isLate"
+      from pgquorum.is_late_change($1, $4) l (is_late) left join pgquorum.schema_change s on s.number = $1`,
+    [change.number, change.node, change.query, change.revision],
   );
-  if (rows[0]?.isSame === false)
-    throw failed(change, `this node has another change under that number, from node ${rows[0].node}`);
-  return rows.length > 0;
+  const { node, isSame, isLate } = rows[0]!;
+  if (isLate) throw late(change);
+  if (isSame === false)
+    throw failed(change, `this node has another change under that number, from node ${node}`);
+  return isSame === true;
 }

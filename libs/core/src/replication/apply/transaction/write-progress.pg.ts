@@ -4,6 +4,7 @@ import { PgquorumError } from '../../../platform/errors/error.ts';
 import { isConnectionError } from '../../../postgres/classify.ts';
 import { quoteText } from '../../../postgres/identifier.ts';
 import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
+import { hasCondition } from '../../../postgres/sqlstate.ts';
 import type { Watermark } from '../reached.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 
@@ -11,12 +12,21 @@ export interface ProgressWrite {
   readonly origin: number;
   readonly log: string;
   readonly watermark: Watermark;
+  /** If set, the write fails with `WriterReplaced` unless the fence has this value (../lanes/late-commits.pg.ts). */
+  readonly fence?: number | undefined;
+}
+
+/** The edge must read again from its stored progress. */
+export class WriterReplaced extends PgquorumError {
+  constructor() {
+    super('not_ready', 'the writer was replaced while its last transactions were applied');
+  }
 }
 
 const upsertSql = (fromClause: string): string =>
   `insert into pgquorum.progress as p (origin, log, position, commit_lsn, commit_time, changes)
   select $1, $2, $3::bigint, nullif($4::bigint, 0), to_timestamp(nullif($5::bigint, 0) / 1000.0), $6::bigint
-  ${fromClause}
+  ${fromClause} where case when $7::bigint < 0 then true else pgquorum.require_fence($7::bigint) end
   on conflict (origin, log) do update set position = greatest(p.position, excluded.position),
     commit_lsn = greatest(p.commit_lsn, excluded.commit_lsn),
     commit_time = case when excluded.commit_lsn < p.commit_lsn then p.commit_time else
@@ -28,9 +38,9 @@ const progressSql = upsertSql('');
 const progressAloneSql = `with later as materialized (select set_config('synchronous_commit', 'off', true))
   ${upsertSql('from later')}`;
 
-function valuesOf({ origin, log, watermark }: ProgressWrite): string[] {
+function valuesOf({ origin, log, watermark, fence = -1 }: ProgressWrite): string[] {
   const { position, commitLsn, commitTimeMs, changes } = watermark;
-  return [origin, log, position, commitLsn, Math.round(commitTimeMs), changes].map(String);
+  return [origin, log, position, commitLsn, Math.round(commitTimeMs), changes, fence].map(String);
 }
 
 /** Writes the progress in the open transaction of the session. */
@@ -65,7 +75,9 @@ export async function tryProgress(lock: NodeLock, progress: ProgressWrite): Prom
 }
 
 async function checkWritten(writing: Promise<{ readonly rowCount: number | null }>): Promise<void> {
-  const { rowCount } = await writing;
+  const { rowCount } = await writing.catch((cause: unknown) => {
+    throw hasCondition(cause, 'writer_replaced') ? new WriterReplaced() : cause;
+  });
   if (rowCount !== 1)
     throw new PgquorumError('invariant_broken', 'the replication progress could not be stored');
 }
