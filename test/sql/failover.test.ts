@@ -5,7 +5,7 @@ import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { stopLog } from '../harness/faults/database.ts';
 import { createPortRole, portUrl, sqlPortEnv, writerPlace } from '../harness/sql-port.ts';
 import { asApp, migrationRole, prepareForMigrations } from '../schemas/application.ts';
-import { has, moveTo } from '../writer/writer.ts';
+import { dismissLate, has, moveTo } from '../writer/writer.ts';
 import { Wire } from './wire.ts';
 
 let cluster: Cluster;
@@ -116,6 +116,7 @@ test('a writer that is cut off with its gateway loses its sessions, and new ones
     'row',
   );
   await eventually('the commit that was never acknowledged arrives', () => has(cluster, next, 'late'));
+  await dismissLate(cluster);
 });
 
 test('commits go on if the writer fails after a migration that only one other node has', async () => {

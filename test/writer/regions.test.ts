@@ -127,9 +127,7 @@ test('a writer that does not learn of its successor refuses writes, and gets no 
   try {
     await opened(cluster, others);
     await expect(session.query('delete from docs')).rejects.toMatchObject({ code: '57P01' });
-    // The other nodes apply this commit after their reports. The next writer has opened without it.
-    await late.query('commit');
-    for (const place of others) await eventually('the commit arrives', () => has(cluster, place, 'late'));
+    await expect(late.query('commit')).rejects.toMatchObject({ code: '57P01' });
     await expect(wait()).rejects.toThrow(
       new RegExp(`node n[^${old + 1}] knows that the writer has been replaced`),
     );

@@ -44,6 +44,19 @@ export async function commit(cluster: Cluster, place: number, id: string): Promi
   await cluster.query(place, 'call pgquorum.await_replicas(timeout_ms => 120000)');
 }
 
+/** Waits until no late commit can arrive any more, and dismisses those that have. */
+export const dismissLate = (cluster: Cluster) =>
+  eventually(
+    'all cuts are closed',
+    async () => {
+      const { cuts } = writerSettingOf(await cluster.topology());
+      if (cuts.every(({ state }) => state === 'closed')) return true;
+      await cluster.client().cluster.dismissLateTransactions({});
+      return false;
+    },
+    { ...longWait, everyMs: 500 },
+  );
+
 export const has = async (cluster: Cluster, place: number, id: string, table = 'docs'): Promise<boolean> =>
   (await cluster.query(place, `select from ${table} where id = $1`, [id])).length > 0;
 

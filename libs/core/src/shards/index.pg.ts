@@ -22,8 +22,16 @@ export {
   readWriters,
   requestLeases,
   requestWriter,
+  setFailover,
   transferWriter,
   type ClusterWriterView,
   type WriterView,
 } from './writers/requests.pg.ts';
+export {
+  LateTransactions,
+  type InspectedLateTransaction,
+  type LatePage,
+  type LateRow,
+  type LateTransaction,
+} from './writers/late.pg.ts';
 export { runWriter } from './writers/writer.pg.ts';

@@ -21,6 +21,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { requestWriter } from '../../shards/index.pg.ts';
+import { SessionError } from './frames.ts';
 import type { RouteKind } from './greeting.ts';
 
 /** Why the sessions of a route end. After an orderly end, transactions get a moment to finish. */
@@ -67,12 +68,15 @@ interface NodeState {
   readonly number: ClusterNode['number'];
   readonly open: number | null;
   readonly started: string;
+  /** Set while the node waits for the last writer, as the operator has chosen. */
+  readonly waiting: { readonly epoch: number; readonly awaited: string; readonly problem: string } | null;
 }
 
 /** The name of the connection tells a hand-over whether this gateway still has sessions on the writer. */
 const stateSql = `select set_config('application_name', $3, false), n.number,
     pg_sequence_last_value('pgquorum.writer_open')::float8 as open,
-    extract(epoch from pg_postmaster_start_time())::text as started
+    extract(epoch from pg_postmaster_start_time())::text as started,
+    (select to_json(w) from pgquorum.writer_note w where w.awaited is not null) as waiting
   from pgquorum.node n where n.cluster = $1 and n.name = $2`;
 
 const application = 'pgquorum sql port';
@@ -85,7 +89,7 @@ export class Routes implements AsyncDisposable {
   readonly #options: RoutesOptions;
   readonly #connections = new ControlConnections([], { application });
   readonly #routes = new Set<OpenRoute>();
-  readonly #waiting = new Map<RouteUser, (route: OpenRoute) => void>();
+  readonly #waiting = new Map<RouteUser, Pick<PromiseWithResolvers<OpenRoute>, 'resolve' | 'reject'>>();
   readonly #states = new Map<string, Polled<NodeState>>();
   readonly #lease: Polled<Lease | null>;
   readonly #request: Polled<void>;
@@ -118,7 +122,7 @@ export class Routes implements AsyncDisposable {
       signal,
       () => void (this.#waiting.delete(user) && reject(signal.reason)),
     );
-    this.#waiting.set(user, resolve);
+    this.#waiting.set(user, { resolve, reject });
     this.#review();
     if (this.#waiting.has(user) || this.#timer === undefined) this.pollSoon();
     const route = await promise;
@@ -233,13 +237,29 @@ export class Routes implements AsyncDisposable {
       if (route.users.size === 0 && (route.end !== undefined || monotonicMs() > route.usedAtMs + unusedMs))
         this.#close(route);
     }
-    for (const [user, admit] of this.#waiting) {
+    for (const [user, { resolve, reject }] of this.#waiting) {
       const route = this.#find(user.kind);
-      if (route === undefined) continue;
-      route.users.add(user);
+      const refusal = route === undefined && user.kind === 'writer' ? this.#refusal() : undefined;
+      if (route === undefined && refusal === undefined) continue;
       this.#waiting.delete(user);
-      admit(route);
+      route?.users.add(user);
+      if (route === undefined) reject(refusal);
+      else resolve(route);
     }
+  }
+
+  /** A writer that waits for the last one may wait for hours. So sessions do not wait with it. */
+  #refusal(): SessionError | undefined {
+    const lease = this.#lease.value;
+    const state = lease == null ? undefined : this.#stateOf(lease.holder);
+    const waiting = state?.isRecent === true ? state.value?.waiting : null;
+    if (waiting == null || waiting.epoch !== lease!.epoch) return undefined;
+    return new SessionError({
+      condition: 'cannot_connect_now',
+      message: `there is no writer until node ${waiting.awaited} is back`,
+      detail: `The cluster is set to wait for a failed writer, and ${waiting.problem}.`,
+      hint: 'pgquorum status names the ways on.',
+    });
   }
 
   #endOf({ kind, node: { name }, epoch, generation, started }: OpenRoute): RouteEnd | undefined {
@@ -343,6 +363,10 @@ class Polled<T> {
   /** Whether the value will last until further polls have renewed it. */
   get isFresh(): boolean {
     return this.#ageMs < this.#options.validMs / 2;
+  }
+
+  get isRecent(): boolean {
+    return this.#ageMs < 1000;
   }
 
   get #ageMs(): number {

@@ -110,10 +110,11 @@ export class Session {
     const [hold] = this.#waits.keys();
     if (hold === undefined || hold === this.#warnedOf || !this.#answers.isBetweenFrames) return;
     this.#warnedOf = hold;
+    const nodes = hold.level === 'all' ? 'all nodes' : 'a majority of the nodes';
     this.#options.client.write(
       reportFrame('WARNING', {
         condition: 'not_on_replicas',
-        message: `still waiting for ${hold.level === 'all' ? 'all' : 'a majority of the'} nodes`,
+        message: `still waiting for ${this.route.waits.isForKafka ? 'the brokers of Kafka' : nodes}`,
         detail: problemsOf(this.#waitsFor(hold)).join(' '),
         hint: 'This wait cannot be cancelled. If you close the connection, the outcome is unknown.',
       }),

@@ -53,6 +53,12 @@ export const actions = {
   job: (id: string) => harmless('Show the job', ['jobs', 'show', id], 'getJob', { id }),
   backupSchedule: () => harmless('Show the schedule', ['backup', 'schedule'], 'getBackupSchedule'),
   writer: () => harmless('Show the writer', ['writer'], 'getWriter'),
+  letWriterMove: () =>
+    destroying('Accept late commits', ['writer', 'failover', 'move'], 'setWriterFailover', {
+      failover: 'move',
+    }),
+  lateTransactions: () => harmless('Show the late transactions', ['writer', 'late'], 'listLateTransactions'),
+  dismissLate: () => destroying('Dismiss them', ['writer', 'late', 'dismiss'], 'dismissLateTransactions', {}),
   writers: (collection: string) =>
     harmless('Show the writers', ['writers', collection], 'listWriters', { collection }),
   collection: (name: string) =>

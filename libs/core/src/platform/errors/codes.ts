@@ -568,6 +568,13 @@ export const errorCodes = {
     'There is no such clash',
     'List the clashes with `pgquorum clashes`. This one may have been resolved, or one of its rows has changed.',
   ),
+  late_transaction_not_found: entry(
+    404,
+    'NOT_FOUND',
+    false,
+    'There is no such late transaction',
+    'List them with `pgquorum writer late`. This one may have been dismissed, or the node that has its record is down.',
+  ),
   // conflicts
   conflict_not_found: entry(
     404,

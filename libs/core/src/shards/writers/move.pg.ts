@@ -1,15 +1,17 @@
 /**
- * The hand-over of the writer. It has the steps of a cutover (cluster/edges/cutover.ts), but applications wait while
- * the writer is closed. So all connections, comparisons and most changes come before, and the drain is one round trip.
+ * The hand-over of the writer. It is a cutover (cluster/edges/cutover.ts), in which applications wait while the
+ * writer is closed. So all connections, comparisons and most changes come before, and the drain is one round trip.
  *
  * Invariant: the lease is transferred only when the writer is closed, and its successor has all that the writer has.
  */
 import type pg from 'pg';
+import { cutover } from '../../cluster/edges/index.ts';
 import { countedNodes, peersOf } from '../../cluster/topology/index.ts';
 import { whileClosed } from '../../cluster/transactions/index.pg.ts';
 import { portSessionsApplication } from '../../collections/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
@@ -53,7 +55,7 @@ const handedSql = `insert into pgquorum.writer_note (generation, handed) values 
 
 /** If this throws, the writer may be closed. The caller then opens it again, if it still holds the lease. */
 export async function moveWriterTo(context: PositionContext, move: WriterMove): Promise<void> {
-  const { node, connections, signal } = context;
+  const { node, connections } = context;
   const { target, groups } = move;
   const there = await connections.on(target.address);
   await drainTo(context, target, { thirds: [], withinMs: catchUpMs.open });
@@ -63,21 +65,30 @@ export async function moveWriterTo(context: PositionContext, move: WriterMove): 
     there.query(advanceSequencesSql),
     there.query(handedSql, [move.generation, groups.map(revisionText)]),
   ]);
-  await drainTo(context, target, { thirds, withinMs: catchUpMs.open });
-  await onNode(context, node, async (client) => {
-    await refusePrepared(client);
-    const gates = { nodes: [{ node, client }], collections: groups.map(({ name }) => name), signal };
-    await whileClosed(gates, async () => {
-      move.onClosing();
-      await closePort(client);
-      for (const group of groups) await closeShards(client, group.name, shardsOf(group));
-    });
+  await cutover({
+    drain: (withinMs) => drainTo(context, target, { thirds, withinMs }),
+    catchUpMs: catchUpMs.open,
+    drainMs: catchUpMs.closed,
+    fence: async (drainAndCommit: (closedAtMs: number) => Promise<void>) => {
+      await onNode(context, node, (client) => closeWriter(context, move, client));
+      await drainAndCommit(monotonicMs());
+    },
+    commit: (closedAtMs) => awaitSessions(context, target, closedAtMs).then(move.transfer),
   });
-  await awaitAll([
-    drainTo(context, target, { thirds, withinMs: catchUpMs.closed }),
-    awaitSessions(context, target),
-  ]);
-  await move.transfer();
+}
+
+async function closeWriter(
+  { node, signal }: PositionContext,
+  move: WriterMove,
+  client: pg.Client,
+): Promise<void> {
+  await refusePrepared(client);
+  const gates = { nodes: [{ node, client }], collections: move.groups.map(({ name }) => name), signal };
+  await whileClosed(gates, async () => {
+    move.onClosing();
+    await closePort(client);
+    for (const group of move.groups) await closeShards(client, group.name, shardsOf(group));
+  });
 }
 
 /** Brings the target what this node has from other origins. Returns the origins whose edges to the target work. */
@@ -87,7 +98,7 @@ async function bringThirds(context: PositionContext, { target, groups }: WriterM
   let flowing: ClusterNode[] = [];
   if (wholeTables(context.topology).length === 0) return flowing;
   {
-    using peers = new PeerReports(context, ({ isWhole }) => isWhole);
+    using peers = new PeerReports(() => context, { rankOf: ({ isWhole }) => Number(isWhole) });
     const isFlowing = ({ name }: ClusterNode): boolean => {
       const third = peers.first.get(name);
       const there = peers.latest.get(target.name);
@@ -189,6 +200,7 @@ async function closePort(client: pg.Client): Promise<void> {
 async function awaitSessions(
   { node, connections, signal }: PositionContext,
   target: ClusterNode,
+  closedAtMs: number,
 ): Promise<void> {
   const client = await connections.on(node.address);
   const sql =
@@ -196,5 +208,6 @@ async function awaitSessions(
   const haveEnded = async (): Promise<boolean> =>
     (await client.query(sql, [portSessionsApplication])).rows.length === 0;
   // The successor opens only after the transfer, which takes some of this time.
-  await until(haveEnded, { everyMs: 10, withinMs: sessionsEndMs - 2 * roundTripMs(target.address), signal });
+  const withinMs = closedAtMs + sessionsEndMs - 2 * roundTripMs(target.address) - monotonicMs();
+  await until(haveEnded, { everyMs: 10, withinMs, signal });
 }

@@ -2,27 +2,27 @@
 import type pg from 'pg';
 import { hasAcknowledgedSql } from '../../changelog/index.pg.ts';
 import type { ControlConnections } from '../../cluster/control/index.pg.ts';
-import { countedNodes, followedNumber, type Topology } from '../../cluster/topology/index.ts';
+import { countedNodes, removeReplicaJob, type Topology } from '../../cluster/topology/index.ts';
 import { keyText } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, pause } from '../../platform/runtime.ts';
 import { awaitAll, inLanes } from '../../postgres/await-all.ts';
 import { isDatabaseError } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import {
   beatSql,
   CollectionPass,
   compareSmall,
   expediteSql,
-  readSchemaNumber,
-  runMissedSchemaChanges,
   schemaNumberSql,
 } from '../../replication/index.pg.ts';
 import { emptyReport } from '../../replication/index.ts';
-import type { WriterContext } from './handover.pg.ts';
+import type { WriterContext, WriterOptions } from './handover.pg.ts';
 import { endless, writerSettingOf, type PositionReport } from './terms.ts';
 
-export interface PositionContext extends Omit<WriterContext, 'group' | 'yields'> {
+export interface PositionContext
+  extends Omit<WriterContext, 'group' | 'yields'>, Pick<WriterOptions, 'canServe'> {
   readonly connections: ControlConnections;
   /** Whether a node answers the probes of this process, and can write. */
   readonly isUp: (node: string) => boolean;
@@ -38,34 +38,52 @@ const setAsideSql = (table: string, what: string): string =>
         where w.position > (g -> 0)::bigint and w.position < (g -> 1)::bigint)
       and w.collection not in (select name from sharded) order by 1 limit 1)`;
 
-/** While a node lacks the values of a change, it confirms no further commit of that origin (pgquorum.await_stored). */
-const confirmedAtMostSql = `(select min(greatest(k.position - 1, k.reached)) from pgquorum.parked k
-  where k.origin = o.number and k.lacks_row and k.position is not null)`;
-
 /** One statement, so that the positions are not older than the leases. */
 const reportSql = `with sharded as (select c.name from pgquorum.collection c where c.definition ? 'replicationFactor')
-  select n.name, ${hasAcknowledgedSql} as "isWhole", ${schemaNumberSql}::float8 as "schemaNumber",
+  select n.name, ${hasAcknowledgedSql} and not pgquorum.has_late_change() as "isWhole",
+    ${schemaNumberSql}::float8 as "schemaNumber",
+    exists (select from pgquorum.source s where s.log = 'capture') as "hasFeed",
+    array(select j.arguments ->> 'node' from pgquorum.job j
+      where j.kind = '${removeReplicaJob.kind}' and j.state in ('waiting', 'running')) as removes,
     exists (select from pgquorum.resync r where r.went_back) as "wentBack",
     case when t.current_since = pg_postmaster_start_time() then t.lease_index else 0 end::float8 as "leaseIndex",
     (select json_object_agg(o.name, json_build_object(
         'position', case when o.number = n.number then pg_current_wal_insert_lsn() - '0/0'::pg_lsn
-          else nullif(pgquorum.applied_position(o.number, 0), 9223372036854775807) end,
-        'confirmedAtMost', ${confirmedAtMostSql},
-        'hasMissed', exists (select from pgquorum.pause u where u.origin = o.number and u.missed
-          and u.collection not in (select name from sharded)),
+          else nullif(p.reached, 9223372036854775807) end,
+        'synced', (select coalesce(sum(s.synced), 0) from pgquorum.source s where s.origin = o.number),
+        'confirmedAtMost', p.confirmed_at_most, 'hasMissed', p.has_missed,
         'setAside', (select to_json(a) from (${setAsideSql('parked', 'a parked change')}
           union all ${setAsideSql('dead_letter', 'a dead letter')}) a order by a.position limit 1)))
-      from jsonb_to_recordset($1) o (name text, number integer, since bigint, gaps jsonb)) as origins
+      from jsonb_to_recordset($1) o (name text, number integer, since bigint, gaps jsonb),
+        pgquorum.progress_of(o.number, 0, array(select u.collection from pgquorum.pause u except table sharded)) p
+    ) as origins
   from pgquorum.node n, pgquorum.topology t`;
+
+interface ReportOptions {
+  /** Also reports the states that a merge has set aside, whatever their origin is. */
+  readonly withCopies?: boolean;
+  /** First raises the fence of the node to this epoch. */
+  readonly fence?: number | undefined;
+}
+
+/** Returns null if the node cannot write. Its report is still of use. */
+const raiseFence = (client: pg.Client, epoch: number): Promise<PositionReport['fence']> =>
+  client.query<Pick<PositionReport, 'fence'>>('select pgquorum.raise_fence($1) as fence', [epoch]).then(
+    ({ rows }) => rows[0]!.fence,
+    (cause: unknown) => {
+      if (!hasCondition(cause, 'read_only_sql_transaction', 'disk_full')) throw cause;
+      return null;
+    },
+  );
 
 /**
  * Takes one round trip. It also asks the edges of the node to store their positions, which otherwise lag behind what is
- * applied. `withCopies`: also reports the states that a merge has set aside, whatever their origin is.
+ * applied.
  */
 export async function readPositions(
   client: pg.Client,
   topology: Topology,
-  { withCopies = false } = {},
+  { withCopies = false, fence }: ReportOptions = {},
 ): Promise<PositionReport> {
   const { terms } = writerSettingOf(topology);
   const origins = countedNodes(topology).map(({ name, number }) => {
@@ -77,14 +95,15 @@ export async function readPositions(
     };
   });
   const values = [JSON.stringify(origins), withCopies];
-  const [{ rows }] = await awaitAll([
+  const [fenced, { rows }] = await awaitAll([
+    fence === undefined ? null : raiseFence(client, fence),
     client.query<PositionReport>({ name: 'positions', text: reportSql, values }),
     client.query(expediteSql, [origins.map(({ name }) => name)]),
   ]);
-  return rows[0]!;
+  return { ...rows[0]!, fence: fenced };
 }
 
-export const ownPositions = async (context: PositionContext, options?: { withCopies: boolean }) =>
+export const ownPositions = async (context: PositionContext, options?: ReportOptions) =>
   readPositions(await context.connections.on(context.node.address), context.topology, options);
 
 /** The positions of a report. Those that it lacks are `endless`. */
@@ -100,39 +119,47 @@ export const countedPeers = ({ node, nodes, topology }: PositionContext): Cluste
 /** The pause between two questions: short at first, and longer if the wait lasts. */
 export const askEveryMs = (sinceMs: number): number => Math.min(500, 20 + (monotonicMs() - sinceMs) / 30);
 
+interface Asking {
+  readonly rankOf: (report: PositionReport) => number;
+  readonly fence?: () => number | undefined;
+}
+
 /** Asks each peer again and again, so that one that hangs delays no other. */
 export class PeerReports implements Disposable {
-  /** The first report of each peer that counts, or else its very first one. Later ones would be a moving target. */
+  /** The first report of each peer with its highest rank. Later ones would be a moving target. */
   readonly first = new Map<string, PositionReport>();
   /** Null if the last question has failed. */
   readonly latest = new Map<string, PositionReport | null>();
   readonly #stop = new AbortController();
   #failure: Error | undefined;
 
-  constructor(context: PositionContext, counts: (report: PositionReport) => boolean) {
-    for (const peer of countedPeers(context))
-      this.#ask(context, peer, counts).catch((cause: Error) => (this.#failure = cause));
+  constructor(current: () => PositionContext, asking: Asking) {
+    for (const peer of countedPeers(current()))
+      this.#ask(current, peer, asking).catch((cause: Error) => (this.#failure = cause));
   }
 
   throwIfFailed(): void {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
-  async #ask(context: PositionContext, peer: ClusterNode, counts: (report: PositionReport) => boolean) {
+  async #ask(current: () => PositionContext, peer: ClusterNode, { rankOf, fence }: Asking) {
+    const context = current();
     const signal = AbortSignal.any([context.signal, this.#stop.signal]);
     for (const beganMs = monotonicMs(); !signal.aborted; await pause(askEveryMs(beganMs), signal))
       try {
         const client = await context.connections.on(peer.address);
         if (signal.aborted) return;
-        const report = await readPositions(client, context.topology);
+        const report = await readPositions(client, current().topology, { fence: fence?.() });
+        if (signal.aborted) return;
         const before = this.first.get(peer.name);
         this.latest.set(peer.name, report);
-        if (before !== undefined && (counts(before) || !counts(report))) continue;
+        if (before !== undefined && rankOf(report) <= rankOf(before)) continue;
         this.first.set(peer.name, report);
         // On an idle node, only a heartbeat moves the other nodes beyond the end of its log.
         if (context.isUp(peer.name)) await client.query(beatSql);
       } catch (cause) {
         if (!isDatabaseError(cause)) throw cause;
+        if (signal.aborted) return;
         this.latest.set(peer.name, null);
         await pause(200, signal);
       }
@@ -151,7 +178,7 @@ export const wholeTables = ({ collections }: Topology) =>
 const comparedAtOnce = 4;
 
 /** Runs `work` for each collection in which the nodes may differ. Throws if one of them cannot be reached. */
-async function compareEach(
+export async function compareEach(
   { cluster, topology, logger, signal }: PositionContext,
   { nodes, only }: { readonly nodes: readonly ClusterNode[]; readonly only?: readonly string[] | undefined },
   work: (pass: CollectionPass, collection: string) => Promise<void>,
@@ -203,43 +230,4 @@ export async function mergeInto(context: PositionContext, { target, sources, onl
     );
   });
   if (refusals.length > 0) throw new PgquorumError('not_ready', refusals.toSorted()[0]!);
-}
-
-/** Whether this node has a schema change of a failed node, and a node that is up lacks it. */
-export async function hasStrandedChange(
-  context: PositionContext,
-  failed: readonly string[],
-): Promise<boolean> {
-  const { node, connections, isUp } = context;
-  const peers = countedPeers(context).filter(({ name }) => isUp(name));
-  const numbers = await awaitAll(peers.map(({ address }) => connections.on(address).then(readSchemaNumber)));
-  const sql = 'select from pgquorum.schema_change s where s.number > any ($1) and s.node = any ($2) limit 1';
-  const own = await connections.on(node.address);
-  return (await own.query(sql, [numbers, failed])).rowCount === 1;
-}
-
-/**
- * Copies the last schema changes and writes of a failed node to the nodes that lack them. Anti-entropy would wait for
- * its return. So would the edges from this node, at such a schema change, and then no commit would get its majority.
- */
-export async function spreadWrites(context: PositionContext): Promise<void> {
-  const { node, connections, isUp } = context;
-  const peers = countedPeers(context).filter(({ name }) => isUp(name));
-  const away = context.nodes.map(({ name }) => name).filter((name) => !isUp(name));
-  const last = await readSchemaNumber(await connections.on(node.address));
-  const bringSchema = async (target: ClusterNode): Promise<void> => {
-    const control = await connections.on(target.address);
-    if ((await readSchemaNumber(control)) < last)
-      await runMissedSchemaChanges({ ...context, origin: node, target, control, away }, last);
-  };
-  try {
-    await awaitAll(peers.map(bringSchema));
-  } catch (cause) {
-    // A statement such as `set not null` may need the rows that were written before it. The caller tries again.
-    await awaitAll(peers.map((target) => mergeInto(context, { target, sources: [node] })));
-    throw cause;
-  }
-  await compareEach(context, { nodes: [node, ...peers] }, (pass) => pass.compare());
-  if (followedNumber(context.topology) < last)
-    throw new PgquorumError('not_ready', `the topology may still lack the tables of schema change ${last}`);
 }

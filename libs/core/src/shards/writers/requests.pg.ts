@@ -14,10 +14,15 @@ import { until } from '../../platform/loops.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
-import { msSql } from '../../postgres/expressions.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { TopologyStore } from '../../cluster/control/index.pg.ts';
-import { collectionNamed, nodeNamed, type Topology } from '../../cluster/topology/index.ts';
+import {
+  collectionNamed,
+  lastSchemaNode,
+  nodeNamed,
+  schemaChangesOf,
+  type Topology,
+} from '../../cluster/topology/index.ts';
 import type { LeaseReader } from '../../cluster/leases/index.ts';
 import {
   followsWriter,
@@ -29,7 +34,7 @@ import {
   desiredWriterOf,
   type LeasedCollection,
 } from './desired.ts';
-import { writerSettingOf, type WriterSetting } from './terms.ts';
+import { writerSettingOf, type FailoverMode, type WriterSetting } from './terms.ts';
 
 export interface WriterView {
   readonly shard: number;
@@ -82,6 +87,8 @@ export async function requestWriter(nodes: readonly Place[]): Promise<void> {
 }
 
 const pollEveryMs = 30;
+/** A migration that runs on the old writer keeps the schema role there until it has ended. */
+const roleWithinMs = 5000;
 const connection = { ...peerConnection, answerWithinMs: 2000 };
 
 export interface ClusterWriterView {
@@ -95,6 +102,7 @@ export interface ClusterWriterView {
   /** The node to which an operator is moving the writer. */
   readonly movesTo: string | null;
   readonly order: readonly string[];
+  readonly failover: FailoverMode;
 }
 
 type ClusterRequest = Pick<WriterRequest, 'nodes' | 'reader'>;
@@ -116,6 +124,16 @@ export async function orderWriters(
     return { ...writerSettingOf(before), order };
   };
   await store.set(writerSetting, valueFor, request.by);
+  return await readWriter(request);
+}
+
+/** Chooses what the next writer does if it cannot read the log of the last one. A writer that waits now follows it. */
+export async function setFailover(
+  request: ClusterRequest & { readonly failover: FailoverMode; readonly by: string },
+): Promise<ClusterWriterView> {
+  await using store = new TopologyStore(request.nodes);
+  const { failover, by } = request;
+  await store.set(writerSetting, (before) => ({ ...writerSettingOf(before), failover }), by);
   return await readWriter(request);
 }
 
@@ -145,6 +163,11 @@ export async function moveWriter(
       if (move === null && last?.epoch === Number(view.epoch))
         throw new PgquorumError('not_ready', `the move to ${to} was given up: ${view.waitsFor}`);
     }
+    if (!view.open && view.failover === 'wait' && view.waitsFor?.includes('the last writer') === true)
+      throw new PgquorumError(
+        'not_ready',
+        `no node can open, because failover is set to wait: ${view.waitsFor}`,
+      );
     const wanted = view.node === to ? null : to;
     if (view.movesTo === wanted) return view.node === to && view.open;
     // While no node can open, each further request would send the lease around again.
@@ -159,6 +182,17 @@ export async function moveWriter(
   } finally {
     if (!isDone && setting.move?.node === to) await setMove(({ move }) => (move?.node === to ? null : move));
   }
+  // The new writer fetches the schema role by itself. The operator may stop the old one as soon as this returns.
+  const from = writerSettingOf(topology).last?.node;
+  const hasRoleLeft = async (): Promise<boolean> =>
+    lastSchemaNode(schemaChangesOf(await store.read())) !== from;
+  if (
+    isDone &&
+    from !== to &&
+    schemaChangesOf(topology) !== null &&
+    (await reader.get(writerLease))?.ceiling !== undefined
+  )
+    await until(hasRoleLeft, { everyMs: 100, withinMs: roleWithinMs, stop: signal });
   if (isDone) return view;
   const why = view.waitsFor ?? 'check that the node and its replicator are up';
   throw new PgquorumError('timeout', `${to} has not opened as the writer in time: ${why}`);
@@ -167,9 +201,8 @@ export async function moveWriter(
 /** Asks the node what its triggers check. A process that does not hold the lease has no other way to know. */
 export async function isOpenWriter(client: Querying): Promise<boolean> {
   const { rows } = await client.query(
-    `select from pgquorum.lease l where l.resource = '${writerLease}' and case when not pg_is_in_recovery()
-      then l.epoch = pg_sequence_last_value('pgquorum.writer_open')
-        and pg_sequence_last_value('pgquorum.writer_until') >= ${msSql('clock_timestamp()')} end`,
+    `select from pgquorum.lease l where l.resource = '${writerLease}'
+      and case when not pg_is_in_recovery() then pgquorum.is_open_writer(l.epoch) end`,
   );
   return rows.length > 0;
 }
@@ -178,19 +211,19 @@ const isOpenSql = `select pg_sequence_last_value('pgquorum.writer_open') is not 
   (select w.problem from pgquorum.writer_note w where w.epoch = $1) as problem`;
 
 async function viewOf(
-  { order, move }: WriterSetting,
+  { order, move, failover }: WriterSetting,
   reader: LeaseReader,
   sessions: Sessions<Place>,
 ): Promise<ClusterWriterView> {
   const lease = await reader.get(writerLease);
   const movesTo = move?.epoch === (lease?.epoch ?? 0) ? move.node : null;
   if (lease === null)
-    return { node: null, epoch: null, since: null, open: false, waitsFor: null, movesTo, order };
+    return { node: null, epoch: null, since: null, open: false, waitsFor: null, movesTo, order, failover };
   const { holder: node, epoch, since } = lease;
   const [found] = await rowsOn<{ open: boolean; problem: string | null }>(sessions, node, isOpenSql, [epoch]);
   const { open, problem } = found ?? { open: false, problem: `${node} does not answer` };
   const waitsFor = open && movesTo === null ? null : problem;
-  return { node, epoch: String(epoch), since, open, waitsFor, movesTo, order };
+  return { node, epoch: String(epoch), since, open, waitsFor, movesTo, order, failover };
 }
 
 /** Waits until every shard is open on some node. */

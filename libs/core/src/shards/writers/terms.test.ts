@@ -5,6 +5,7 @@ import {
   isHalfOf,
   neededAfter,
   neededFor,
+  noWriter,
   withKnownEnd,
   withOpened,
   type PositionReport,
@@ -13,7 +14,7 @@ import {
 
 const open: Term = { number: 1, from: 10, to: 10, epoch: 5 };
 const ended: Term = { ...open, to: 50, epoch: null };
-const settingWith = (a: Term) => ({ order: [], move: { node: 'b', epoch: 5 }, last: null, terms: { a } });
+const settingWith = (a: Term) => ({ ...noWriter, move: { node: 'b', epoch: 5 }, terms: { a } });
 
 const reportOf = (position: number | null, confirmedAtMost: number | null = null): PositionReport => ({
   name: 'b',
@@ -21,7 +22,10 @@ const reportOf = (position: number | null, confirmedAtMost: number | null = null
   isWhole: true,
   wentBack: false,
   schemaNumber: 0,
-  origins: { a: { position, confirmedAtMost, hasMissed: false, setAside: null } },
+  fence: null,
+  hasFeed: false,
+  removes: [],
+  origins: { a: { position, confirmedAtMost, hasMissed: false, synced: 0, setAside: null } },
 });
 
 test.each([
@@ -69,7 +73,7 @@ test('a joining node does not stand in for a node that has confirmed earlier com
 
 test('a new writer ends the earlier term, and the request to move', () => {
   const last = { node: 'c', epoch: 9 };
-  expect(withOpened(settingWith(open), last, { a: 50 })).toMatchObject({
+  expect(withOpened(settingWith(open), last, { ends: { a: 50 }, applied: {}, ceilingMs: 0 })).toMatchObject({
     move: null,
     last,
     terms: { a: ended },

@@ -6,7 +6,7 @@
  * a new writer closed, and a dead letter outside them cannot.
  */
 import { writerSetting } from '../../collections/writers.ts';
-import type { Topology, TopologyNode } from '../../cluster/topology/index.ts';
+import type { SchemaCut, SetCommand, Topology, TopologyNode } from '../../cluster/topology/index.ts';
 
 /** The part of its log that a node may have written as the writer. If it was the writer twice, one term spans both. */
 export interface Term {
@@ -19,12 +19,39 @@ export interface Term {
   readonly gaps?: readonly (readonly [number, number])[];
   /** The epoch of the writer lease when the node began the term. Null once the term has ended. */
   readonly epoch: number | null;
+  /** When the term last ended: how far the next writer had its log, and the ceiling of its timestamps. */
+  readonly handed?: { readonly position: number; readonly ceilingMs: number };
 }
 
 interface NodeAtEpoch {
   readonly node: string;
   readonly epoch: number;
 }
+
+/** How far the next writer had the log of a failed one when it opened. Commits of the SQL port beyond it are late. */
+export interface Cut {
+  /** The failed writer, and the node number to which the positions belong. */
+  readonly node: string;
+  readonly number: number;
+  /** The next writer, which records the late commits, and the epoch of its lease. */
+  readonly successor: string;
+  readonly epoch: number;
+  /** It advances when an operator dismisses late commits. */
+  readonly position: number;
+  /** All timestamps of the late commits are below this. */
+  readonly ceilingMs: number;
+  /** As in OriginReport, of the successor. If it changes, the successor has skipped a part of the log. */
+  readonly synced: number;
+  /** No late commit lies beyond this position. Null until the failed writer has returned, and has said so. */
+  readonly end: number | null;
+  /** cuts.ts explains the states. */
+  readonly state: 'awaited' | 'read' | 'dismissed' | 'closed';
+  /** The record of the successor may lack late commits. */
+  readonly isUnknown: boolean;
+}
+
+/** What the holder of the lease does if it cannot read the log of the failed writer. */
+export type FailoverMode = 'move' | 'wait';
 
 /** A setting in the topology. A cluster that has this setting has a writer. */
 export interface WriterSetting {
@@ -36,15 +63,32 @@ export interface WriterSetting {
   readonly last: NodeAtEpoch | null;
   /** By the name of the node. */
   readonly terms: Readonly<Record<string, Term>>;
+  readonly failover: FailoverMode;
+  /** Both lists have the oldest first. SQL reads them too (migrations/000022_failover.sql). */
+  readonly cuts: readonly Cut[];
+  readonly schemaCuts: readonly SchemaCut[];
 }
 
+export const noWriter: WriterSetting = {
+  order: [],
+  move: null,
+  last: null,
+  terms: {},
+  failover: 'move',
+  cuts: [],
+  schemaCuts: [],
+};
+
 export const writerSettingOf = ({ settings }: Topology): WriterSetting =>
-  (settings.get(writerSetting)?.value as WriterSetting | undefined) ?? {
-    order: [],
-    move: null,
-    last: null,
-    terms: {},
-  };
+  (settings.get(writerSetting)?.value as WriterSetting | undefined) ?? noWriter;
+
+/** The command that replaces the setting, unless it has changed since this topology. */
+export const setWriter = ({ settings }: Topology, value: WriterSetting): SetCommand => ({
+  kind: 'set',
+  name: writerSetting,
+  revision: settings.get(writerSetting)?.revision ?? 0,
+  value,
+});
 
 /** A position that no node reaches. It stands for a position that is not known. */
 export const endless = Number.MAX_SAFE_INTEGER;
@@ -63,6 +107,8 @@ export interface OriginReport {
   readonly confirmedAtMost: number | null;
   /** Some changes before the position must still be copied. */
   readonly hasMissed: boolean;
+  /** How often the node has begun to read this log at a new position, as it does in a resync. */
+  readonly synced: number;
   /** The first change in the origin's term that is parked, or a dead letter. */
   readonly setAside: { readonly position: number; readonly text: string } | null;
 }
@@ -76,6 +122,12 @@ export interface PositionReport {
   /** The node was restored, and has not yet sent its peers the writes that it gets back. */
   readonly wentBack: boolean;
   readonly schemaNumber: number;
+  /** The answer of pgquorum.raise_fence, which ran just before the report. Null if the node was not fenced. */
+  readonly fence: 'clear' | 'prepared' | 'busy' | null;
+  /** Other nodes get the log of this node from Kafka, so only while its replicator runs. */
+  readonly hasFeed: boolean;
+  /** The nodes that a job of this node is removing. */
+  readonly removes: readonly string[];
   /** By name. It includes the node itself, with the end of its own log. */
   readonly origins: Readonly<Record<string, OriginReport>>;
 }
@@ -209,12 +261,28 @@ export function withKnownEnd(
   return { ...setting, terms: { ...setting.terms, [name]: ended } };
 }
 
-/** Records that a writer has opened, and ends the earlier terms of the other nodes at these positions. */
-export function withOpened(setting: WriterSetting, last: NodeAtEpoch, ends: Positions): WriterSetting {
+/** Records that a writer has opened, and ends the earlier terms of the other nodes. */
+export function withOpened(
+  setting: WriterSetting,
+  last: NodeAtEpoch,
+  {
+    ends,
+    applied,
+    ceilingMs,
+  }: { readonly ends: Positions; readonly applied: Positions; readonly ceilingMs: number },
+): WriterSetting {
   const terms = Object.entries(setting.terms).map(([name, term]): [string, Term] =>
     name === last.node || term.epoch === null || term.epoch >= last.epoch
       ? [name, term]
-      : [name, { ...term, epoch: null, to: Math.max(term.to, ends[name] ?? endless) }],
+      : [
+          name,
+          {
+            ...term,
+            epoch: null,
+            to: Math.max(term.to, ends[name] ?? endless),
+            handed: { position: applied[name] ?? 0, ceilingMs },
+          },
+        ],
   );
   const move = setting.move !== null && setting.move.epoch >= last.epoch ? setting.move : null;
   return { ...setting, move, last, terms: Object.fromEntries(terms) };

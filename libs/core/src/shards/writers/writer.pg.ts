@@ -107,7 +107,8 @@ const pollSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", 
     case when t.lease_index <> $1 then array(select ${leaseJsonSql} from pgquorum.lease l
       where l.resource > '${shardLeasePrefix}' and l.resource < '${shardLeasePrefix}~'
         or l.resource = '${writerLease}') end as leases,
-    (select ${hasAcknowledgedSql} and t.current_since = pg_postmaster_start_time() from pgquorum.node n) as "isWhole",
+    (select ${hasAcknowledgedSql} and t.current_since = pg_postmaster_start_time() and not pgquorum.has_late_change()
+      from pgquorum.node n) as "isWhole",
     case when not pg_is_in_recovery() then (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::float8 end as position,
     ${msSql('clock_timestamp()')} as "nowMs",
     (select json_object_agg(g.text, case when t.current_since = pg_postmaster_start_time() then array(
@@ -198,7 +199,7 @@ class NodeWriter implements AsyncDisposable {
       lease: this.#leases.get(writerLease),
       isAble: isWhole === true,
       position,
-      nowMs,
+      clockMs: nowMs,
       has: (group) => held?.[groupText(group)]?.length === group.shards,
     });
     const groups = all.filter((group) => !followsWriter(group));
