@@ -96,6 +96,10 @@ export const routes = {
   getWriter: { method: 'GET', path: '/v1/cluster/writer', repeatable: true },
   moveWriter: { method: 'POST', path: '/v1/cluster/writer/move', repeatable: false },
   setWriterOrder: { method: 'PUT', path: '/v1/cluster/writer/order', repeatable: false },
+  setWriterFailover: { method: 'PUT', path: '/v1/cluster/writer/failover', repeatable: false },
+  listLateTransactions: { method: 'GET', path: '/v1/cluster/writer/late', repeatable: true },
+  getLateTransaction: { method: 'GET', path: '/v1/cluster/writer/late/{id}', repeatable: true },
+  dismissLateTransactions: { method: 'POST', path: '/v1/cluster/writer/late/dismiss', repeatable: false },
   listWriters: { method: 'GET', path: '/v1/cluster/writers/{collection}', repeatable: true },
   transferWriters: { method: 'POST', path: '/v1/cluster/writers/{collection}/transfer', repeatable: false },
   listShards: { method: 'GET', path: '/v1/cluster/shards/{collection}', repeatable: true },
@@ -437,6 +441,33 @@ export class ClusterCalls extends Calls {
   /** Names the nodes that are preferred when the writer fails. The writer does not move. */
   setWriterOrder(body: Api.WriterOrder, options?: CallOptions): Promise<Api.ClusterWriter> {
     return this.transport.json(requestTo(routes.setWriterOrder, {}, { body }), options);
+  }
+
+  /** Chooses whether the writer moves or waits when its node cannot be reached. */
+  setWriterFailover(body: Api.WriterFailover, options?: CallOptions): Promise<Api.ClusterWriter> {
+    return this.transport.json(requestTo(routes.setWriterFailover, {}, { body }), options);
+  }
+
+  /** The transactions of failed writers that arrived after the next writer had opened. */
+  lateTransactions(
+    query: Api.LateTransactionQuery = {},
+    options?: CallOptions,
+  ): Promise<Api.LateTransactionPage> {
+    return this.transport.json(requestTo(routes.listLateTransactions, {}, { query }), options);
+  }
+
+  /** A late transaction with its rows, and what has become of each. */
+  lateTransaction(
+    id: string,
+    query: Api.LateRowQuery = {},
+    options?: CallOptions,
+  ): Promise<Api.InspectedLateTransaction> {
+    return this.transport.json(requestTo(routes.getLateTransaction, { id }, { query }), options);
+  }
+
+  /** Deletes the records of late transactions, so that health no longer reports them. No row changes. */
+  dismissLateTransactions(body: Api.LateDismissal, options?: CallOptions): Promise<Api.LateTransactionPage> {
+    return this.transport.json(requestTo(routes.dismissLateTransactions, {}, { body }), options);
   }
 
   /** The node that writes each shard of a leased collection. */

@@ -1750,6 +1750,8 @@ export interface ClusterWriter {
   readonly movesTo: string | null;
   /** The nodes that are preferred after a failure, the best one first. */
   readonly order: readonly string[];
+  /** Whether another node opens as the writer if it cannot read the log of the failed one. */
+  readonly failover: 'move' | 'wait';
 }
 
 export interface WriterMove {
@@ -1761,6 +1763,109 @@ export interface WriterMove {
 export interface WriterOrder {
   /** The other nodes follow, the oldest first. */
   readonly order?: readonly string[];
+}
+
+export interface WriterFailover {
+  /** Whether another node opens as the writer if it cannot read the log of the failed one. */
+  readonly failover: 'move' | 'wait';
+}
+
+export interface LateTransactionQuery {
+  readonly limit?: number;
+  /** The `nextCursor` of the previous page. */
+  readonly cursor?: string;
+}
+
+export interface LateTransactionPage {
+  readonly items: readonly LateTransaction[];
+  readonly nextCursor?: string;
+  /** The failovers whose late transactions may be missing from the list. */
+  readonly incomplete: readonly IncompleteFailover[];
+}
+
+export interface LateTransaction {
+  readonly id: string;
+  /** The old writer. */
+  readonly node: string;
+  /** The writer that opened without the transaction. */
+  readonly successor: string;
+  /** By the clock of the old writer. */
+  readonly committedAt: string;
+  readonly collections: readonly string[];
+  readonly rows: LateRowCounts;
+  /** How many of its rows have the unique value of another row. */
+  readonly clashes: number;
+}
+
+/** How many of its rows have each outcome. */
+export interface LateRowCounts {
+  readonly stayed: number;
+  readonly lost: number;
+  readonly won: number;
+  readonly waits: number;
+  readonly refused: number;
+  readonly dropped: number;
+}
+
+export interface IncompleteFailover {
+  readonly node: string;
+  readonly successor: string;
+  readonly reason: string;
+}
+
+export interface LateRowQuery {
+  readonly limit?: number;
+  /** The `nextCursor` of the previous page. */
+  readonly cursor?: string;
+}
+
+export interface InspectedLateTransaction {
+  readonly id: string;
+  /** The old writer. */
+  readonly node: string;
+  /** The writer that opened without the transaction. */
+  readonly successor: string;
+  /** By the clock of the old writer. */
+  readonly committedAt: string;
+  readonly collections: readonly string[];
+  readonly rows: LateRowCounts;
+  /** How many of its rows have the unique value of another row. */
+  readonly clashes: number;
+  readonly writes: readonly LateRow[];
+  readonly nextCursor?: string;
+}
+
+export interface LateRow {
+  readonly collection: string;
+  readonly key: string;
+  readonly deleted: boolean;
+  /**
+   * The row as it was written. A value that may have a long number is a string with its JSON. Null for a
+   * delete or a CRDT operation.
+   */
+  readonly values: Readonly<Record<string, unknown>> | null;
+  /** The columns that `values` lacks: those above 64 KiB, and large ones that an update has not changed. */
+  readonly omitted: readonly string[];
+  /**
+   * `lost`: a later write has won. `won`: it has replaced a concurrent write. `waits`: it is not applied yet.
+   * `refused`: it is a dead letter. `dropped`: its collection was dropped.
+   */
+  readonly outcome: 'stayed' | 'lost' | 'won' | 'waits' | 'refused' | 'dropped';
+  /** The conflict that has the row which lost. */
+  readonly conflict: string | null;
+  readonly clash: LateClash | null;
+}
+
+export interface LateClash {
+  readonly id: string;
+  readonly index: string;
+  /** The row of the next writer that has the same unique value. */
+  readonly acknowledgedKey: string;
+}
+
+export interface LateDismissal {
+  /** Only this transaction, and the earlier ones of its node. Default: all, also the unknown ones. */
+  readonly through?: string;
 }
 
 export interface WriterPage {
@@ -2145,6 +2250,9 @@ export interface HealthProblem {
     | 'edge_resync'
     | 'changes_parked'
     | 'wal_over_budget'
+    | 'late_schema_change'
+    | 'late_transactions'
+    | 'late_transactions_unknown'
     | 'writes_lost'
     | 'unique_clash'
     | 'rows_orphaned'

@@ -10,6 +10,7 @@ import {
   type InjectionToken,
 } from '@nestjs/common';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/index.pg.ts';
+import { whyNotInKafka } from '#core/cluster/edges/replica-waits.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/index.ts';
 import { ReadRates } from '#core/shards/index.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
@@ -99,8 +100,14 @@ const shared = [
   ),
   provide(
     QuorumReplicator,
-    [ReplicaRouter, RenewedLeases, LOGGER],
-    (router, { reader }, logger) => new QuorumReplicator({ router, fencing: new Fencing(reader), logger }),
+    [ReplicaRouter, RenewedLeases, LOGGER, Nodes],
+    (router, { reader }, logger, nodes) =>
+      new QuorumReplicator({
+        router,
+        fencing: new Fencing(reader),
+        logger,
+        whyNotInKafka: (name) => whyNotInKafka(nodes, name),
+      }),
   ),
   provide(
     Writer,

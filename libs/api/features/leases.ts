@@ -1,7 +1,14 @@
 /** Leases, the writer, and the writers of leased collections. */
 import { z } from 'zod';
 import { epochPattern, resourcePattern, ttlMsRange, type LeaseInfo } from '#core/cluster/topology/index.ts';
-import type { ClusterWriterView, WriterView } from '#core/shards/index.pg.ts';
+import type {
+  ClusterWriterView,
+  InspectedLateTransaction,
+  LatePage,
+  LateRow,
+  LateTransaction,
+  WriterView,
+} from '#core/shards/index.pg.ts';
 import { nodeAddress } from '#core/platform/config/settings.ts';
 import { operations } from '../operation.ts';
 import {
@@ -78,6 +85,9 @@ const resourceState = z
     waiting,
   })
   .meta({ id: 'LeaseState' });
+const failoverMode = z
+  .enum(['move', 'wait'])
+  .describe('Whether another node opens as the writer if it cannot read the log of the failed one.');
 const clusterWriter = shows<ClusterWriterView>()(
   z
     .object({
@@ -90,8 +100,83 @@ const clusterWriter = shows<ClusterWriterView>()(
       order: z
         .array(z.string())
         .describe('The nodes that are preferred after a failure, the best one first.'),
+      failover: failoverMode,
     })
     .meta({ id: 'ClusterWriter' }),
+);
+
+const lateTransaction = z.object({
+  id: z.string(),
+  node: z.string().describe('The old writer.'),
+  successor: z.string().describe('The writer that opened without the transaction.'),
+  committedAt: time.describe('By the clock of the old writer.'),
+  collections: z.array(z.string()),
+  rows: z
+    .object({
+      stayed: z.int(),
+      lost: z.int(),
+      won: z.int(),
+      waits: z.int(),
+      refused: z.int(),
+      dropped: z.int(),
+    })
+    .describe('How many of its rows have each outcome.')
+    .meta({ id: 'LateRowCounts' }),
+  clashes: z.int().describe('How many of its rows have the unique value of another row.'),
+});
+const lateRow = shows<LateRow>()(
+  z
+    .object({
+      collection: z.string(),
+      key: z.string(),
+      deleted: z.boolean(),
+      values: z
+        .record(z.string(), z.unknown())
+        .nullable()
+        .describe(
+          'The row as it was written. A value that may have a long number is a string with its JSON. Null for a ' +
+            'delete or a CRDT operation.',
+        ),
+      omitted: z
+        .array(z.string())
+        .describe(
+          'The columns that `values` lacks: those above 64 KiB, and large ones that an update has not changed.',
+        ),
+      outcome: z
+        .enum(['stayed', 'lost', 'won', 'waits', 'refused', 'dropped'])
+        .describe(
+          '`lost`: a later write has won. `won`: it has replaced a concurrent write. `waits`: it is not applied yet. ' +
+            '`refused`: it is a dead letter. `dropped`: its collection was dropped.',
+        ),
+      conflict: z.string().nullable().describe('The conflict that has the row which lost.'),
+      clash: z
+        .object({
+          id: z.string(),
+          index: z.string(),
+          acknowledgedKey: z.string().describe('The row of the next writer that has the same unique value.'),
+        })
+        .meta({ id: 'LateClash' })
+        .nullable(),
+    })
+    .meta({ id: 'LateRow' }),
+);
+const inspectedLateTransaction = shows<InspectedLateTransaction>()(
+  lateTransaction
+    .extend({ writes: z.array(lateRow), nextCursor: z.string().optional() })
+    .meta({ id: 'InspectedLateTransaction' }),
+);
+const latePage = shows<LatePage>()(
+  page(shows<LateTransaction>()(lateTransaction.meta({ id: 'LateTransaction' })))
+    .extend({
+      incomplete: z
+        .array(
+          z
+            .object({ node: z.string(), successor: z.string(), reason: z.string() })
+            .meta({ id: 'IncompleteFailover' }),
+        )
+        .describe('The failovers whose late transactions may be missing from the list.'),
+    })
+    .meta({ id: 'LateTransactionPage' }),
 );
 const writer = shows<WriterView>()(
   z
@@ -243,6 +328,60 @@ export const leaseOperations = operations('leases', {
       })
       .meta({ id: 'WriterOrder' }),
     answers: answer('The writer.', clusterWriter),
+  },
+  setWriterFailover: {
+    summary: 'Chooses whether the writer moves or waits when its node cannot be reached.',
+    guide: 'guides/failover.md#move-or-wait',
+    http: 'PUT /v1/cluster/writer/failover',
+    rpc: 'Cluster/SetWriterFailover',
+    client: 'cluster.setWriterFailover',
+    needs: ['cluster:admin'],
+    topology: true,
+    audit: { action: 'writer.failover', fields: ['failover'] },
+    body: z.strictObject({ failover: failoverMode }).meta({ id: 'WriterFailover' }),
+    answers: answer('The writer.', clusterWriter),
+  },
+  listLateTransactions: {
+    summary: 'The transactions of failed writers that arrived after the next writer had opened.',
+    guide: 'guides/failover.md#late-transactions',
+    http: 'GET /v1/cluster/writer/late',
+    rpc: 'Cluster/ListLateTransactions',
+    client: 'cluster.lateTransactions',
+    needs: seesCluster,
+    topology: true,
+    query: z.strictObject(pageQuery).meta({ id: 'LateTransactionQuery' }),
+    answers: answer('For each old writer, in the order of their commits.', latePage),
+  },
+  getLateTransaction: {
+    summary: 'A late transaction with its rows, and what has become of each.',
+    http: 'GET /v1/cluster/writer/late/{id}',
+    rpc: 'Cluster/GetLateTransaction',
+    client: 'cluster.lateTransaction',
+    needs: ['cluster:admin'],
+    topology: true,
+    params: z.object({ id: z.string() }),
+    query: z.strictObject(pageQuery).meta({ id: 'LateRowQuery' }),
+    answers: answer('The transaction, with a page of its rows.', inspectedLateTransaction),
+  },
+  dismissLateTransactions: {
+    summary:
+      'Deletes the records of late transactions, so that health no longer reports them. No row changes.',
+    http: 'POST /v1/cluster/writer/late/dismiss',
+    rpc: 'Cluster/DismissLateTransactions',
+    client: 'cluster.dismissLateTransactions',
+    needs: ['cluster:admin'],
+    topology: true,
+    audit: { action: 'writer.dismiss', fields: ['through'] },
+    body: z
+      .strictObject({
+        through: filters.text
+          .optional()
+          .describe(
+            'Only this transaction, and the earlier ones of its node. Default: all, also the unknown ones.',
+          ),
+      })
+      .meta({ id: 'LateDismissal' }),
+    answers: answer('The late transactions that are left.', latePage),
   },
   listWriters: {
     summary: 'The node that writes each shard of a leased collection.',

@@ -63,6 +63,8 @@ const bodies: Readonly<Record<string, object>> = {
   transferLease: { epoch: '7', to: 'b' },
   moveWriter: { to: 'nobody', timeoutMs: 0 },
   setWriterOrder: { order: ['nobody'] },
+  setWriterFailover: { failover: 'move' },
+  dismissLateTransactions: { through: '1.1' },
   transferWriters: { to: 'n1', shards: [0], timeoutMs: 0 },
 };
 const parameters: Readonly<Record<string, string>> = {

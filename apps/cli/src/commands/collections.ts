@@ -389,7 +389,6 @@ export const attach = command({
   startsJob: true,
   examples: [
     'pgquorum attach --schema public --fix',
-    'pgquorum attach public.schema_version --fix',
     'pgquorum attach public.papers --merge all --updated-at updated_at --dry-run',
   ],
   run: async (args, cli) => {

@@ -5,6 +5,7 @@ import {
   Database,
   GitCompareArrows,
   CopyX,
+  History,
   KeyRound,
   Layers,
   LayoutDashboard,
@@ -24,6 +25,7 @@ import { ClashesView } from '../views/operations/clashes.tsx';
 import { DeadLettersView } from '../views/operations/dead-letters.tsx';
 import { EventsView } from '../views/operations/events.tsx';
 import { JobsView } from '../views/operations/jobs.tsx';
+import { LateView } from '../views/operations/late.tsx';
 import { LeasesView } from '../views/operations/leases.tsx';
 import { NodesView } from '../views/operations/nodes.tsx';
 import { RebalancingView } from '../views/operations/rebalancing.tsx';
@@ -71,6 +73,14 @@ export const views: readonly View[] = [
   },
   { path: 'jobs', title: 'Jobs', icon: ListChecks, component: JobsView, needs: 'listJobs', group },
   { path: 'clashes', title: 'Clashes', icon: CopyX, component: ClashesView, needs: 'listClashes', group },
+  {
+    path: 'late',
+    title: 'Late transactions',
+    icon: History,
+    component: LateView,
+    needs: 'listLateTransactions',
+    group,
+  },
   {
     path: 'dead-letters',
     title: 'Dead letters',

@@ -2,7 +2,15 @@
 import { Controller, Inject, type OnModuleDestroy } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { RenewedLeases } from '#core/cluster/leases/index.ts';
-import { moveWriter, orderWriters, readWriter, readWriters, transferWriter } from '#core/shards/index.pg.ts';
+import {
+  LateTransactions,
+  moveWriter,
+  orderWriters,
+  readWriter,
+  readWriters,
+  setFailover,
+  transferWriter,
+} from '#core/shards/index.pg.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
@@ -34,6 +42,32 @@ export class WritersController implements OnModuleDestroy {
   @Serves(api.setWriterOrder)
   order({ order }: Input<'setWriterOrder'>, caller: Call): Promise<Result<'setWriterOrder'>> {
     return orderWriters({ ...this.#cluster, order, by: caller.principal });
+  }
+
+  @Serves(api.setWriterFailover)
+  failover({ failover }: Input<'setWriterFailover'>, caller: Call): Promise<Result<'setWriterFailover'>> {
+    return setFailover({ ...this.#cluster, failover, by: caller.principal });
+  }
+
+  @Serves(api.listLateTransactions)
+  async listLate(page: Input<'listLateTransactions'>): Promise<Result<'listLateTransactions'>> {
+    await using late = new LateTransactions(this.nodes.all);
+    return await late.list(page);
+  }
+
+  @Serves(api.getLateTransaction)
+  async getLate({ id, ...page }: Input<'getLateTransaction'>): Promise<Result<'getLateTransaction'>> {
+    await using late = new LateTransactions(this.nodes.all);
+    return await late.get(id, page);
+  }
+
+  @Serves(api.dismissLateTransactions)
+  async dismissLate(
+    { through }: Input<'dismissLateTransactions'>,
+    caller: Call,
+  ): Promise<Result<'dismissLateTransactions'>> {
+    await using late = new LateTransactions(this.nodes.all);
+    return await late.dismiss(through, caller.principal);
   }
 
   @Serves(api.listWriters)

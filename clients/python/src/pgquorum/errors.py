@@ -559,6 +559,14 @@ class ClashNotFound(PgquorumError):
     code = "clash_not_found"
 
 
+class LateTransactionNotFound(PgquorumError):
+    """There is no such late transaction. List them with `pgquorum writer late`. This one may have been dismissed,
+    or the node that has its record is down.
+    """
+
+    code = "late_transaction_not_found"
+
+
 class ConflictNotFound(PgquorumError):
     """There is no such conflict record. List the conflict records with `pgquorum conflicts`."""
 

@@ -751,19 +751,19 @@ class ItemProblem(TypedDict):
         "dimension_mismatch", "invalid_key", "invalid_metadata", "consistency_not_met", "invalid_token",
         "not_yet_visible", "constraint_violated", "version_mismatch", "idempotency_key_reused",
         "crdt_unknown_field", "crdt_wrong_operation", "crdt_bad_value", "crdt_overflow", "shard_elsewhere",
-        "version_missing", "dead_letter_not_found", "replay_failed", "clash_not_found", "conflict_not_found",
-        "position_expired", "not_resolvable", "ddl_failed", "job_not_found", "backup_not_found", "pg_dump_missing",
-        "pg_dump_failed", "job_not_cancellable", "job_cancelled", "job_abandoned", "lease_held", "lease_lost",
-        "fenced", "lease_holder_unknown", "lease_ttl_too_short", "lease_unsupported", "writer_elsewhere",
-        "replicas_unavailable", "stale_shard_map", "timeout", "transaction_aborted", "transaction_not_found",
-        "transaction_committed", "patch_contested", "transaction_too_large", "too_many_transactions",
-        "condition_failed", "write_not_repeatable", "write_outcome_unknown", "overloaded", "not_ready",
-        "shutting_down", "settings_invalid", "program_too_old", "upgrade_unfinished", "migration_changed",
-        "migration_failed", "node_cannot_serve", "node_unreachable", "node_misfit", "preflight_failed",
-        "position_lost", "slot_in_use", "lock_lost", "schema_drift", "backup_target_not_allowed",
-        "backup_target_refused", "backup_target_unreachable", "backup_target_full", "backup_file_missing",
-        "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed", "not_embedded",
-        "majority_needed", "already_running", "invariant_broken", "internal"]
+        "version_missing", "dead_letter_not_found", "replay_failed", "clash_not_found",
+        "late_transaction_not_found", "conflict_not_found", "position_expired", "not_resolvable", "ddl_failed",
+        "job_not_found", "backup_not_found", "pg_dump_missing", "pg_dump_failed", "job_not_cancellable",
+        "job_cancelled", "job_abandoned", "lease_held", "lease_lost", "fenced", "lease_holder_unknown",
+        "lease_ttl_too_short", "lease_unsupported", "writer_elsewhere", "replicas_unavailable", "stale_shard_map",
+        "timeout", "transaction_aborted", "transaction_not_found", "transaction_committed", "patch_contested",
+        "transaction_too_large", "too_many_transactions", "condition_failed", "write_not_repeatable",
+        "write_outcome_unknown", "overloaded", "not_ready", "shutting_down", "settings_invalid", "program_too_old",
+        "upgrade_unfinished", "migration_changed", "migration_failed", "node_cannot_serve", "node_unreachable",
+        "node_misfit", "preflight_failed", "position_lost", "slot_in_use", "lock_lost", "schema_drift",
+        "backup_target_not_allowed", "backup_target_refused", "backup_target_unreachable", "backup_target_full",
+        "backup_file_missing", "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed",
+        "not_embedded", "majority_needed", "already_running", "invariant_broken", "internal"]
     )
     detail: str
     hint: str
@@ -2097,6 +2097,8 @@ class ClusterWriter(TypedDict):
     movesTo: str | None
     order: Sequence[str]
     """The nodes that are preferred after a failure, the best one first."""
+    failover: Literal["move", "wait"]
+    """Whether another node opens as the writer if it cannot read the log of the failed one."""
 
 
 @final
@@ -2110,6 +2112,119 @@ class WriterMove(TypedDict):
 class WriterOrder(TypedDict):
     order: NotRequired[Sequence[str]]
     """The other nodes follow, the oldest first."""
+
+
+@final
+class WriterFailover(TypedDict):
+    failover: Literal["move", "wait"]
+    """Whether another node opens as the writer if it cannot read the log of the failed one."""
+
+
+@final
+class LateTransactionQuery(TypedDict):
+    limit: NotRequired[int]
+    cursor: NotRequired[str]
+    """The `nextCursor` of the previous page."""
+
+
+@final
+class LateRowCounts(TypedDict):
+    """How many of its rows have each outcome."""
+
+    stayed: int
+    lost: int
+    won: int
+    waits: int
+    refused: int
+    dropped: int
+
+
+@final
+class LateTransaction(TypedDict):
+    id: str
+    node: str
+    """The old writer."""
+    successor: str
+    """The writer that opened without the transaction."""
+    committedAt: str
+    """By the clock of the old writer."""
+    collections: Sequence[str]
+    rows: LateRowCounts
+    clashes: int
+    """How many of its rows have the unique value of another row."""
+
+
+@final
+class IncompleteFailover(TypedDict):
+    node: str
+    successor: str
+    reason: str
+
+
+@final
+class LateTransactionPage(TypedDict):
+    items: Sequence[LateTransaction]
+    nextCursor: NotRequired[str]
+    incomplete: Sequence[IncompleteFailover]
+    """The failovers whose late transactions may be missing from the list."""
+
+
+@final
+class LateRowQuery(TypedDict):
+    limit: NotRequired[int]
+    cursor: NotRequired[str]
+    """The `nextCursor` of the previous page."""
+
+
+@final
+class LateClash(TypedDict):
+    id: str
+    index: str
+    acknowledgedKey: str
+    """The row of the next writer that has the same unique value."""
+
+
+@final
+class LateRow(TypedDict):
+    collection: str
+    key: str
+    deleted: bool
+    values: Mapping[str, Any] | None
+    """The row as it was written. A value that may have a long number is a string with its JSON. Null for a delete
+    or a CRDT operation.
+    """
+    omitted: Sequence[str]
+    """The columns that `values` lacks: those above 64 KiB, and large ones that an update has not changed."""
+    outcome: Literal["stayed", "lost", "won", "waits", "refused", "dropped"]
+    """`lost`: a later write has won. `won`: it has replaced a concurrent write. `waits`: it is not applied yet.
+    `refused`: it is a dead letter. `dropped`: its collection was dropped.
+    """
+    conflict: str | None
+    """The conflict that has the row which lost."""
+    clash: LateClash | None
+
+
+@final
+class InspectedLateTransaction(TypedDict):
+    id: str
+    node: str
+    """The old writer."""
+    successor: str
+    """The writer that opened without the transaction."""
+    committedAt: str
+    """By the clock of the old writer."""
+    collections: Sequence[str]
+    rows: LateRowCounts
+    clashes: int
+    """How many of its rows have the unique value of another row."""
+    writes: Sequence[LateRow]
+    nextCursor: NotRequired[str]
+
+
+@final
+class LateDismissal(TypedDict):
+    through: NotRequired[str]
+    """Only this transaction, and the earlier ones of its node. Default: all, also the unknown ones."""
 
 
 @final
@@ -2492,14 +2607,15 @@ class HealthProblem(TypedDict):
         "node_commits_hang", "node_unfit", "node_cannot_join", "clock_drift", "too_few_voters", "no_leader",
         "member_waiting", "new_era", "topology_behind", "node_suspected", "node_declared_down", "node_returning",
         "kafka_unavailable", "log_moving", "edge_down", "edge_starting", "edge_lagging", "edge_resync",
-        "changes_parked", "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters",
-        "nodes_differ", "collection_paused", "collection_behind", "no_writer", "shards_without_writer",
-        "transaction_in_doubt", "sql_commits_wait", "sql_port_full", "jwks_unavailable", "login_failed",
-        "secret_not_reloaded", "certificate_expires", "node_closed", "table_changed", "table_inherited",
-        "local_rows", "views_outdated", "large_objects", "merge_unfit", "schemas_differ", "rows_unversioned",
-        "index_broken", "index_failed", "index_invalid", "sql_needs_index", "search_memory_full",
-        "codes_unreadable", "embedding_behind", "embedding_failed", "sequence_near_end", "sequence_unchecked",
-        "backup_failed", "backup_overdue", "archive_behind", "archive_broken"]
+        "changes_parked", "wal_over_budget", "late_schema_change", "late_transactions", "late_transactions_unknown",
+        "writes_lost", "unique_clash", "rows_orphaned", "dead_letters", "nodes_differ", "collection_paused",
+        "collection_behind", "no_writer", "shards_without_writer", "transaction_in_doubt", "sql_commits_wait",
+        "sql_port_full", "jwks_unavailable", "login_failed", "secret_not_reloaded", "certificate_expires",
+        "node_closed", "table_changed", "table_inherited", "local_rows", "views_outdated", "large_objects",
+        "merge_unfit", "schemas_differ", "rows_unversioned", "index_broken", "index_failed", "index_invalid",
+        "sql_needs_index", "search_memory_full", "codes_unreadable", "embedding_behind", "embedding_failed",
+        "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind",
+        "archive_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""

@@ -131,6 +131,7 @@ const places: Partial<Record<OperationId, (input: Input) => string>> = {
   listWriters: () => href(['leases']),
   listConflicts: ({ collection }) => href(['conflicts'], { collection, state: 'all' }),
   getClash: () => href(['clashes']),
+  listLateTransactions: () => href(['late']),
   listDeadLetters: () => href(['dead-letters']),
   listTransactions: () => href(['transactions']),
 };

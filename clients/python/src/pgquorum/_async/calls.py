@@ -2033,6 +2033,73 @@ class AsyncClusterCalls(AsyncCalls):
         )
         return cast(api.ClusterWriter, await self._transport.json(request))
 
+    async def set_writer_failover(self, failover: Literal["move", "wait"]) -> api.ClusterWriter:
+        """Chooses whether the writer moves or waits when its node cannot be reached.
+
+        Args:
+            failover: Whether another node opens as the writer if it cannot read the log of the failed one.
+        """
+        request = Request(
+            "PUT",
+            "/v1/cluster/writer/failover",
+            body={"failover": failover},
+        )
+        return cast(api.ClusterWriter, await self._transport.json(request))
+
+    async def late_transactions(
+        self,
+        *,
+        limit: int | None = None,
+        cursor: str | None = None,
+    ) -> api.LateTransactionPage:
+        """The transactions of failed writers that arrived after the next writer had opened.
+
+        Args:
+            cursor: The `nextCursor` of the previous page.
+        """
+        request = Request(
+            "GET",
+            "/v1/cluster/writer/late",
+            query={"limit": limit, "cursor": cursor},
+            repeat="always",
+        )
+        return cast(api.LateTransactionPage, await self._transport.json(request))
+
+    async def late_transaction(
+        self,
+        id: str,
+        *,
+        limit: int | None = None,
+        cursor: str | None = None,
+    ) -> api.InspectedLateTransaction:
+        """A late transaction with its rows, and what has become of each.
+
+        Args:
+            cursor: The `nextCursor` of the previous page.
+        """
+        request = Request(
+            "GET",
+            "/v1/cluster/writer/late/{id}",
+            params={"id": id},
+            query={"limit": limit, "cursor": cursor},
+            repeat="always",
+        )
+        return cast(api.InspectedLateTransaction, await self._transport.json(request))
+
+    async def dismiss_late_transactions(self, *, through: str | None = None) -> api.LateTransactionPage:
+        """Deletes the records of late transactions, so that health no longer reports them. No row changes.
+
+        Args:
+            through: Only this transaction, and the earlier ones of its node. Default: all, also the unknown
+                ones.
+        """
+        request = Request(
+            "POST",
+            "/v1/cluster/writer/late/dismiss",
+            body={"through": through},
+        )
+        return cast(api.LateTransactionPage, await self._transport.json(request))
+
     async def writers(self, collection: str) -> Sequence[api.ShardWriter]:
         """The node that writes each shard of a leased collection."""
         request = Request(

@@ -236,11 +236,10 @@ async function acknowledgeIn(
   const refusal = all.find((acknowledgement) => acknowledgement.refusal !== undefined)?.refusal;
   if (refusal !== undefined) throw refusal;
   const late = all.find(({ kind }) => kind === 'not-met');
-  if (late !== undefined && onTimeout === 'fail')
-    throw notYetReached(
-      id,
-      `fewer than the ${late.required} replicas that consistency=${level} needs had it in time`,
-    );
+  if (late !== undefined && onTimeout === 'fail') {
+    const tooFew = `fewer than the ${late.required} replicas that consistency=${level} needs had it in time`;
+    throw notYetReached(id, (await replicator.whyNotInKafka(rows[0]!.node)) ?? tooFew);
+  }
   const answer = {
     name,
     level: weakest(all.map(({ reached }) => reached)) ?? level,

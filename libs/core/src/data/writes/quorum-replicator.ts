@@ -82,12 +82,22 @@ interface SendProgress {
   staleMaps: number;
 }
 
+interface Parts {
+  readonly router: Router;
+  readonly fencing: Fencing;
+  readonly logger: Logger;
+  /** For the error after `awaitLog`: a sentence if Kafka keeps the commits of this node from the others, or null. */
+  readonly whyNotInKafka?: (node: string) => Promise<string | null>;
+}
+
 export class QuorumReplicator {
   readonly #router: Router;
   readonly #fencing: Fencing;
   readonly #logger: Logger;
+  readonly whyNotInKafka: NonNullable<Parts['whyNotInKafka']>;
 
-  constructor(parts: { readonly router: Router; readonly fencing: Fencing; readonly logger: Logger }) {
+  constructor(parts: Parts) {
+    this.whyNotInKafka = parts.whyNotInKafka ?? (() => Promise.resolve(null));
     this.#fencing = parts.fencing;
     this.#router = parts.router;
     this.#logger = parts.logger;

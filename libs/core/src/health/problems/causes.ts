@@ -15,6 +15,14 @@ export const otherwise = (why: string, next: string | Advice): Explanation => ({
   ...advise`${next}`,
 });
 
+export const whyLateChange = (node: string): Explanation =>
+  otherwise(
+    `node ${node} has a schema change that the next writer lacked when it opened, so it takes no writes, and its ` +
+      'later changes reach no other node',
+    advise`copy out what you need, because the writes that only ${node} has will be lost; then run
+      ${actions.declareLost(node)}, and add an empty database under a new name`,
+  );
+
 export const diskFull = (node: string): Explanation => ({
   cause: 'disk_full',
   why: `the disk of node ${node} is full`,
@@ -100,7 +108,8 @@ export const ifLost = (node: string): Advice =>
 const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) => Explanation])[] = [
   // Kafka errors are matched first, because their text may look like an error of a node, such as ECONNREFUSED.
   [kafkaProblemPattern, () => kafkaFails],
-  // The next two patterns match messages from replication/apply/schema/run.pg.ts.
+  // The next three patterns match messages from replication/apply/schema/run.pg.ts.
+  [/schema change \d+ is late: node (\S+) has made it/, (_, [, origin]) => whyLateChange(origin!)],
   [
     /schema change (\d+) \(.*?\) has failed/,
     (node, [, number]) =>

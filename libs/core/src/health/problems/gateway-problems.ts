@@ -1,7 +1,7 @@
 /** Finds the problems of a gateway. Each gateway knows only its own. Pure. */
-import { otherwise } from './causes.ts';
+import { kafkaFails, otherwise } from './causes.ts';
 import type { Evidence } from './evidence.ts';
-import type { Finding } from './problem.ts';
+import type { Explanation, Finding } from './problem.ts';
 
 export function keySetFindings({ keySetOutage: outage }: Evidence): Finding[] {
   if (outage === undefined) return [];
@@ -21,17 +21,22 @@ export function keySetFindings({ keySetOutage: outage }: Evidence): Finding[] {
   ];
 }
 
+const whyCommitsWait = (problems: string): Explanation =>
+  problems.startsWith('Kafka')
+    ? { ...kafkaFails, why: problems }
+    : otherwise(
+        problems || 'the other nodes have not answered',
+        'bring back these nodes and their replicators, or wait if they apply a large write or a slow schema change',
+      );
+
 export function sqlPortFindings({ sqlPort }: Evidence): Finding[] {
   if (sqlPort === undefined) return [];
   const findings: Finding[] = [];
   if (sqlPort.lateCommits > 0)
     findings.push({
       code: 'sql_commits_wait',
-      what: `commits wait for other nodes in ${sqlPort.lateCommits} of the sessions of this gateway's SQL port`,
-      ...otherwise(
-        sqlPort.problems.join(' ').replace(/\.$/, '') || 'the other nodes have not answered',
-        'bring back these nodes and their replicators, or wait if they apply a large write or a slow schema change',
-      ),
+      what: `commits wait for their replicas in ${sqlPort.lateCommits} of the sessions of this gateway's SQL port`,
+      ...whyCommitsWait(sqlPort.problems.join(' ').replace(/\.$/, '')),
     });
   if (sqlPort.isFull)
     findings.push({

@@ -1,6 +1,9 @@
-/** Finds a writer that is not open, and shards of leased collections that take no writes. Pure. */
-import { actions } from '../../platform/errors/actions.ts';
-import { otherwise } from './causes.ts';
+/**
+ * Finds a writer that is not open, what a failed writer has left, and shards of leased collections that take no writes.
+ * Pure.
+ */
+import { actions, advise } from '../../platform/errors/actions.ts';
+import { otherwise, whyLateChange } from './causes.ts';
 import { whyNoDecisions } from './control-problems.ts';
 import type { LeasedFacts } from '../status/report.ts';
 import type { Evidence } from './evidence.ts';
@@ -56,6 +59,14 @@ function noWriter(evidence: Evidence, undecided: Explanation | undefined | null)
   if (found === undefined || found.own?.isOpen === true) return [];
   const { holder, own, isMoving, heldMs } = found;
   if (own != null && (isMoving === true || Math.abs(heldMs!) < openingMs)) return [];
+  if (own?.awaited != null)
+    return [
+      {
+        code: 'no_writer',
+        what: 'no node is open as the writer',
+        ...whyWaiting(evidence, own.awaited, `${holder} waits: ${own.problem}`),
+      },
+    ];
   const why =
     own?.problem == null
       ? otherwise(
@@ -73,6 +84,63 @@ function noWriter(evidence: Evidence, undecided: Explanation | undefined | null)
   return [{ code: 'no_writer', what: 'no node is open as the writer', ...explanation }];
 }
 
+function whyWaiting({ nodes }: Evidence, awaited: string, problem: string): Explanation {
+  const answers = nodes.some(({ name, details }) => name === awaited && details !== undefined);
+  return otherwise(
+    `the cluster is set to rule out late commits, so ${problem}`,
+    answers
+      ? advise`see that ${awaited} takes writes and that its replicator runs, and end its open transactions; to accept
+          late commits instead, run ${actions.letWriterMove()}`
+      : advise`either bring back node ${awaited} with its replicator, or, if it is gone for ever, run
+          ${actions.declareLost(awaited)}; to accept late commits instead, run ${actions.letWriterMove()}`,
+  );
+}
+
+function lateFindings(evidence: Evidence): Finding[] {
+  const reports = evidence.nodes.flatMap(({ name, details }) =>
+    details?.writer ? { name, ...details.writer } : [],
+  );
+  const recorded = reports.flatMap(({ late }) => late).toSorted((a, b) => b.transactions - a.transactions);
+  const late = [...Map.groupBy(recorded, ({ node }) => node)].map(([node, [most]]): Finding => {
+    const { transactions, sinceMs } = most!;
+    const count = transactions === 1 ? '1 transaction' : `${transactions} transactions`;
+    return {
+      code: 'late_transactions',
+      node,
+      sinceMs,
+      what: `${count} of the old writer ${node} arrived after the next writer had opened`,
+      ...otherwise(
+        'the next writer lacked these commits, so some of their rows may have stayed while others have lost',
+        advise`see their rows with ${actions.lateTransactions()}, and repair what does not fit; then run
+          ${actions.dismissLate()}`,
+      ),
+    };
+  });
+  const unknown = (writerReport(evidence)?.unknown ?? []).map(({ node, successor }): Finding => ({
+    code: 'late_transactions_unknown',
+    node,
+    what: `late transactions of the old writer ${node} may have arrived without a record`,
+    ...otherwise(
+      `${successor} could not read all of the log of ${node} after the failover, so a copy may have brought them`,
+      advise`check the invariants of the application, and the conflicts since the failover; then run
+        ${actions.dismissLate()}`,
+    ),
+  }));
+  const closed = reports.flatMap(({ name: node, hasLateChange }): Finding[] =>
+    hasLateChange
+      ? [
+          {
+            code: 'late_schema_change',
+            node,
+            what: `node ${node} has a schema change that the other nodes will never run`,
+            ...whyLateChange(node),
+          },
+        ]
+      : [],
+  );
+  return [...closed, ...late, ...unknown];
+}
+
 /** `ofControl`: the findings about the Raft group, which grants the leases. */
 export function writerFindings(evidence: Evidence, ofControl: readonly Finding[]): Finding[] {
   const undecided = whyNoDecisions(evidence, ofControl);
@@ -84,7 +152,7 @@ export function writerFindings(evidence: Evidence, ofControl: readonly Finding[]
     const what = `${shards.length} of the ${total} shards of ${collection} take no writes: ${named}`;
     return { code: 'shards_without_writer', collection, what, ...explanation };
   });
-  return [...ofShards, ...noWriter(evidence, undecided)];
+  return [...ofShards, ...noWriter(evidence, undecided), ...lateFindings(evidence)];
 }
 
 const whyClosed = (holder: string | undefined): Explanation =>

@@ -178,7 +178,12 @@ const writerSql = `(select json_build_object('index', t.lease_index, 'holder', l
     'heldMs', ${msSql(`clock_timestamp() - (l.details ->> 'since')::timestamptz`)},
     'isMoving', l.details -> 'waiting' <> '[]' and ${settingSql(writerSetting)} #> '{last,epoch}' = to_jsonb(l.epoch),
     'isOpen', pg_sequence_last_value('pgquorum.writer_open') = l.epoch,
-    'problem', (select w.problem from pgquorum.writer_note w where w.epoch = l.epoch))
+    'problem', (select w.problem from pgquorum.writer_note w where w.epoch = l.epoch),
+    'awaited', (select w.awaited from pgquorum.writer_note w where w.epoch = l.epoch),
+    'hasLateChange', pgquorum.has_late_change(),
+    'unknown', ${rowsSql('select c.node, c.successor from pgquorum.cut c where c.is_unknown')},
+    'late', ${rowsSql(`select r.node, count(distinct (r.origin, r.position)) as transactions,
+      ${sinceSql('min(r.commit_time)')} from (select * from pgquorum.late_row limit ${countedMax}) r group by 1`)})
   from pgquorum.topology t left join pgquorum.lease l on l.resource = '${writerLease}'
   where ${settingSql(writerSetting)} is not null and not pg_is_in_recovery())`;
 
@@ -190,10 +195,15 @@ const placedSql = `select c.name as collection, coalesce(o.revision, 0) as revis
 
 const lostCountedMax = 5000;
 
+/** The old writer finds these conflicts too, and has no record of its late commits. So the timestamps decide. */
+const isLateLoserSql = `exists (select from pgquorum.cut u where u.number = k.loser_origin and k.loser_request is null
+  and k.loser_hlc >> 16 < u.ceiling_ms and k.winner_hlc >> 16 >= u.ceiling_ms)`;
+
 /**
- * `LostWritesFacts`. Reads only the newest conflict records of each collection, up to a limit. Three kinds of losers do
+ * `LostWritesFacts`. Reads only the newest conflict records of each collection, up to a limit. Four kinds of losers do
  * not count as lost writes: losers that the strategy vector-clock keeps; losers that go to a custom resolver, unless a
- * write has closed their record before the resolver ran; and rows that existed before their table was attached.
+ * write has closed their record before the resolver ran; rows that existed before their table was attached; and late
+ * commits of a failed writer, which are a problem of their own.
  */
 export const lostWritesSql = `select c.name as collection,
     c.definition @> '{"conflicts": {"lostWrites": "accept"}}' as "isAccepted", l.counts,
@@ -209,7 +219,7 @@ export const lostWritesSql = `select c.name as collection,
         count(*) filter (where r.loser_hlc >> 16 >= ${msSql('c.created_at')}
           and (r.state = 'superseded' or c.definition #>> '{conflicts,strategy}' <> 'custom')) as lost
       from (select k.shard, k.loser_origin, k.loser_hlc, k.state, k.found_at from pgquorum.conflict k
-        where k.collection = c.name and k.lost
+        where k.collection = c.name and k.lost and not ${isLateLoserSql}
           and k.found_at between statement_timestamp() - interval '${lostWritesWindowMs} ms' and statement_timestamp()
         order by k.found_at desc limit ${lostCountedMax}) r
       group by r.shard, r.loser_origin) g) l

@@ -122,9 +122,20 @@ export interface WriterFacts {
   readonly heldMs: number | null;
   /** The holder has been open, and another node waits for the lease. */
   readonly isMoving: boolean | null;
-  /** These two are about the node that reports. */
+  /** The failovers whose late transactions may not all be recorded. */
+  readonly unknown: readonly { readonly node: string; readonly successor: string }[];
+  /** The other fields are about the node that reports. */
   readonly isOpen: boolean | null;
   readonly problem: string | null;
+  /** The last writer, if the node waits for it only because the operator has chosen that. */
+  readonly awaited: string | null;
+  readonly hasLateChange: boolean;
+  /** The late transactions that the node has recorded, by their old writer. */
+  readonly late: readonly {
+    readonly node: string;
+    readonly transactions: number;
+    readonly sinceMs: number;
+  }[];
 }
 
 /** One node's report about the writers of a leased collection. */
