@@ -9,6 +9,7 @@ import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { askedDraw, askedLog, askedRuns, skipped } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
+import { dismissLate } from '../writer/writer.ts';
 import { clockFaults, faults as commonFaults, startChaosCluster } from './chaos.ts';
 import { healthHasNoProblem, programsStopInOrder } from './checkers/cluster.ts';
 import { historyCheckers, hotRowKeepsEmbedding } from './checkers/drawn.ts';
@@ -55,6 +56,14 @@ const isClockFault = (name: FaultName): boolean => name.startsWith('clock');
 const hasKafka = (await kafkaAvailable()).kind === 'available';
 const movesLog = ({ conditions }: Configuration): boolean =>
   conditions.includes('log moves') && hasKafka && askedLog !== 'kafka';
+
+/**
+ * A failover that moves the writer may make a schema change late, and its node must then be removed. The schema changes
+ * of this run do not use the port, and count as acknowledged at once. So it lets the writer wait, as the manual
+ * advises.
+ */
+const writerWaits = ({ conditions }: Configuration): boolean =>
+  conditions.includes('writer waits') || conditions.includes('schema changes');
 
 interface Stage {
   readonly configuration: Configuration;
@@ -121,8 +130,22 @@ async function play(seed: number, configuration: Configuration): Promise<void> {
     for (const gateway of places)
       await eventually('the healthy cluster writes', probesOf(stage, gateway).write, { everyMs: 300 });
   };
+  const lateCommitsAreDismissed: Checker = async ({ cluster }) => {
+    const { items } = await surely('late transactions are listed', () =>
+      cluster.client().cluster.lateTransactions(),
+    );
+    if (writerWaits(configuration) && items.length > 0)
+      throw new Error(`late transactions: ${JSON.stringify(items)}`);
+    await dismissLate(cluster);
+  };
   await run.finish(
-    [hotRowsKeepEmbeddings, healthHasNoProblem, healthyClusterWrites, ...historyCheckers(writers)],
+    [
+      hotRowsKeepEmbeddings,
+      lateCommitsAreDismissed,
+      healthHasNoProblem,
+      healthyClusterWrites,
+      ...historyCheckers(writers),
+    ],
     [...(hasBackups ? [restoreChecker(writers, run.choice.of(busyMoments))] : []), programsStopInOrder],
   );
 }
@@ -172,6 +195,8 @@ async function startStage(
   const writers = cluster.use(new Writers(cluster, await makeTables(cluster, configuration)));
   const changers = new SchemaChangers(cluster);
   if (changesSchema) await changers.prepare();
+  if (writerWaits(configuration) && configuration.writers.includes('port'))
+    await surely('the writer waits', () => cluster.client().cluster.setWriterFailover({ failover: 'wait' }));
   if (configuration.conditions.includes('backups')) await startBackups(cluster);
   const workloads = [...configuration.writers, 'notes' as const].map((name) => writers.workload(name));
   if (configuration.conditions.includes('searches'))
@@ -244,7 +269,7 @@ async function playAct(stage: Stage, act: readonly FaultName[], isFirst: boolean
       sleep(faultLength.minMs),
       eventually('the clients have written', () => writers.acknowledged >= wanted, longWait),
       // So a fault of the writer lasts until another node has taken over.
-      hasPort && !act.includes('all regions cut off') && portGoesOn(run),
+      hasPort && !writerWaits(configuration) && !act.includes('all regions cut off') && portGoesOn(run),
       run.guard('healthyCanWrite', async () =>
         run.say(`  the probe: ${await healthyCanWrite(probesOf(stage, 0))}`),
       ),

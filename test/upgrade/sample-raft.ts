@@ -113,6 +113,7 @@ const commands: readonly Command[] = [
   { kind: 'resume', names: ['a'] },
   { kind: 'set', name: 'sample', revision: 0, value: { some: ['json'] } },
   { kind: 'set', name: 'sample', revision: 0, value: null },
+  { kind: 'set-all', commands: [{ kind: 'set', name: 'other', revision: 0, value: 1 }] },
 ];
 
 /** The log index of the first lease command, which is also the epoch of the leases that it grants. */

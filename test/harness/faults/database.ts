@@ -108,7 +108,19 @@ export async function stopLog(from: TestServer, to: TestServer): Promise<() => v
     const sql = `select active_pid as pid from pg_replication_slots where active and slot_name ~ '_${edge}$'`;
     return (await query<{ pid: number }>(from, sql))[0];
   });
-  // Freeze the WAL sender only while it waits for WAL. Then it holds no lock that other processes need.
+  return freezeSender(from, pid);
+}
+
+/** Freezes all WAL senders of a server, so that its next commits reach no other node and no broker. */
+export const logsStopped: Fault<'server'> = async ({ server }) => {
+  const sql = 'select active_pid as pid from pg_replication_slots where active';
+  const senders = await query<{ pid: number }>(server, sql);
+  const resumes = await Promise.all(senders.map(({ pid }) => freezeSender(server, pid)));
+  return () => resumes.map((resume) => resume());
+};
+
+/** Freezes a WAL sender only while it waits for WAL. Then it holds no lock that other processes need. */
+async function freezeSender(from: TestServer, pid: number): Promise<() => void> {
   await eventually('it is frozen while it waits', async () => {
     process.kill(pid, 'SIGSTOP');
     const sql = `select from pg_stat_activity where pid = $1 and wait_event ~* '^WalSenderWaitForWal$'`;
