@@ -22,13 +22,11 @@ import { promisify } from 'node:util';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { serverAccount } from '#embedded/account.ts';
 import { withClient } from '#embedded/database.pg.ts';
-import { freePorts } from '#embedded/ports.ts';
 import { Regions } from '#embedded/regions.ts';
 import { pgbouncerPath, startPgBouncer } from '#testing/pgbouncer.ts';
 import type { Servers, TestServer } from '#testing/servers.pg.ts';
-import { portRole, testInstallation } from '#testing/template.pg.ts';
+import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { PgquorumClient } from '../libs/client/index.ts';
 import {
   chosen,
   finish,
@@ -42,9 +40,19 @@ import {
   title,
   whole,
 } from './setup/figures.ts';
-import { GatewayProcess } from './setup/gateway.ts';
-import { ReplicatorProcess } from './setup/replicator.ts';
 import { addresses, clusterName, settle, startBenchServers } from './setup/servers.ts';
+import {
+  applicationUrl,
+  attachTables,
+  catchUpSql,
+  createTables,
+  fillSql,
+  query,
+  settingsIn,
+  startPort,
+  startReplicators,
+  type Port,
+} from './setup/sql-port.ts';
 
 const variants = chosen(['near', 'far']);
 const roundTripMs = size('ROUND_TRIP_MS', 150);
@@ -55,13 +63,6 @@ const run = promisify(execFile);
 const goals = { commits: { 16: 0.7, 1: 0.5 }, reads: { 16: 0.5, 1: 0.5 }, roundTrips: 1.25 };
 /** A new session plans each statement of the triggers six times. */
 const warmUpTransactions = 8;
-
-const password = 'bench';
-const tablesSql = `
-  create table account (id int primary key, balance int not null default 0, filler char(84) default '');
-  create table history (id uuid primary key default gen_random_uuid(), account int, delta int)`;
-const fillSql = 'insert into account select generate_series(1, 10000)';
-const catchUpSql = `call pgquorum.await_replicas('all', 120000)`;
 
 const read = `\\set id random(1, 10000)
   select balance from account where id = :id;`;
@@ -88,20 +89,6 @@ const applied: Omit<Way, 'url' | 'script'> = { name: 'bound, applied on all node
 
 const clientsText = (count: number): string => (count === 1 ? 'one client' : `${count} clients`);
 
-const query = async (url: string, text: string): Promise<Record<string, unknown>[]> =>
-  (await withClient(url, (client) => client.query<Record<string, unknown>>(text))).rows;
-
-const applicationUrl = (server: TestServer, port = server.port): string =>
-  `postgres://${portRole}:${password}@127.0.0.1:${port}${new URL(server.url).pathname}`;
-
-async function createTables({ url, superUrl }: TestServer): Promise<void> {
-  await query(url, tablesSql);
-  await query(
-    superUrl,
-    `create role ${portRole} login password '${password}' in role pg_read_all_data, pg_write_all_data`,
-  );
-}
-
 /** Makes the other servers standbys of the first one, and returns it. */
 async function makePrimary({ nodes, folder }: Servers): Promise<TestServer> {
   const primary = nodes[0]!;
@@ -123,48 +110,6 @@ async function makePrimary({ nodes, folder }: Servers): Promise<TestServer> {
     async () => (await query(primary.superUrl, countingSql)).length === 2,
   );
   return primary;
-}
-
-const settingsIn = (region: string, regions?: Regions): Record<string, string> =>
-  regions === undefined ? {} : { PGQUORUM_NODES: JSON.stringify(regions.seenFrom(region)) };
-
-async function startReplicators(
-  stack: AsyncDisposableStack,
-  servers: Servers,
-  regions?: Regions,
-): Promise<void> {
-  for (const { name } of servers.nodes)
-    stack.use(
-      await ReplicatorProcess.start({
-        pair: { servers },
-        serves: [name],
-        settings: settingsIn(name, regions),
-      }),
-    );
-}
-
-async function startPort(
-  stack: AsyncDisposableStack,
-  servers: Servers,
-  settings: Record<string, string> = {},
-) {
-  const [port] = await freePorts(1);
-  const portSettings = { PGQUORUM_SQL_ROLES: portRole, PGQUORUM_SQL_PORT: String(port) };
-  const gateway = stack.use(await GatewayProcess.start(servers, { ...settings, ...portSettings }));
-  const url = applicationUrl(servers.nodes[0]!, port);
-  const [found] = await eventually('the port has a writer', () =>
-    query(url, 'select name from pgquorum.node'),
-  );
-  return { gateway, url, writer: servers.nodes.find(({ name }) => name === found!['name'])! };
-}
-type Port = Awaited<ReturnType<typeof startPort>>;
-
-async function attachTables({ gateway, writer }: Port): Promise<void> {
-  const client = new PgquorumClient({ url: `http://127.0.0.1:${gateway.port}` });
-  for (const table of ['account', 'history'])
-    await client.jobs.wait(await client.collections.attach(table, { table: `public.${table}` }));
-  await query(writer.url, fillSql);
-  await query(writer.url, catchUpSql);
 }
 
 /** Passes bytes without reading them. It shows the cost of Node's sockets. */

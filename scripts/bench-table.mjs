@@ -80,6 +80,15 @@ const results = {
     ['a commit across regions', 'one client: a commit, 150 ms apart', 'a round trip'],
     ['the same with 16 clients', '16 clients: a commit, 150 ms apart', 'a round trip'],
   ],
+  failover: [
+    ['until the next commit: a move', 'a move', 'the failure timeout'],
+    ['a killed server', 'a killed server', 'the failure timeout'],
+    ['the same if it also leads', 'a killed leader', 'the failure timeout'],
+    ['a silent region', 'a silent region', 'the failure timeout'],
+    ['a move, 80 ms apart', 'a move, 80 ms apart', 'the failure timeout'],
+    ['a killed server, 80 ms apart', 'a killed server, 80 ms apart', 'the failure timeout'],
+    ['a silent region, 80 ms apart', 'a silent region, 80 ms apart', 'the failure timeout'],
+  ],
   merging: [
     ['single updates of a counter', 'single, with its peer: counter', 'the plain rate'],
     ['the same, 500 rows at once', 'bulk, with its peer: counter', 'the plain rate'],
