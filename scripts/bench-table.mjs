@@ -87,7 +87,6 @@ const results = {
     ['a silent region', 'a silent region', 'the failure timeout'],
     ['a move, 80 ms apart', 'a move, 80 ms apart', 'the failure timeout'],
     ['a killed server, 80 ms apart', 'a killed server, 80 ms apart', 'the failure timeout'],
-    ['a silent region, 80 ms apart', 'a silent region, 80 ms apart', 'the failure timeout'],
   ],
   merging: [
     ['single updates of a counter', 'single, with its peer: counter', 'the plain rate'],
