@@ -254,15 +254,15 @@ test('a deadline and a cancellation end a write that waits', async () => {
     await expect(write({ deadlineMs: 300 })).rejects.toMatchObject({ code: grpc.status.DEADLINE_EXCEEDED });
     await expect(write({ cancelAfterMs: 200 })).rejects.toMatchObject({ code: grpc.status.CANCELLED });
     const waiting = () =>
-      gateway.sql<{ count: number }>(
+      gateway.sql(
         node,
-        `select count(*)::int as count from pg_stat_activity where datname = current_database()
-          and wait_event_type = 'Lock'`,
+        `select application_name, wait_event, (now() - query_start)::text as age, query from pg_stat_activity
+          where datname = current_database() and wait_event_type = 'Lock'`,
       );
     const deadline = Date.now() + 5000;
-    while ((await waiting())[0]!.count > 0 && Date.now() < deadline)
+    while ((await waiting()).length > 0 && Date.now() < deadline)
       await new Promise((resolve) => setTimeout(resolve, 20));
-    expect(await waiting()).toEqual([{ count: 0 }]);
+    expect(await waiting()).toEqual([]);
   } finally {
     await holder.end();
   }

@@ -9,7 +9,7 @@ import { askedRuns, histories, isLong, seedOr } from '#testing/variables.ts';
 import { World, type Commit, type Mistake, type Node, type Setting } from './writer/world.ts';
 
 const first = seedOr(1);
-const count = askedRuns ?? (isLong ? 5000 : histories(25));
+const count = askedRuns ?? (isLong ? 5000 : histories(30));
 /** The most histories to play for one planted mistake. */
 const triesMax = 300;
 

@@ -158,6 +158,9 @@ describe('with the log wal', () => {
     expect(await pgquorum(`writer late dismiss ${items[1]!.id} --yes`)).toBe(
       'dismissed; 1 late transaction left\n',
     );
+    await expect(api().lateTransaction(items[1]!.id)).rejects.toMatchObject({
+      code: 'late_transaction_not_found',
+    });
     await followAdvice(cluster.gateway, { code: 'late_transactions', node: 'n1' }, ({ call }) =>
       call(/dismiss/),
     );
@@ -307,13 +310,14 @@ describe.each(await changeLogs(['kafka']))('with the log %s, and a replicator th
     await opened(cluster, [1, 2]);
     await port('create table tags (id int primary key); insert into tags values (1)');
     await cluster.servers[0]!.start();
-    const { next } = await untilProblem(cluster.gateway, { code: 'late_schema_change', node: 'n1' });
-    expect(next).toMatch(/the writes that only n1 has will be lost/);
     await eventually('n1 is closed', async () =>
       (await outcome(asApp(cluster, 0, `update notes set body = body where id = 1`))).startsWith('PQ013'),
     );
     await port('alter table tags add name text; insert into tags values (2)');
-    await removeLost('n1');
+    await followAdvice(cluster.gateway, { code: 'late_schema_change', node: 'n1' }, async ({ says }) => {
+      says(/the writes that only n1 has will be lost/);
+      await removeLost(says(/nodes remove (\w+) --lost/));
+    });
     for (const place of [1, 2])
       expect(
         await asApp(cluster, place, `select to_regclass('ghost') as ghost, count(*)::int from tags`),

@@ -182,7 +182,8 @@ export class Replicator {
     for (const peer of world.nodes)
       if (peer !== this.node && task.fence === undefined)
         world.send(() => this.#ask(peer, task, lease, fence));
-    const known = { ...sight, ...task, lease, own, waiting: waitingOf(sight) };
+    const { first, latest, merged } = task;
+    const known = { ...sight, first, latest, merged, lease, own, waiting: waitingOf(sight) };
     const text = headwayOf(known);
     if (text !== task.headway.text) task.headway = { text, sinceMs: world.nowMs };
     const isOverSince = (sinceMs: number) => (patience: Patience) =>
