@@ -16,8 +16,7 @@ export const sessionJsonSql = `jsonb_build_object('id', s.id::text, 'opened', s.
 /**
  * $1 is the new log index, $2 the log index that the node must have now, $3 the leases to write, $4 the sessions to
  * write, $7 the number of the last writer generation, $8 the ceiling. If a lease ends, the statement takes the lease
- * lock before it changes anything.
- * A witness stores no events, because nobody would read or delete them.
+ * lock before it changes anything. A witness stores no events, because nobody would read or delete them.
  */
 const storeSql = (gone: { readonly leases: string; readonly sessions: string }): string => `with given as (
     select g.lease ->> 'resource' as resource, g.lease ->> 'holder' as holder, (g.lease ->> 'epoch')::bigint as epoch,

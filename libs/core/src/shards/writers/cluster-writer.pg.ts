@@ -52,7 +52,7 @@ export interface WriterPoll extends Pick<Sight, 'topology' | 'lease' | 'isAble' 
   readonly has: (group: LeaseGroup) => boolean;
 }
 
-/** What lasts while this process holds the lease with one epoch. */
+/** The process keeps this while it holds the lease with one epoch, and discards it afterwards. */
 interface Held {
   readonly tasks: Tasks;
   readonly followers: Followers;

@@ -28,7 +28,7 @@ import { writerSettingOf, type PositionReport } from './terms.ts';
 
 export interface FailoverOptions {
   readonly lease: Lease;
-  /** What the loop has seen last. */
+  /** Returns the topology and the lease that the loop `writer` has read last. */
   readonly sight: () => Sight;
   /** Called if the node will not open in a moment. */
   readonly onWaiting: (reason: string, awaited?: string) => Promise<void>;
@@ -81,7 +81,7 @@ export async function failOver(
     hasActed = step.kind === 'fence' || step.kind === 'merge';
     if (step.kind === 'fence') {
       fence = lease.epoch;
-      // What the peers report from now on can no longer be made up for.
+      // The fenced node opens at its next step. It could not act on further reports, so it stops asking the peers.
       peers[Symbol.dispose]();
     } else if (step.kind === 'merge') {
       await onWaiting(`it merges the rows of ${step.sources.map(({ name }) => name).join(', ')}`);

@@ -1,6 +1,6 @@
 /**
- * What the first holder of a writer generation must do before it opens. Pure: failover.pg.ts asks the nodes, and does
- * what `nextStep` says. docs/internals/writer.md explains the steps.
+ * Decides the steps that the first holder of a writer generation takes before it opens. Pure: failover.pg.ts asks the
+ * nodes, and takes the step that `nextStep` returns. docs/internals/writer.md explains the steps.
  *
  * Invariant: the holder has applied all that half of the nodes with rows have stored of the earlier writers. Any half
  * overlaps with the majority that has confirmed a commit. A report counts only if its node knows the new lease, because
@@ -38,7 +38,7 @@ import {
 export const patienceMs = { stored: 150, all: 700, merge: 5000 };
 export type Patience = keyof typeof patienceMs;
 
-/** What the holder knows. */
+/** The holder of the lease collects these facts before each step. */
 export interface Situation {
   readonly topology: Topology;
   readonly lease: Lease;
@@ -58,7 +58,7 @@ export interface Situation {
   readonly isStalled: (patience: Patience) => boolean;
 }
 
-/** What the cluster records when a writer opens. */
+/** The result of a failover. The new writer proposes it, and the cluster records it in the topology. */
 export interface Takeover {
   /** Where the earlier terms end. */
   readonly ends: Positions;
@@ -147,7 +147,7 @@ const waitFor = ({ hasWaited }: Situation, reason: string): Step =>
 
 const isAway = ({ latest }: Situation, name: string): boolean => latest.get(name)?.isWhole !== true;
 
-/** What the reports ask of a node, and how this one and its peers compare with that. */
+/** Computes the positions that the next writer needs, the changes that this node lacks, and the peers that have all. */
 function compare(situation: Situation) {
   const { own, latest, lease } = situation;
   const survey = surveyOf(situation);

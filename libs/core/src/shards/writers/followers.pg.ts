@@ -1,6 +1,6 @@
 /**
- * What follows the writer besides the SQL port: the locking transactions, and each leased collection that every node
- * holds. Each opens by itself, so a large collection delays neither the others nor the port.
+ * The writer also runs the locking transactions, and writes each leased collection that every node holds. These are its
+ * followers. It opens each in a task of its own, so a large collection delays neither the others nor the SQL port.
  */
 import type pg from 'pg';
 import type { Lease } from '../../cluster/topology/index.ts';
