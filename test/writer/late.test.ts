@@ -4,7 +4,7 @@ import { writerSettingOf } from '#core/shards/writers/terms.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { stopLog } from '../harness/faults/database.ts';
+import { logsStopped, stopLog } from '../harness/faults/database.ts';
 import { sqlPortEnv } from '../harness/sql-port.ts';
 import { followAdvice, untilProblem } from '../health/health-fixture.ts';
 import { isWhole } from '../leases/holders/cluster.ts';
@@ -295,16 +295,7 @@ describe.each(await changeLogs(['kafka']))('with the log %s, and a replicator th
     await moveTo(cluster, 0);
     await cluster.caughtUp();
     await using session = await orphan();
-    const { pid } =
-      (
-        await cluster.query<{ pid: number }>(
-          0,
-          'select active_pid as pid from pg_replication_slots where slot_name ~ $1',
-          ['_log$'],
-        )
-      )[0] ?? {};
-    if (pid === undefined) await stopLogs();
-    else process.kill(pid, 'SIGSTOP');
+    await logsStopped({ server: cluster.servers[0]! });
     await session.query(`create table ghost (id int primary key); insert into notes values (20, 'ghost')`);
     await cluster.servers[0]!.kill9();
     await opened(cluster, [1, 2]);

@@ -163,7 +163,7 @@ export async function moveWriter(
       if (move === null && last?.epoch === Number(view.epoch))
         throw new PgquorumError('not_ready', `the move to ${to} was given up: ${view.waitsFor}`);
     }
-    if (!view.open && view.failover === 'wait' && view.waitsFor?.includes('the last writer') === true)
+    if (await awaitsLastWriter(view, sessions))
       throw new PgquorumError(
         'not_ready',
         `no node can open, because failover is set to wait: ${view.waitsFor}`,
@@ -209,6 +209,17 @@ export async function isOpenWriter(client: Querying): Promise<boolean> {
 
 const isOpenSql = `select pg_sequence_last_value('pgquorum.writer_open') is not distinct from $1 as open,
   (select w.problem from pgquorum.writer_note w where w.epoch = $1) as problem`;
+
+const awaitedSql = 'select from pgquorum.writer_note w where w.epoch = $1 and w.awaited is not null';
+
+/** Whether the holder stays closed only because the operator has chosen to wait for the last writer. */
+async function awaitsLastWriter(
+  { node, epoch, open, failover }: ClusterWriterView,
+  sessions: Sessions<Place>,
+): Promise<boolean> {
+  if (node === null || open || failover !== 'wait') return false;
+  return (await rowsOn(sessions, node, awaitedSql, [epoch])).length > 0;
+}
 
 async function viewOf(
   { order, move, failover }: WriterSetting,
