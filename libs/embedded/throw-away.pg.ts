@@ -6,7 +6,7 @@ import { chmodSync, mkdtempSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
-import type { ThrowAwayNode } from '#core/backup/index.pg.ts';
+import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { serverAccount } from './account.ts';
 import { findPostgres, machineCacheDir, usualMajor, type PostgresSettings } from './find-postgres.ts';
 import { Guard } from './guard.ts';
@@ -62,3 +62,8 @@ export const throwAwayNodes =
       [Symbol.asyncDispose]: remove,
     };
   };
+
+export interface ThrowAwayNode extends AsyncDisposable {
+  readonly address: NodeAddress;
+  readonly superUrl: string;
+}

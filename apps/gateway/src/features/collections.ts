@@ -5,7 +5,13 @@ import { api, type Input, type Result } from '#api/catalog.ts';
 import { newReplicas, ShardPlacement } from '#core/cluster/topology/index.ts';
 import { shardsFrom } from '#core/model/placement/partitioning.ts';
 import { attachJob, parseAttach, parseDetach } from '#core/schema/index.ts';
-import { indexJob, type IndexArguments } from '#core/schema/index.pg.ts';
+import {
+  attachCollection,
+  detachCollection,
+  indexJob,
+  previewAttach,
+  type IndexArguments,
+} from '#core/schema/index.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/index.ts';
 import { changeFactorJob } from '#core/shards/index.ts';
 import { readWriters } from '#core/shards/index.pg.ts';
@@ -273,8 +279,10 @@ export class CollectionsController {
       shards: this.settings.numShards,
       strategy: this.settings.conflictResolution,
     });
-    if (request.dryRun) return this.directory.previewAttach(name, request);
-    const { created, warnings } = await this.directory.attach(name, request, by);
+    if (request.dryRun) return this.directory.changing(name, (place) => previewAttach({ ...place, request }));
+    const { created, warnings } = await this.directory.changing(name, (place) =>
+      attachCollection({ ...place, request, by }),
+    );
     return { job: await this.jobs.startOnce(attachJob.request({ collection: name })), created, warnings };
   }
 
@@ -283,7 +291,8 @@ export class CollectionsController {
     { name, ...request }: Input<'detachTable'>,
     { principal }: Call,
   ): Promise<Result<'detachTable'>> {
-    await this.directory.detach(name, parseDetach(request), principal);
+    const detach = { ...parseDetach(request), by: principal };
+    await this.directory.changing(name, (place) => detachCollection({ ...place, ...detach }));
   }
 
   @Serves(api.dropCollection)

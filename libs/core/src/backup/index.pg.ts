@@ -11,5 +11,5 @@ export { backupWork } from './take/backup-work.pg.ts';
 
 export { openTarget } from './targets/open.ts';
 
-export type { ThrowAwayNode } from './verify/trial.pg.ts';
+export type { ThrowAwayNode } from '#embedded/throw-away.pg.ts';
 export { verifyBackupWork } from './verify/verify-work.pg.ts';

@@ -20,7 +20,7 @@ export {
   type ConflictFilter,
 } from './conflicts/query.ts';
 export type { Sibling } from './conflicts/siblings.ts';
-export type { ConflictView } from './conflicts/view.ts';
+export { plainConflict, type ConflictView } from './conflicts/view.ts';
 
 export { sourceBytesMax } from './documents/passage-id.ts';
 export { passageTokensDefault, passageTokensMin } from './documents/split.ts';
@@ -30,7 +30,8 @@ export { planReembed, reembedJob, type ReembedJob } from './embedding/reembed.ts
 export { Rerankers } from './embedding/rerankers.ts';
 export { rerankedMax } from './search/request.ts';
 export { searchAndRerank } from './embedding/reranking.ts';
-export { embedItems, embedSearches } from './embedding/requests.ts';
+export { embedItems } from './writes/text-embedder.ts';
+export { attempt, embedSearches, parseSearches, searchesMax } from './search/batch.ts';
 
 export { exportLine, floatBytes, lastLine, parseExportOptions, type ExportOptions } from './exports/line.ts';
 
@@ -48,7 +49,6 @@ export { usualReplica } from './routing/router.ts';
 export { listRows, type ListedVector } from './rows/list.ts';
 export { parseRowChange, type ChangeRequest } from './rows/row-change.ts';
 
-export { attempt, parseSearches, searchesMax } from './search/batch.ts';
 export { fieldsMax, parseFields } from './search/fields.ts';
 export { parseRowFilter } from './search/filter-sql.ts';
 export {
@@ -59,18 +59,18 @@ export {
   recallMin,
   type SearchRequest,
 } from './search/request.ts';
-export type { Match, SearchOutcome, SearchResult } from './search/result.ts';
+export { plainOutcome, type Match, type SearchOutcome, type SearchResult } from './search/result.ts';
 export { tenantFilter } from './search/tenant-filter.ts';
 
+export { plainChange, plainResults, plainRow, throwPlain } from './tenants/plain.ts';
 export {
-  plainChange,
-  plainConflict,
+  headOf,
+  inOperation,
+  operationNames,
   plainOperation,
-  plainOutcome,
-  plainResults,
-  plainRow,
-  throwPlain,
-} from './tenants/plain.ts';
+  type OperationResult,
+  type TransactionVector,
+} from './transactions/operations.ts';
 
 export {
   checkOperations,
@@ -81,13 +81,6 @@ export {
   type CommitCall,
   type TransactionEnd,
 } from './transactions/coordinator.ts';
-export {
-  headOf,
-  inOperation,
-  operationNames,
-  type OperationResult,
-  type TransactionVector,
-} from './transactions/operations.ts';
 export type { CommitAnswer } from './transactions/outcome.ts';
 
 export type { Receipt } from './writes/acknowledgement.ts';

@@ -45,7 +45,7 @@ export { failedOn, waitForOthers, withCurrentNodes, withNodes, type OpenNode } f
 
 export { runIndexBuilds } from './indexes/builds.pg.ts';
 export { deferredIndexes } from './indexes/deferred.pg.ts';
-export { hasNextEdition, readIndexProgress } from './indexes/editions.pg.ts';
+export { hasNextEdition, readIndexProgress } from './indexes/progress.pg.ts';
 export { runIndexer } from './indexes/indexer.pg.ts';
 export { plainSearchesSql, PlainSearchWatch } from './indexes/plain-searches.pg.ts';
 export { reconcileIndexes, type ReconcileOptions } from './indexes/reconcile.pg.ts';
@@ -66,6 +66,6 @@ export {
 
 export { attachSchemaWork } from './whole/job.pg.ts';
 export { declareLocal, watchLocalTables } from './whole/local-tables.pg.ts';
-export { createMissing, findLack, readDatabases } from './whole/objects.pg.ts';
-export { previewSchemas, sessionsOn } from './whole/plan.pg.ts';
+export { createMissing, findLack, readDatabases, sessionsOn } from './whole/objects.pg.ts';
+export { previewSchemas } from './whole/plan.pg.ts';
 export { planSequences, separateSequences } from './whole/sequences.pg.ts';

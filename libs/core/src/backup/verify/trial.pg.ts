@@ -5,12 +5,12 @@
  */
 import { finished } from 'node:stream/promises';
 import type pg from 'pg';
+import type { ThrowAwayNode } from '#embedded/throw-away.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
 import { keyPartTextsSql, versionTable } from '../../collections/trigger.ts';
 import type { JobNode } from '../../jobs/job.ts';
 import { initCluster } from '../../membership/index.pg.ts';
-import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -25,11 +25,6 @@ import { restore } from '../restore/restore.pg.ts';
 import { countOpenConflicts, prepareReading, readPart, Tally } from '../take/copy-table.pg.ts';
 import type { BackupTarget } from '../targets/target.ts';
 import type { BackupVerified } from './verify-job.ts';
-
-export interface ThrowAwayNode extends AsyncDisposable {
-  readonly address: NodeAddress;
-  readonly superUrl: string;
-}
 
 export type StartThrowAwayNode = (signal: AbortSignal) => Promise<ThrowAwayNode>;
 

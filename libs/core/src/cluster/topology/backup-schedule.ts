@@ -1,6 +1,7 @@
 /** The schedule of backups, as a setting in the topology. Changes are archived only while a schedule is set. Pure. */
 import { backoffMs } from '../../platform/backoff.ts';
 import type { Topology } from './topology.ts';
+import { settingSql } from './setting-sql.ts';
 
 export const backupScheduleSetting = 'backup-schedule';
 
@@ -96,11 +97,6 @@ export const backupRunsOf = ({ settings }: Pick<Topology, 'settings'>): BackupRu
   (settings.get(backupRunsSetting)?.value ?? null) as BackupRuns | null;
 
 export const backupRunsSql = settingSql(backupRunsSetting);
-
-export function settingSql(name: string): string {
-  return `(select nullif(p.value -> 'value', 'null') from pgquorum.topology_part p
-    where p.kind = 'settings' and p.name = '${name}')`;
-}
 
 const hourMs = 3_600_000;
 

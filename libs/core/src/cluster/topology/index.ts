@@ -11,18 +11,18 @@ export {
   backupVerifications,
   beginsAt,
   failedRunsOf,
+  isRegularDue,
   nextRunAtMs,
   noBackupRuns,
   overdueAtMs,
-  isRegularDue,
   regularAtMs,
-  settingSql,
   type BackupFailure,
   type BackupRetention,
   type BackupRun,
   type BackupRuns,
   type BackupSchedule,
 } from './backup-schedule.ts';
+export { settingSql } from './setting-sql.ts';
 export { logMoveSetting, movesToKafka } from './log-move.ts';
 export { clusterVersion, requireUsable, withVersion } from './cluster-version.ts';
 export {

@@ -4,20 +4,14 @@
  * then reads the collection again.
  */
 import {
-  attachCollection,
   changeCollection,
   createCollection,
-  detachCollection,
   dropCollection,
-  previewAttach,
-  type AttachOutcome,
-  type AttachPreview,
   type ChangeOptions,
   type CollectionRequest,
   type CreateOptions,
   type DefinitionCheck,
 } from '../../schema/index.pg.ts';
-import type { AttachRequest, DetachRequest } from '../../schema/index.ts';
 import { type CollectionDefinition, embeddingColumn } from '../../collections/definition.ts';
 import {
   listCollections,
@@ -239,7 +233,7 @@ export class CollectionDirectory {
     name: string,
     wanted: Pick<CreateOptions, 'definition' | 'place' | 'by'>,
   ): Promise<{ created: boolean }> {
-    return this.#changing(name, (request) => createCollection({ ...request, ...wanted, check: this.#check }));
+    return this.changing(name, (request) => createCollection({ ...request, ...wanted, check: this.#check }));
   }
 
   change(
@@ -247,29 +241,17 @@ export class CollectionDirectory {
     change: (before: CollectionDefinition) => CollectionDefinition,
     how: Pick<ChangeOptions, 'by' | 'needsAll' | 'order'> = {},
   ): Promise<void> {
-    return this.#changing(name, (request) =>
+    return this.changing(name, (request) =>
       changeCollection({ ...request, ...how, change, check: this.#check }),
     );
   }
 
   drop(name: string, by?: string): Promise<void> {
-    return this.#changing(name, (request) => dropCollection({ ...request, by }));
+    return this.changing(name, (request) => dropCollection({ ...request, by }));
   }
 
-  /** Returns what attaching the table would do. */
-  previewAttach(name: string, request: AttachRequest): Promise<AttachPreview> {
-    return this.#changing(name, (place) => previewAttach({ ...place, request }));
-  }
-
-  attach(name: string, request: AttachRequest, by?: string): Promise<AttachOutcome> {
-    return this.#changing(name, (place) => attachCollection({ ...place, request, by }));
-  }
-
-  detach(name: string, request: DetachRequest, by?: string): Promise<void> {
-    return this.#changing(name, (place) => detachCollection({ ...place, ...request, by }));
-  }
-
-  async #changing<T>(name: string, change: (request: CollectionRequest) => Promise<T>): Promise<T> {
+  /** Runs a change of a collection on the nodes. This process knows the result when the call returns. */
+  async changing<T>(name: string, change: (request: CollectionRequest) => Promise<T>): Promise<T> {
     checkCollectionName(name);
     try {
       let committed: Committed | undefined;

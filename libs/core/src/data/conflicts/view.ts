@@ -9,6 +9,8 @@ import {
   type VersionView,
 } from '../../model/versioning/version-view.ts';
 import type { ConflictJson } from '../../model/changes/conflict-record.ts';
+import { plainId } from '../../collections/tenants.ts';
+import { isObject } from '../../platform/requests/fields.ts';
 
 export interface ConflictView {
   readonly id: string;
@@ -133,4 +135,16 @@ export function conflictView(
     stateHlc: record.state_hlc,
     stateOrigin: nameOf(record.state_origin),
   };
+}
+
+/**
+ * Gives a conflict plain ids. The rows of an attached table stay unchanged, because their tenant is a separate column.
+ */
+export function plainConflict(tenant: string | null, view: ConflictView): ConflictView {
+  if (tenant === null) return view;
+  const { key, loser, current } = view;
+  const id = plainId(tenant, key);
+  const plain = <T extends { readonly row?: unknown }>(side: T): T =>
+    isObject(side.row) && !key.startsWith('[') ? { ...side, row: { ...side.row, id } } : side;
+  return { ...view, key: id, loser: plain(loser), current: current && plain(current) };
 }

@@ -25,7 +25,7 @@ import { isOver, remainingMs, timeOver, type Deadline } from '../../postgres/dea
 import { fitsInToken, joinTokens, tokenText, type Token } from '../../replica/token.ts';
 import type { WriteItem } from '../../replica/writes.ts';
 import type { Embedders } from '../embedding/embedders.ts';
-import { embedItems } from '../embedding/requests.ts';
+import { embedItems } from '../writes/text-embedder.ts';
 import { estimateTokens } from '../embedding/tokens.ts';
 import type { Reader } from '../reads/reader.ts';
 import type { StoredVector } from '../reads/stored-vector.ts';

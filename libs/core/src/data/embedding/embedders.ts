@@ -9,16 +9,11 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { Counter, Histogram, type Registry } from '../../platform/observability/metrics.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { embeddingBytes } from '../writes/embedding.ts';
-import { Endpoint, type Embedding, type OnCall, type CallOptions } from './endpoint.ts';
+import { Endpoint, type Embedding, type OnCall } from './endpoint.ts';
 import { estimateTokens } from './tokens.ts';
+import type { TextEmbedder, Texts } from '../writes/text-embedder.ts';
 
-export interface Texts extends Omit<CallOptions, 'embedder'> {
-  readonly kind: 'passage' | 'query';
-  readonly texts: readonly string[];
-}
-
-export class Embedders {
-  /** The names and models of the endpoints, without their URLs and API keys. */
+export class Embedders implements TextEmbedder {
   readonly known: readonly KnownEndpoint[];
   readonly #endpoints: ReadonlyMap<string, Endpoint>;
   readonly #settings: readonly EmbedderEndpoint[];
@@ -43,14 +38,12 @@ export class Embedders {
     return (found?.model ?? model) === model ? found?.maxTokens : undefined;
   }
 
-  /** Whether the model reads only the beginning of the text of a row. False if its limit is not known. */
   truncates(embedder: Embedder | undefined, text: string | undefined): boolean {
     if (embedder === undefined || text === undefined) return false;
     const most = this.maxTokensOf(embedder);
     return most !== undefined && estimateTokens((embedder.passagePrefix ?? '') + text, most) > most;
   }
 
-  /** Returns each embedding in the binary format of the column, or why there is none. */
   async embed(column: EmbeddedColumn, texts: Texts): Promise<(Buffer | PgquorumError)[]> {
     const { embedder, dimension } = column;
     return (await this.#embed(embedder, texts)).map((embedding) => {
@@ -68,7 +61,6 @@ export class Embedders {
     });
   }
 
-  /** Tries the embedder with one text. Throws if it does not work, or if its vectors have another dimension. */
   async dimensionOf(embedder: Embedder, deadline: Deadline, wanted?: number): Promise<number> {
     const [found] = await this.#embed(embedder, { kind: 'passage', texts: ['pgquorum'], deadline });
     if (isPgquorumError(found))

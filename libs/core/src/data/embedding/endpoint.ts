@@ -12,7 +12,8 @@ import type { EmbedderEndpoint } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { clearTimer, jittered, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
-import { callEndpoint, type CallOutcome, type Failure } from './call.ts';
+import { callEndpoint, type CallOutcome } from './call.ts';
+import type { Failure } from '../../platform/model-call.ts';
 
 export type Embedding = Float32Array | PgquorumError;
 

@@ -8,7 +8,7 @@ import { activeSpan } from '../../platform/observability/tracing.ts';
 import { monotonicMs, timeoutSignal } from '../../platform/runtime.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import type { Rerank } from '../search/request.ts';
-import { post, type FailedCall } from './call.ts';
+import { post, type FailedCall } from '../../platform/model-call.ts';
 
 /** Returns a score for each passage, in the same order. */
 export type Reranker = (passages: readonly string[], deadline: Deadline) => Promise<number[]>;

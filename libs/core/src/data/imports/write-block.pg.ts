@@ -19,8 +19,7 @@ import { tooLong, type ParseLine } from './line.ts';
 import type { BlockOutcome, FailedLine } from './progress.ts';
 import { embeddingColumn } from '../../collections/definition.ts';
 import { deadlineIn } from '../../postgres/deadline.ts';
-import type { Embedders } from '../embedding/embedders.ts';
-import { embedItems } from '../embedding/requests.ts';
+import { embedItems, type TextEmbedder } from '../writes/text-embedder.ts';
 
 export interface BlockOptions {
   readonly writer: Writer;
@@ -35,7 +34,7 @@ export interface BlockOptions {
    * a separate write request. Its request id is the same whenever the import is repeated with the same idempotency key.
    */
   readonly contextOf: (round: number) => Promise<WriteContext>;
-  readonly embedders: Embedders;
+  readonly embedders: TextEmbedder;
   /** Called for each text that has its embedding, or has failed. */
   readonly onEmbedded: () => void;
 }

@@ -6,11 +6,10 @@ import { versionView, type NameOfNode, type VersionView } from '../../model/vers
 import { invalid } from '../../platform/requests/fields.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
 import { remainingMs } from '../../postgres/deadline.ts';
-import type { Include } from '../search/request.ts';
+import { chosenColumnsSql, type Include } from '../search/fields.ts';
 import { jsonOfEmbedding, type EmbeddingView } from '../writes/embedding.ts';
 import type { PageRow } from './page.pg.ts';
 import type { RowScanner, Scan } from './scanner.pg.ts';
-import { chosenColumnsSql } from '../search/fields.ts';
 
 const listBytesMax = 16 * 1024 * 1024;
 

@@ -15,8 +15,7 @@ import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { isServedByIndex, rowFilterSql, type FilterIndexes, groupsSql } from '../search/filter-sql.ts';
 import type { Bind, Filter } from '../search/filter.ts';
-import { sampleStatement, tableStatement } from '../search/statement.ts';
-import type { Sample } from '../search/plan.ts';
+import { sampleStatement, tableStatement, type Sample } from '../search/filter-sample.ts';
 import { splitTenant } from '../search/tenant-filter.ts';
 import { chosenColumnsSql, chosenMetadataSql } from '../search/fields.ts';
 

@@ -14,6 +14,7 @@ import {
   searchFields,
   type SearchRequest,
 } from './request.ts';
+import { embedTexts, type Embedding } from '../writes/text-embedder.ts';
 
 export const searchesMax = 100;
 /**
@@ -83,4 +84,18 @@ export function partsOf<T extends { readonly request: SearchRequest }>(searches:
       group.slice(at * size, (at + 1) * size),
     ),
   );
+}
+
+export async function embedSearches(
+  embedding: Embedding,
+  searches: readonly (SearchRequest | PgquorumError)[],
+): Promise<readonly (SearchRequest | PgquorumError)[]> {
+  const texts = searches.flatMap((search) => (isPgquorumError(search) ? [] : (search.meaning ?? [])));
+  if (texts.length === 0) return searches;
+  const next = await embedTexts(embedding, 'query', texts);
+  return searches.map((search) => {
+    if (isPgquorumError(search) || search.meaning === null) return search;
+    const found = next();
+    return isPgquorumError(found) ? found : { ...search, near: { kind: 'embedding', embedding: found } };
+  });
 }

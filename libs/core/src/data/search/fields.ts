@@ -112,3 +112,5 @@ export function passageSql(
   });
   return `left(concat_ws(chr(10), ${texts.join(', ')}), ${passageLengthMax})`;
 }
+
+export type Include = 'embedding' | 'metadata' | 'version' | 'crdt';

@@ -11,9 +11,10 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import type { SearchRequest } from './request.ts';
-import { sampleStatement, tableStatement, type Wanted } from './statement.ts';
+import { sampleStatement, tableStatement, type Sample } from './filter-sample.ts';
+import type { Wanted } from './statement.ts';
 import { shapeOf } from './filter.ts';
-import { rowsFound, type Sample } from './plan.ts';
+import { rowsFound } from './plan.ts';
 import { tenantStatement, type TenantFacts } from './tenant-sql.ts';
 
 /**

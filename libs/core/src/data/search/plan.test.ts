@@ -1,5 +1,6 @@
 import { expect, test } from '@jest/globals';
-import { planFilteredCodes, planFilteredSearch, planLikeSimilar, type Sample } from './plan.ts';
+import { planFilteredCodes, planFilteredSearch, planLikeSimilar } from './plan.ts';
+import type { Sample } from './filter-sample.ts';
 
 const indexes = { metadata: true, ranges: [], columns: [] };
 /** A sample of 1% of a table with 100,000 rows. */

@@ -9,19 +9,7 @@
 import type { FilterIndexes } from './filter-sql.ts';
 
 import type { Quantization } from '../../collections/definition.ts';
-
-/** The row counts in a random sample of the table's pages, and which indexes the table has. */
-export interface Sample {
-  readonly rows: number;
-  readonly passing: number;
-  /** The rows that indexes find, if they serve only a part of the filter. Otherwise null. */
-  readonly found: number | null;
-  /** The share of the pages in the sample, at most 1. */
-  readonly share: number;
-  /** There is a vector index, and no check has found that it misses rows. */
-  readonly isVectorIndexed: boolean;
-  readonly indexes: FilterIndexes;
-}
+import type { Sample } from './filter-sample.ts';
 
 /** How one node found its matches. */
 export interface Explanation {

@@ -21,7 +21,7 @@ import {
 import { parseToken } from '../writes/options.ts';
 import { checkKey } from '../writes/item.ts';
 import type { Token } from '../../replica/token.ts';
-import { parseField, parseFields } from './fields.ts';
+import { parseField, parseFields, type Include } from './fields.ts';
 
 export const kMax = 10_000;
 export const recallMin = 0.5;
@@ -33,8 +33,6 @@ export const efSearchMax = 1000;
 /** The most rows of one call that Cohere recommends. */
 export const rerankedMax = 1000;
 const rerankedDefault = 30;
-
-export type Include = 'embedding' | 'metadata' | 'version' | 'crdt';
 
 export interface GroupBy {
   /** The field to group by, named as in a filter. */

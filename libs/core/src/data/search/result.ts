@@ -1,9 +1,10 @@
 /** The results of searches. Pure. */
-import type { PgquorumError } from '../../platform/errors/error.ts';
+import { isPgquorumError, type PgquorumError } from '../../platform/errors/error.ts';
 import type { JsonText } from '../../platform/requests/json-text.ts';
 import type { VersionColumns, VersionView } from '../../model/versioning/version-view.ts';
 import type { EmbeddingView } from '../writes/embedding.ts';
 import type { Explanation } from './plan.ts';
+import { plainError, plainRow } from '../tenants/plain.ts';
 
 /** A row as a node returns it. */
 export interface Row extends Partial<VersionColumns> {
@@ -63,3 +64,9 @@ export type SearchOutcome = SearchResult | PgquorumError;
 /** Sorts the nearer row first, and rows without a distance last. */
 export const byDistance = (a: Pick<Match, 'distance'>, b: Pick<Match, 'distance'>): number =>
   (a.distance ?? Number.MAX_VALUE) - (b.distance ?? Number.MAX_VALUE);
+
+/** Gives the matches or the error the ids that a tenant knows. */
+export const plainOutcome = (tenant: string | null, outcome: SearchOutcome): SearchOutcome =>
+  isPgquorumError(outcome)
+    ? plainError(tenant, outcome)
+    : { ...outcome, matches: outcome.matches.map((match) => plainRow(tenant, match)) };

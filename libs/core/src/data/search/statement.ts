@@ -10,14 +10,12 @@ import {
   type Quantization,
 } from '../../collections/definition.ts';
 import { indexedAs, quantizedSql } from '../../collections/indexes.ts';
-import { inVersions, isVersionOfSql, keyEqualsSql } from '../../collections/key-sql.ts';
-import { rangeIndexName } from '../../collections/range-index.ts';
+import { inVersions, keyEqualsSql } from '../../collections/key-sql.ts';
 import { hasAnyIdSql, hasIdSql, idSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import { columnsFrom } from '../../postgres/columns.pg.ts';
-import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { quoteName } from '../../postgres/identifier.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { foundByIndexSql, groupsSql, rowFilterSql, type Filtered, type FilterIndexes } from './filter-sql.ts';
+import { groupsSql, rowFilterSql, type Filtered } from './filter-sql.ts';
 import type { Bind } from './filter.ts';
 import { effortOf, efSearchMax, type SearchRequest } from './request.ts';
 import { listedMax, readsVectorIndex, type SearchPlan } from './plan.ts';
@@ -33,6 +31,7 @@ import { isRow, rankedSql } from './words.ts';
 import { splitTenant } from './tenant-filter.ts';
 import { smallTenantSettings, smallTenantSql, tenantIndexSql } from './tenant-sql.ts';
 import { chosenColumnsSql, chosenMetadataSql, passageColumnOf, passageSql } from './fields.ts';
+import { inShardsSql, tableSql } from './filter-sample.ts';
 
 /**
  * The least `hnsw.ef_search` that is used by default. pgvector's default of 40 misses one in ten of the nearest rows in
@@ -179,15 +178,9 @@ function conditionsOf(
   if (way !== undefined && 'ifSmallTenant' in way) conditions.push(smallTenantSql(collection, filter, bind));
   else if (filter !== null)
     conditions.push(rowFilterSql(collection, filter, { bind, ...(way?.kind === 'all' ? way : {}) }));
-  if (shards !== null)
-    conditions.push(
-      `(select f.shard from ${versionTable(table)} f where ${isVersionOfSql(table, 'f', 't')})
-        = any(${bind(shards)}::int[])`,
-    );
+  if (shards !== null) conditions.push(inShardsSql(table, shards, bind));
   return conditions;
 }
-
-const tableSql = ({ schema, table }: CollectionTable): string => quoteTable({ schema, name: table });
 
 /** A name that no column of a user has. */
 const distanceColumn = quoteName('distance of pgquorum');
@@ -424,63 +417,4 @@ export function filterIdentity(collection: Collection, { filter }: SearchRequest
 /** Throws if the filter is invalid. */
 export function checkFilter(collection: Collection, request: SearchRequest): void {
   conditionsOf(collection, request, { shards: null, bind: () => '$1' });
-}
-
-/** This many pages are enough to estimate how many rows pass a filter. */
-const sampledPages = 60;
-
-/** Returns the share of the table's pages to sample, and which indexes exist. */
-export function tableStatement({ table, definition }: Collection): {
-  readonly text: string;
-  readonly values: unknown[];
-} {
-  const relation = `${quoteText(tableSql(table))}::regclass`;
-  const ranges = (definition.rangeFields ?? []).map((field) => [rangeIndexName(table, field), field]);
-  const hasVectorIndex = `(exists (select from pgquorum.serving_edition($1))
-        or exists (select from pg_index i join pg_class c on c.oid = i.indexrelid
-        join pg_am a on a.oid = c.relam
-        where i.indrelid = ${relation} and i.indisvalid and a.amname in ('hnsw', 'ivfflat')))`;
-  return {
-    text: `select least(1, ${sampledPages} / greatest(1, sum(pg_relation_size(r.relid)) / 8192.0))::float8 as share,
-        ${hasVectorIndex} as "hasVectorIndex",
-        ${hasVectorIndex}
-          and not exists (select from pgquorum.index_check k where k.collection = $1 and k.state <> 'whole') as
-          "isVectorIndexed",
-        (select json_build_object(
-            'metadata', coalesce(bool_or(a.amname = 'gin' and m.name = $2), false),
-            'ranges', array_remove(array_agg($3::jsonb ->> c.relname), null),
-            'columns', array_remove(array_agg(case when a.amname = 'btree' and m.number = i.indkey[0]
-              then m.name end), null))
-          from pg_index i join pg_class c on c.oid = i.indexrelid join pg_am a on a.oid = c.relam
-          left join ${columnsFrom()} m on m.relation = i.indrelid and m.number = any(i.indkey)
-          where i.indrelid = ${relation} and i.indisvalid and i.indpred is null) as indexes
-      from (select ${relation}::oid as relid union select relid from pg_partition_tree(${relation})) r`,
-    values: [table.collection, metadataColumn(table), JSON.stringify(Object.fromEntries(ranges))],
-  };
-}
-
-/**
- * Counts the rows in a random sample of the pages, how many of them pass the filter, and how many the indexes find for
- * the filter. Also measures the time.
- */
-export function sampleStatement(
-  collection: Collection,
-  request: Pick<SearchRequest, 'filter'>,
-  {
-    shards,
-    share,
-    indexes,
-  }: Pick<Wanted, 'shards'> & { readonly share: number; readonly indexes: FilterIndexes },
-): { readonly text: string; readonly values: readonly unknown[] } {
-  const values: unknown[] = [];
-  const bind = (value: unknown): string => `$${values.push(value)}`;
-  const conditions = conditionsOf(collection, request, { shards, bind });
-  const found = foundByIndexSql(collection, request.filter, { bind, indexes });
-  return {
-    text: `select count(*)::int as rows, count(*) filter (where ${conditions.join(' and ')})::int as passing,
-        ${found === null ? 'null' : `count(*) filter (where ${found})`}::int as found,
-        extract(epoch from clock_timestamp() - statement_timestamp())::float8 * 1000 as ms
-      from ${tableSql(collection.table)} t tablesample system (${bind(share * 100)}::float8)`,
-    values,
-  };
 }

@@ -12,10 +12,6 @@ import {
   type RowDelta,
 } from '../../model/changes/change.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { isObject } from '../../platform/requests/fields.ts';
-import type { ConflictView } from '../conflicts/view.ts';
-import type { SearchOutcome } from '../search/result.ts';
-import type { OperationResult } from '../transactions/operations.ts';
 import type { Receipt } from '../writes/acknowledgement.ts';
 import type { ParsedItem } from '../writes/item.ts';
 
@@ -66,32 +62,6 @@ export const plainResults = <T extends Result>(
   parsed: readonly ParsedItem<unknown>[],
   results: readonly T[],
 ): T[] => results.map((result, at) => (parsed[at]!.ok ? plainResult(tenant, result) : result));
-
-export const plainOutcome = (tenant: Tenant, outcome: SearchOutcome): SearchOutcome =>
-  isPgquorumError(outcome)
-    ? plainError(tenant, outcome)
-    : { ...outcome, matches: outcome.matches.map((match) => plainRow(tenant, match)) };
-
-export const plainOperation = (
-  tenant: Tenant,
-  { written, vectors, ...rest }: OperationResult,
-): OperationResult => ({
-  ...rest,
-  ...(written && { written: written.map((row) => plainRow(tenant, row)) }),
-  ...(vectors && { vectors: vectors.map((row) => plainRow(tenant, row)) }),
-});
-
-/**
- * Gives a conflict plain ids. The rows of an attached table stay unchanged, because their tenant is a separate column.
- */
-export function plainConflict(tenant: Tenant, view: ConflictView): ConflictView {
-  if (tenant === null) return view;
-  const { key, loser, current } = view;
-  const id = plainId(tenant, key);
-  const plain = <T extends { readonly row?: unknown }>(side: T): T =>
-    isObject(side.row) && !key.startsWith('[') ? { ...side, row: { ...side.row, id } } : side;
-  return { ...view, key: id, loser: plain(loser), current: current && plain(current) };
-}
 
 export function plainChange(table: CollectionTable, tenant: string, change: DataChange): DataChange {
   const id = plainId(tenant, keyText(change.key));

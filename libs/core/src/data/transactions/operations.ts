@@ -16,6 +16,7 @@ import { parseIfMatch } from '../../replica/if-match.ts';
 import { parseIds, parseItems, type ParsedItem } from '../writes/item.ts';
 import type { KeyItem, WriteItem, PatchItem } from '../../replica/writes.ts';
 import { parsePatch } from '../writes/patch-item.ts';
+import { plainRow } from '../tenants/plain.ts';
 
 /** The fields of each operation, beside `op` and `collection`. */
 const fieldsOf = {
@@ -206,3 +207,13 @@ export function inOperation(cause: unknown, at: number): unknown {
   const extra = { ...cause.extra, operation: at };
   return new PgquorumError(cause.code, `operations.${at}: ${cause.detail}`, { cause: cause.cause, extra });
 }
+
+/** Gives the rows of a result the ids that a tenant knows. */
+export const plainOperation = (
+  tenant: string | null,
+  { written, vectors, ...rest }: OperationResult,
+): OperationResult => ({
+  ...rest,
+  ...(written && { written: written.map((row) => plainRow(tenant, row)) }),
+  ...(vectors && { vectors: vectors.map((row) => plainRow(tenant, row)) }),
+});

@@ -15,7 +15,7 @@ import { quoteTable } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
 import { collectionNamed } from '../../cluster/topology/index.ts';
 import { newestTopology } from '../../cluster/control/index.pg.ts';
-import { readIndexProgress } from '../indexes/editions.pg.ts';
+import { readIndexProgress } from '../indexes/progress.pg.ts';
 import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
 import { changedIndex } from '../indexes/wanted.ts';
 import { failedOn, withCurrentNodes, waitForOthers, type OpenNode } from './nodes.pg.ts';

@@ -28,7 +28,6 @@ import {
   beginEdition,
   fillBatch,
   hasIndexWorkSql,
-  checkLarge,
   listIndexed,
   listRetired,
   recount,
@@ -38,6 +37,7 @@ import {
   type Indexed,
   type State,
 } from './editions.pg.ts';
+import { checkLarge } from './progress.pg.ts';
 
 /** The lock timeout is short, because users queue behind a waiting lock request. It is also below deadlock_timeout. */
 const lockWithinMs = 100;

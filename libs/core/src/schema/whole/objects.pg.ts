@@ -21,6 +21,7 @@ import { parseTableName } from '../attach/attach-request.ts';
 import { runAll } from '../tables/own-tables.pg.ts';
 import { runAsOwners, type OwnedStatement } from './as-owner.pg.ts';
 import { grantSql, lackOf, statementOf, tableOf, type Database, type Lack, type Missing } from './objects.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
 
 export interface Place {
   readonly node: NodeAddress;
@@ -228,3 +229,6 @@ async function migrationRecords({ lack, source, replicated }: Creation): Promise
   }
   return statements;
 }
+
+export const sessionsOn = (nodes: readonly NodeAddress[]): Sessions<NodeAddress> =>
+  new Sessions(nodes, { application: 'pgquorum attach', pipeline: true });

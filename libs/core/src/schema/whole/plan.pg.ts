@@ -6,7 +6,6 @@ import { newestTopology } from '../../cluster/control/index.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
-import { Sessions } from '../../postgres/sessions.pg.ts';
 import { awaitAll, inLanes } from '../../postgres/await-all.ts';
 import { dryRun } from '../../postgres/transaction.pg.ts';
 import { describeChange, type ChangedTable } from '../../collections/changed-table.ts';
@@ -19,7 +18,7 @@ import { compareRows } from '../attach/compare-rows.pg.ts';
 import { isSame } from '../attach/row-report.ts';
 import { inspectTable } from '../tables/inspect-table.pg.ts';
 import { listedTablesSql, type ListedTable } from './local-tables.ts';
-import { findLack, readDatabases, tryMissing, type Creation, type Place } from './objects.pg.ts';
+import { findLack, readDatabases, sessionsOn, tryMissing, type Creation, type Place } from './objects.pg.ts';
 import { isGrantable, notGrantable, scriptOf, tableOf, type Database, type Lack } from './objects.ts';
 import type { CollectionDefaults, PlannedNode, SchemaPlan, SchemaRequest } from './request.ts';
 import {
@@ -56,9 +55,6 @@ export interface Planned {
   /** Whether all nodes can switch off triggers and foreign keys while they apply replicated rows. */
   readonly switchesOff: boolean;
 }
-
-export const sessionsOn = (nodes: readonly NodeAddress[]): Sessions<NodeAddress> =>
-  new Sessions(nodes, { application: 'pgquorum attach', pipeline: true });
 
 /**
  * Returns the plan for a dry run. On nodes that have none of the tables, it also creates the objects as a trial, and
