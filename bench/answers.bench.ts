@@ -12,7 +12,7 @@ import { mkdtempDisposableSync, readdirSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { PgquorumClient, type SearchRequest } from '../libs/client/index.ts';
 import { finish, median, say, show, timed, title, whole, type Figure } from './setup/figures.ts';
 import { fetchManual, isAnswer, questions } from './setup/manual.ts';

@@ -16,10 +16,10 @@ import { chosen, finish, full, quantile, show, size, title, whole } from './setu
 import { pollingPercent } from './setup/polling.ts';
 import { addresses, asyncIndex, clusterName, definition, startBenchServers } from './setup/servers.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { query } from '#testing/query.pg.ts';
-import { ownTable } from '#core/collections/definition.ts';
+import { ownTable } from '#core/tables/definition.ts';
 
 const seconds = size('SECONDS', 40);
 const kills = size('KILLS', full ? 50 : 10);

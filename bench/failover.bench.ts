@@ -11,8 +11,8 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { isDatabaseError } from '#core/postgres/classify.ts';
-import { withClient } from '#embedded/database.pg.ts';
-import { Regions } from '#embedded/regions.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
+import { Regions } from '#local-cluster/regions.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { PgquorumClient } from '../libs/client/index.ts';

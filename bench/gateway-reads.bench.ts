@@ -9,7 +9,7 @@
  *
  *     npx node dist/bench/gateway-reads.bench.js
  */
-import { efSearchLeast } from '#core/data/search/statement.ts';
+import { efSearchLeast } from '#features/search/queries/statement.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { BareServer } from './setup/bare-server.ts';

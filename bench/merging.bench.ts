@@ -12,12 +12,12 @@
  *     npx node dist/bench/merging.bench.js [single] [bulk] [wide]
  */
 import type pg from 'pg';
-import type { ConflictRulesRequest } from '#core/collections/conflict-rules.ts';
-import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
+import type { ConflictRulesRequest } from '#core/tables/conflict-rules.ts';
+import { renewTriggers } from '#core/tables/renew-triggers.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { attachCollection } from '#core/schema/attach/attach.pg.ts';
-import { parseAttach } from '#core/schema/attach/attach-request.ts';
-import { withClient } from '#embedded/database.pg.ts';
+import { attachCollection } from '#features/attach/table/attach.pg.ts';
+import { parseAttach } from '#core/ddl/existing/attach-request.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import {

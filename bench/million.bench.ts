@@ -17,7 +17,7 @@ import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { until } from '#core/platform/loops.ts';
-import { withClient } from '#embedded/database.pg.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { PgquorumClient, type StartedJob } from '../libs/client/index.ts';

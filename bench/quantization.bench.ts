@@ -9,11 +9,11 @@
  *
  * The model has 384 dimensions. Longer vectors are the embeddings of texts that follow each other, side by side.
  */
-import { readCollection } from '#core/collections/catalog.pg.ts';
-import { indexDimensionMax, type Quantization } from '#core/collections/definition.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
+import { indexDimensionMax, type Quantization } from '#core/tables/definition.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
+import { wantedIndexes } from '#core/ddl/indexes/wanted.ts';
 import { embeddingDimension, embeddingModel, realEmbeddings } from '#testing/real-embeddings.ts';
 import { showRecall } from './setup/equal-recall.ts';
 import { chosen, finish, median, say, show, size, title, whole, type Limit } from './setup/figures.ts';

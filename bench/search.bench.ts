@@ -16,8 +16,8 @@
  * With BENCH_WEAVIATE=http://127.0.0.1:<port>, a running Weaviate is also measured. It gets the same rows, and as many
  * candidates as it needs for the same recall.
  */
-import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
-import { readCollection } from '#core/collections/catalog.pg.ts';
+import { wantedIndexes } from '#core/ddl/indexes/wanted.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { BareServer } from './setup/bare-server.ts';

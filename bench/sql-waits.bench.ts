@@ -12,7 +12,7 @@
  */
 import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { Regions } from '#embedded/regions.ts';
+import { Regions } from '#local-cluster/regions.ts';
 import { eventually } from '#testing/wait.ts';
 import { finish, full, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { countAtPeer } from './setup/link.ts';
@@ -20,7 +20,7 @@ import { replicateNatively } from './setup/native.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { addresses, makeCollection, startPair, type Pair } from './setup/servers.ts';
 import { indexOnTable } from './setup/vector-index.ts';
-import { withClient } from '#embedded/database.pg.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
 
 const index = indexOnTable();
 const roundTripMs = size('ROUND_TRIP_MS', 150);

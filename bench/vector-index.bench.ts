@@ -12,11 +12,11 @@
  * Sizes: BENCH_ROWS (300,000), BENCH_SEARCHES (200), and BENCH_SECONDS (3) of each turn of `load`.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { readCollection } from '#core/collections/catalog.pg.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { arrayOf, jsonbArray, textArray } from '#core/postgres/binary-array.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
+import { wantedIndexes } from '#core/ddl/indexes/wanted.ts';
 import { CorpusCollection } from './setup/corpus-collection.ts';
 import { bytesOf, Corpus, filterFor, filters, metadataOf, questions } from './setup/corpus.ts';
 import { awaitIdle, processCpuMs, serverCpuMs, threadsCpuMs } from './setup/cpu.ts';

@@ -59,7 +59,7 @@ async function generate(): Promise<void> {
   for (const { name } of JSON.parse(env['PGQUORUM_NODES']!) as { name: string }[])
     write(`/secrets/pgquorum/${name}.password`, rolePassword);
 
-  const { schemaChangeScript } = await import('#core/schema/changes/script.ts');
+  const { schemaChangeScript } = await import('#core/ddl/changes/script.ts');
   write('/secrets/nodes/schema-changes.sql', schemaChangeScript({ ownRole: role, migrationRole: role }));
   // The output of a service goes to a log, so it must not have the secrets.
   print('To see the API key and the passwords, run: docker compose run --rm secrets show');
@@ -80,10 +80,10 @@ GRAFANA_PASSWORD=${read(files.grafanaPassword)}`);
 
 /** If the user has switched schema changes off, they stay off. */
 async function switchOnSchemaChanges(): Promise<void> {
-  const { schemaChangesRevision } = await import('#core/cluster/topology/index.ts');
+  const { schemaChangesRevision } = await import('#core/topology/schema-changes.ts');
   const { openCluster } = await import('#core/membership/index.pg.ts');
   const { readSettings } = await import('#core/platform/secrets/secrets.ts');
-  const { replicatePublic } = await import('#core/schema/index.pg.ts');
+  const { replicatePublic } = await import('#core/ddl/index.pg.ts');
 
   const { nodes = [], cluster } = readSettings(env);
   const opened = await openCluster({ nodes, cluster, log: 'kafka', onWaiting: warn });

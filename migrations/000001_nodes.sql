@@ -14,7 +14,7 @@
 --   11 topology     what the cluster has decided, and how far this node is reconciled with it
 --
 -- Each collection also has a table of versions, version_<collection>, and trigger functions of its own. They are made
--- together with the collection (libs/core/src/collections/install.ts).
+-- together with the collection (libs/core/src/tables/install.ts).
 --
 -- Words:
 --   origin   the number of the node that made a write

@@ -143,7 +143,7 @@ create function pgquorum.version_key_name(name text) returns text
     'request', 'crdt', 'unopposed') then '__key_' || name else name end;
 comment on function pgquorum.version_key_name(text) is
   'The name of a key column in the version table, which also has columns of its own'
-  ' (libs/core/src/collections/key-sql.ts).';
+  ' (libs/core/src/tables/key-sql.ts).';
 
 create view pgquorum.changed_table as
 select * from (
@@ -321,7 +321,7 @@ create table pgquorum.new_sequence (
 comment on table pgquorum.new_sequence is
   'The sequences that CREATE SEQUENCE has made on this node as the schema node, until they are first set or used.';
 
--- libs/core/src/schema/tables/sequence-ranges.ts describes ranges.
+-- libs/core/src/ddl/tables/sequence-ranges.ts describes ranges.
 create function pgquorum.range_end(of_range numeric) returns numeric
   language sql immutable return (of_range + 1) * 100000000 - 1000003;
 comment on function pgquorum.range_end(numeric) is 'The maximum of a sequence that draws from this range.';

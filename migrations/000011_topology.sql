@@ -51,7 +51,7 @@ create table pgquorum.topology_part (
   constraint topology_part_pkey primary key (kind, name)
 );
 comment on table pgquorum.topology_part is
-  'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
+  'Each node, collection, setting and decision of the topology (libs/core/src/topology/topology.ts).';
 
 create view pgquorum.topology_node as
   select n.name, n.member, n.number, n.zone, n.weight, n.role,

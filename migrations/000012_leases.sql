@@ -12,7 +12,7 @@ create table pgquorum.lease (
 comment on table pgquorum.lease is 'The leases of the cluster. A free resource has no row.';
 comment on column pgquorum.lease.epoch is 'The index in the Raft log of the command that granted the lease.';
 comment on column pgquorum.lease.details is
-  'Since when it is held, by which session, and who waits for it (libs/core/src/cluster/topology/lease-state.ts).';
+  'Since when it is held, by which session, and who waits for it (libs/core/src/topology/lease-state.ts).';
 
 create table pgquorum.lease_session (
   id bigint not null,

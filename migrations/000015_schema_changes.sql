@@ -1,7 +1,7 @@
 -- Schema changes: what an application's tool runs on the schema node is recorded here, and runs again on all others.
 --
 -- The event triggers are in the schema pgquorum_ddl, which an administrator installs
--- (libs/core/src/schema/changes/script.ts). Nothing here is used before schema changes are switched on. All functions
+-- (libs/core/src/ddl/changes/script.ts). Nothing here is used before schema changes are switched on. All functions
 -- but the trigger wait_while_closed run as pgquorum's role.
 
 create table pgquorum.schema_change (
@@ -66,7 +66,7 @@ create table pgquorum.install_template (
   constraint install_template_pkey primary key (key_types)
 );
 comment on table pgquorum.install_template is
-  'The statements that turn a table with such a key into a collection (libs/core/src/schema/changes/templates.ts). The'
+  'The statements that turn a table with such a key into a collection (libs/core/src/ddl/changes/templates.ts). The'
   ' template without a key removes a collection.';
 
 create unlogged table pgquorum.just_made (
@@ -90,7 +90,7 @@ create table pgquorum.index_build (
   constraint index_build_pkey primary key (index)
 );
 comment on table pgquorum.index_build is
-  'The work of libs/core/src/schema/indexes/builds.pg.ts. A row stays until its build has left nothing behind.';
+  'The work of libs/core/src/ddl/indexes/builds.pg.ts. A row stays until its build has left nothing behind.';
 comment on column pgquorum.index_build.is_awaited is 'Whether the next schema change cannot run before this build.';
 
 create view pgquorum.leftover_index as
@@ -457,7 +457,7 @@ declare
   one record;
   types text := jsonb_path_query_array(entry, '$.live.table.key[*].type');
 begin
-  -- See keyFormats and keyPartTextSql in libs/core/src/collections/key-types.ts.
+  -- See keyFormats and keyPartTextSql in libs/core/src/tables/key-types.ts.
   if types !~ 'date|timestamp' then statement := replace(statement, ' set datestyle = ''ISO, YMD''', ''); end if;
   if types !~ 'timestamp' then statement := replace(statement, ' set timezone = ''UTC''', ''); end if;
   if types !~ 'real|double' then statement := replace(statement, ' set extra_float_digits = 1', ''); end if;
@@ -496,7 +496,7 @@ declare
   body text;
 begin
   if at is null and name_now = here.table_name then return; end if;
-  -- The functions keep the rules of their collection. They quote every name (libs/core/src/collections/trigger.ts).
+  -- The functions keep the rules of their collection. They quote every name (libs/core/src/tables/trigger.ts).
   for body in select pg_get_functiondef(g.tgfoid) from pg_trigger g join pg_proc p on p.oid = g.tgfoid
     where g.tgrelid = here.relation and p.pronamespace = 'pgquorum'::regnamespace and g.tgname <> 'pgquorum_wait'
   loop
@@ -1022,7 +1022,7 @@ begin
       'First run: ALTER SEQUENCE ... AS bigint')
       where not changed.is_new and one.seqincrement between 2 and 500000 and one.seqmax = one.type_max;
     if one.seqincrement > 0 then
-      -- The next number of place 0, as in schema/tables/sequence-steps.ts.
+      -- The next number of place 0, as in ddl/tables/sequence-steps.ts.
       first := first + one.seqincrement * mod(places - mod(floor((first - 1) / one.seqincrement), places), places);
     end if;
     if one.seqcycle or first + one.seqincrement::numeric * places not between one.seqmin and one.seqmax then

@@ -1,7 +1,7 @@
 -- The index async (docs/internals/vector-index.md), and searches in SQL.
 --
 -- Each node has its own index. An edition of it has a table of keys and codes, index_log_<number>, a function and a
--- view. The replicator makes them (libs/core/src/collections/vector-index.ts).
+-- view. The replicator makes them (libs/core/src/tables/vector-index.ts).
 
 create sequence pgquorum.index_number as integer;
 comment on sequence pgquorum.index_number is 'The numbers of the editions of vector indexes.';
@@ -133,7 +133,7 @@ comment on column pgquorum.vector_index.build_progress is 'From 0 to 1 while new
 
 -- Searching in SQL
 --
--- The arithmetic is that of the gateway (libs/core/src/data/search/codes/question.ts), which explains it.
+-- The arithmetic is that of the gateway (libs/features/search/codes/question.ts), which explains it.
 -- ---------------------------------------------------------------------------------------------------------------------
 
 create function pgquorum.index_question(

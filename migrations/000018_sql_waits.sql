@@ -2,7 +2,7 @@
 --
 -- A session that waits for replicas draws a ticket. The replicator of the node reads the last ticket, and then takes a
 -- barrier in the WAL. When enough replicas have stored the log up to the barrier, it stores the ticket in the sequence
--- of that level (libs/core/src/cluster/edges/sql-waits.pg.ts). So sessions write no rows, and share all the work.
+-- of that level (libs/core/src/writer/waits/sql-waits.pg.ts). So sessions write no rows, and share all the work.
 
 create unlogged sequence pgquorum.wait_ticket;
 comment on sequence pgquorum.wait_ticket is 'The last ticket that a call of pgquorum.await_replicas has drawn.';
@@ -265,7 +265,7 @@ $$;
 comment on procedure pgquorum.await_replicas(text, integer) is
   'Call this after a commit. It returns when a majority of the replicas, or all, have the commits on disk.';
 
--- Tokens, in the format of libs/core/src/replica/token.ts
+-- Tokens, in the format of libs/core/src/quorum/replica/token.ts
 -- -----------------------------------------------------------------------------
 
 create function pgquorum.write_token() returns text

@@ -1,4 +1,4 @@
--- Embeddings that pgquorum makes from the text of a row (libs/core/src/collections/embedder-sql.ts).
+-- Embeddings that pgquorum makes from the text of a row (libs/core/src/tables/embedder-sql.ts).
 
 -- Each statement that writes a waiting row changes an entry. A foreign key would lock the row of the collection.
 create table pgquorum.embedding_queue (

@@ -155,7 +155,7 @@ comment on function pgquorum.hlc_above(bigint, bigint) is
 create function pgquorum.writer_setting() returns jsonb
   language sql stable
   return (select p.value -> 'value' from pgquorum.topology_part p where p.kind = 'settings' and p.name = 'writer');
-comment on function pgquorum.writer_setting() is 'See WriterSetting in libs/core/src/shards/writers/terms.ts.';
+comment on function pgquorum.writer_setting() is 'See WriterSetting in libs/core/src/writer/rules/terms.ts.';
 
 create view pgquorum.cut as
   select c.node, c.number, c.epoch, c.successor, c.position, c."ceilingMs" as ceiling_ms, c.state,

@@ -8,6 +8,7 @@
  *   test        the name of the test as it stands in the source, without that of its `describe`
  */
 const core = 'libs/core/src';
+const features = 'libs/features';
 
 export const furtherGuarantees = ['No way in without a way out', 'Replicated DDL', 'Tenants'];
 
@@ -39,7 +40,7 @@ export const mistakes = [
   {
     guarantee: 'Read your writes',
     name: 'search-misses-a-late-commit',
-    file: `${core}/data/search/codes/log.pg.ts`,
+    file: `${features}/search/codes/log.pg.ts`,
     text: 'where pg_visible_in_snapshot(',
     replacement: 'where not pg_visible_in_snapshot(',
     ...lateCommit,
@@ -47,7 +48,7 @@ export const mistakes = [
   {
     guarantee: 'Read your writes',
     name: 'codes-lack-a-late-commit',
-    file: `${core}/data/search/codes/log.pg.ts`,
+    file: `${features}/search/codes/log.pg.ts`,
     text: '!stillRunning.has(xid)',
     replacement: 'stillRunning.has(xid)',
     ...lateCommit,
@@ -55,7 +56,7 @@ export const mistakes = [
   {
     guarantee: 'Read your writes',
     name: 'search-in-a-retired-edition',
-    file: `${core}/data/search/codes/log.pg.ts`,
+    file: `${features}/search/codes/log.pg.ts`,
     text: ' and g.collection is not null',
     replacement: '',
     testFile: 'test/search/code-log.test.ts',
@@ -64,7 +65,7 @@ export const mistakes = [
   {
     guarantee: 'Read your writes',
     name: 'kept-keys-without-updates',
-    file: `${core}/data/search/code-search.pg.ts`,
+    file: `${features}/search/queries/code-search.pg.ts`,
     text: "'e.code is null'",
     replacement: "'false'",
     testFile: 'test/search/code-log.test.ts',
@@ -73,7 +74,7 @@ export const mistakes = [
   {
     guarantee: 'Read your writes',
     name: 'kept-keys-at-a-later-position',
-    file: `${core}/data/search/code-search.pg.ts`,
+    file: `${features}/search/queries/code-search.pg.ts`,
     text: 'among ?? scan',
     replacement: 'scan',
     testFile: 'test/search/code-log.test.ts',
@@ -82,7 +83,7 @@ export const mistakes = [
   {
     guarantee: 'Read your writes',
     name: 'kept-keys-after-lost-marks',
-    file: `${core}/data/search/codes/log.pg.ts`,
+    file: `${features}/search/codes/log.pg.ts`,
     text: ' || g.xmin',
     replacement: '',
     testFile: 'test/search/code-log.test.ts',
@@ -100,16 +101,16 @@ export const mistakes = [
   {
     guarantee: 'Read your writes',
     name: 'shared-code-serves-one-node',
-    file: `${core}/data/search/codes/store.ts`,
+    file: `${features}/search/codes/store.ts`,
     text: '! |= bit;',
     replacement: ' = bit;',
-    testFile: `${core}/data/search/codes/store.test.ts`,
+    testFile: `${features}/search/codes/store.test.ts`,
     test: 'each source finds exactly its own entries, while sources share records, come and go',
   },
   {
     guarantee: 'Embeddings follow their texts',
     name: 'embedding-of-an-older-text',
-    file: `${core}/data/embedding/queue.pg.ts`,
+    file: `${features}/embedding/embedders/queue.pg.ts`,
     text: `and \${digestSql(textSql(table, 't'))} = u.digest offset 0`,
     replacement: 'offset 0',
     testFile: 'test/embedding/embedding.test.ts',
@@ -118,7 +119,7 @@ export const mistakes = [
   {
     guarantee: 'Embeddings follow their texts',
     name: 'embedding-as-an-ordinary-write',
-    file: `${core}/data/embedding/queue.pg.ts`,
+    file: `${features}/embedding/embedders/queue.pg.ts`,
     text: 'set pgquorum.derives = on;',
     replacement: '',
     testFile: 'test/embedding/embedding.test.ts',
@@ -127,7 +128,7 @@ export const mistakes = [
   {
     guarantee: 'Embeddings follow their texts',
     name: 'embedder-starts-without-a-node',
-    file: `${core}/schema/create/change.pg.ts`,
+    file: `${core}/ddl/create/change.pg.ts`,
     text: 'reason !== null && options.needsAll === undefined',
     replacement: 'reason !== null && options.needsAll === null',
     testFile: 'test/embedding/start.test.ts',
@@ -136,7 +137,7 @@ export const mistakes = [
   {
     guarantee: 'Embeddings follow their texts',
     name: 'embedder-trusts-a-restored-node',
-    file: `${core}/schema/create/restored-embedders.pg.ts`,
+    file: `${core}/ddl/create/restored-embedders.pg.ts`,
     text: 'v.clock ? n.number::text',
     replacement: 'v.clock ? n.spare::text',
     testFile: 'test/embedding/start.test.ts',
@@ -145,7 +146,7 @@ export const mistakes = [
   {
     guarantee: 'Embeddings follow their texts',
     name: 'embedder-of-the-backup-is-ignored',
-    file: `${core}/backup/restore/overwrite.pg.ts`,
+    file: `${features}/backup/restore/overwrite.pg.ts`,
     text: 'embeddedColumns(definition)',
     replacement: 'embeddedColumns(live.definition)',
     testFile: 'test/embedding/start.test.ts',
@@ -154,7 +155,7 @@ export const mistakes = [
   {
     guarantee: 'Embeddings follow their texts',
     name: 'embedder-offer-counts-as-a-change',
-    file: `${core}/collections/column-changes.ts`,
+    file: `${core}/tables/column-changes.ts`,
     text: '${after}${byUser} then',
     replacement: '${after} then',
     testFile: 'test/embedding/embedding.test.ts',
@@ -172,16 +173,16 @@ export const mistakes = [
   {
     guarantee: 'Durable',
     name: 'port-shows-rows-before-the-wait',
-    file: `${core}/data/sql/answers.ts`,
+    file: `${core}/writer/sql-port/answers.ts`,
     text: 'this.#due > 0 ? tailBytesMax : 0',
     replacement: 'this.#due > 1 ? tailBytesMax : 0',
-    testFile: `${core}/data/sql/answers.test.ts`,
+    testFile: `${core}/writer/sql-port/answers.test.ts`,
     test: 'the rows of a write are held, also if they arrive before the end of its transaction',
   },
   {
     guarantee: 'Durable',
     name: 'parked-change-stays-behind',
-    file: `${core}/shards/moves/shards.pg.ts`,
+    file: `${core}/rebalancing/moves/shards.pg.ts`,
     text: 'except: reached.map(',
     replacement: 'except: settings.nodes.map(',
     testFile: 'test/apply/deltas-parked.test.ts',
@@ -216,7 +217,7 @@ export const mistakes = [
   {
     guarantee: 'Convergent',
     name: 'writes-of-a-down-holder-are-forgotten',
-    file: `${core}/shards/moves/copy-shard.ts`,
+    file: `${core}/rebalancing/moves/copy-shard.ts`,
     text: 'await joining.recordMissed({ collection, origin: number, reason });',
     replacement: 'await joining.recordMissed({ collection, origin: -number, reason });',
     testFile: simulatedSets.testFile,
@@ -225,7 +226,7 @@ export const mistakes = [
   {
     guarantee: 'Convergent',
     name: 'restored-node-is-no-holder',
-    file: `${core}/shards/moves/holders.ts`,
+    file: `${core}/rebalancing/moves/holders.ts`,
     text: 'if (strays.length > 0)',
     replacement: 'if (strays.length < 0)',
     ...simulatedSets,
@@ -251,7 +252,7 @@ export const mistakes = [
   {
     guarantee: 'Causal',
     name: 'trigger-trusts-the-clock',
-    file: `${core}/collections/trigger.ts`,
+    file: `${core}/tables/trigger.ts`,
     text: 'hlc = pgquorum.hlc_above(v.hlc + ${writeStep}, __floor),',
     replacement: 'hlc = __floor,',
     testFile: 'test/capture/trigger-versions.test.ts',
@@ -260,7 +261,7 @@ export const mistakes = [
   {
     guarantee: 'Convergent',
     name: 'trigger-trusts-the-order-of-events',
-    file: `${core}/collections/trigger.ts`,
+    file: `${core}/tables/trigger.ts`,
     text: 'age(v.xmin) <= 0',
     replacement: 'age(v.xmin) < 0',
     testFile: 'test/capture/trigger-versions.test.ts',
@@ -269,7 +270,7 @@ export const mistakes = [
   {
     guarantee: 'Whole transactions',
     name: 'each-statement-has-its-own-time',
-    file: `${core}/collections/trigger.ts`,
+    file: `${core}/tables/trigger.ts`,
     text: '__floor := pgquorum.transaction_hlc();',
     replacement: '__floor := pgquorum.now_hlc();',
     testFile: 'test/writes/order.test.ts',
@@ -278,7 +279,7 @@ export const mistakes = [
   {
     guarantee: 'Patches stay',
     name: 'redo-forgets-patches',
-    file: `${core}/data/transactions/commit.ts`,
+    file: `${features}/transactions/coordinator/commit.ts`,
     text: '{ ...command, ...forRedo }',
     replacement: 'command',
     testFile: 'test/simulation/patches.test.ts',
@@ -287,7 +288,7 @@ export const mistakes = [
   {
     guarantee: 'Patches stay',
     name: 'patch-ignores-claim',
-    file: `${core}/data/writes/patch-reservations.ts`,
+    file: `${core}/quorum/writes/patch-reservations.ts`,
     text: 'isClaim: true',
     replacement: 'isClaim: false',
     testFile: 'test/simulation/patches.test.ts',
@@ -296,7 +297,7 @@ export const mistakes = [
   {
     guarantee: 'Ordered',
     name: 'upsert-of-transaction-does-not-catch-up',
-    file: `${core}/data/transactions/transaction.ts`,
+    file: `${features}/transactions/coordinator/transaction.ts`,
     text: 'Map.groupBy(steps, ',
     replacement: "Map.groupBy(steps.filter((step) => step.operation.kind !== 'upsert'), ",
     testFile: 'test/writes/order.test.ts',
@@ -305,7 +306,7 @@ export const mistakes = [
   {
     guarantee: 'Ordered',
     name: 'superseded-write-is-acknowledged',
-    file: `${core}/data/writes/superseded-writes.ts`,
+    file: `${core}/quorum/writes/superseded-writes.ts`,
     text: "if (verdict !== 'unopposed')",
     replacement: "if (verdict === 'followed')",
     testFile: 'test/writes/order.test.ts',
@@ -314,7 +315,7 @@ export const mistakes = [
   {
     guarantee: 'Durable',
     name: 'awaited-write-counts-as-arrived',
-    file: `${core}/data/writes/quorum-replicator.ts`,
+    file: `${core}/quorum/writes/quorum-replicator.ts`,
     text: 'if (arrived.has(key) && isConfirmed)',
     replacement: 'if (arrived.size >= 0 && isConfirmed)',
     ...simulated,
@@ -322,7 +323,7 @@ export const mistakes = [
   {
     guarantee: 'Ordered',
     name: 'patch-ignores-other-replicas',
-    file: `${core}/data/writes/patches.ts`,
+    file: `${core}/quorum/writes/patches.ts`,
     text: 'needs: base.needs',
     replacement: 'needs: {}',
     ...simulated,
@@ -330,7 +331,7 @@ export const mistakes = [
   {
     guarantee: 'Patches stay',
     name: 'outvoted-patch-is-acknowledged',
-    file: `${core}/data/writes/patch-votes.ts`,
+    file: `${core}/quorum/writes/patch-votes.ts`,
     text: "if (hasMajority('for') ||",
     replacement: "if (hasMajority('for', 'against') ||",
     testFile: 'test/simulation/patches.test.ts',
@@ -339,7 +340,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'patch-in-doubt-is-applied-again',
-    file: `${core}/data/writes/coordination.ts`,
+    file: `${core}/quorum/writes/coordination.ts`,
     text: 'doubt !== undefined || (isOfThisTry',
     replacement: '(isOfThisTry',
     testFile: 'test/simulation/patches.test.ts',
@@ -348,7 +349,7 @@ export const mistakes = [
   {
     guarantee: 'Ordered',
     name: 'read-answers-before-repair',
-    file: `${core}/data/reads/level-reader.ts`,
+    file: `${core}/quorum/reads/level-reader.ts`,
     text: '[...others.values()].every((digests) => same(',
     replacement: '[...others.values()].slice(2).every((digests) => same(',
     ...simulated,
@@ -356,7 +357,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'carried-write-has-no-record',
-    file: `${core}/data/writes/superseded-writes.ts`,
+    file: `${core}/quorum/writes/superseded-writes.ts`,
     text: "if (verdict === 'carried') judgement.carried.add(write.id);",
     replacement: "if (verdict === 'carried') continue;",
     testFile: 'test/simulation/repeats.test.ts',
@@ -365,7 +366,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'followed-repeat-writes-again',
-    file: `${core}/data/writes/superseded-writes.ts`,
+    file: `${core}/quorum/writes/superseded-writes.ts`,
     text: "if (past === 'lost')",
     replacement: "if (past === 'lost' || hasTakenEffect)",
     testFile: 'test/simulation/repeats.test.ts',
@@ -374,7 +375,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'try-loses-against-itself',
-    file: `${core}/data/writes/lost-writes.ts`,
+    file: `${core}/quorum/writes/lost-writes.ts`,
     text: 'return hasOtherTry ?',
     replacement: 'return hasOtherTry && request === undefined ?',
     testFile: 'test/simulation/repeats.test.ts',
@@ -383,7 +384,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'repeat-writes-again-unasked',
-    file: `${core}/data/writes/superseded-writes.ts`,
+    file: `${core}/quorum/writes/superseded-writes.ts`,
     text: "if (write.kind === 'new') judgement",
     replacement: "if (write.kind === 'new' || verdict === 'superseded') judgement",
     testFile: 'test/simulation/repeats.test.ts',
@@ -392,7 +393,7 @@ export const mistakes = [
   {
     guarantee: 'Read your writes',
     name: 'token-names-no-write',
-    file: `${core}/data/writes/coordination.ts`,
+    file: `${core}/quorum/writes/coordination.ts`,
     text: 'tokenOfWrites(this.#attempt, writes,',
     replacement: 'tokenOfWrites(this.#attempt, writes.slice(1),',
     ...simulated,
@@ -436,16 +437,16 @@ export const mistakes = [
   {
     guarantee: 'Recoverable',
     name: 'archive-keeps-the-greatest-time',
-    file: `${core}/backup/archive/timeline.ts`,
+    file: `${features}/backup/archive/timeline.ts`,
     text: 'wasTooLate ? timeMs : ',
     replacement: '',
-    testFile: 'libs/core/src/backup/archive/timeline.test.ts',
+    testFile: 'libs/features/backup/archive/timeline.test.ts',
     test: 'a clock that was ahead for a moment does not date the later commits',
   },
   {
     guarantee: 'Recoverable',
     name: 'restore-ignores-new-collections',
-    file: `${core}/backup/restore/missing.ts`,
+    file: `${features}/backup/restore/missing.ts`,
     text: 'lacked.length > 0',
     replacement: 'lacked.length > 1',
     testFile: 'test/backup/clocks.test.ts',
@@ -454,7 +455,7 @@ export const mistakes = [
   {
     guarantee: 'Recoverable',
     name: 'backups-sort-by-the-clock',
-    file: `${core}/backup/take/backup-work.pg.ts`,
+    file: `${features}/backup/take/backup-work.pg.ts`,
     text: '[...folders, ...archived]',
     replacement: 'archived',
     testFile: 'test/backup/clocks.test.ts',
@@ -472,7 +473,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'repeat-ignores-hidden-tries',
-    file: `${core}/data/writes/earlier-tries.ts`,
+    file: `${core}/quorum/writes/earlier-tries.ts`,
     text: 'if (spreadMs <= 0)',
     replacement: 'if (spreadMs < Infinity)',
     testFile: 'test/simulation/repeats.test.ts',
@@ -481,7 +482,7 @@ export const mistakes = [
   {
     guarantee: 'Ordered',
     name: 'embedding-revives-an-earlier-write',
-    file: `${core}/data/writes/row-writes.ts`,
+    file: `${core}/quorum/writes/row-writes.ts`,
     text: 'embeddedColumns(definition).length > 0',
     replacement: 'false',
     testFile: 'test/simulation/repeats.test.ts',
@@ -508,7 +509,7 @@ export const mistakes = [
   {
     guarantee: 'Recoverable',
     name: 'replay-skips-applied-deletes',
-    file: `${core}/backup/archive/replay.pg.ts`,
+    file: `${features}/backup/archive/replay.pg.ts`,
     text: 'where v.deleted and ',
     replacement: 'where v.deleted and not v.applied and ',
     testFile: 'test/backup/archive.test.ts',
@@ -526,7 +527,7 @@ export const mistakes = [
   {
     guarantee: 'Fenced',
     name: 'any-holder-confirms-the-lease',
-    file: `${core}/data/writes/fencing.ts`,
+    file: `${core}/quorum/writes/fencing.ts`,
     text: 'fence !== undefined && leases.get(fence.resource)?.epoch !== fence.epoch',
     replacement: 'fence !== undefined && !leases.has(fence.resource)',
     testFile: 'test/leases/overtaken.test.ts',
@@ -535,7 +536,7 @@ export const mistakes = [
   {
     guarantee: 'Read your writes',
     name: 'older-version-meets-the-token',
-    file: `${core}/replica/postgres/token-reached.pg.ts`,
+    file: `${core}/quorum/replica/postgres/token-reached.pg.ts`,
     text: '::bigint >= w.counter, false)',
     replacement: '::bigint > 0, false)',
     testFile: 'test/writes/read-your-writes.test.ts',
@@ -544,7 +545,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'key-stays-on-one-node',
-    file: `${core}/data/writes/records.ts`,
+    file: `${core}/quorum/writes/records.ts`,
     text: "if (level === 'one') return level;",
     replacement: "if (level !== 'all') return level;",
     testFile: 'test/writes/records.test.ts',
@@ -553,7 +554,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'repeat-asks-no-majority',
-    file: `${core}/data/writes/records.ts`,
+    file: `${core}/quorum/writes/records.ts`,
     text: "sets: level === 'one' ? [] : everyNode(nodes)",
     replacement: "sets: level === 'all' ? everyNode(nodes) : []",
     testFile: 'test/writes/records.test.ts',
@@ -589,7 +590,7 @@ export const mistakes = [
   {
     guarantee: 'Atomic',
     name: 'two-nodes-commit-in-one-phase',
-    file: `${core}/data/transactions/commit.ts`,
+    file: `${features}/transactions/coordinator/commit.ts`,
     text: 'if (others.length > 0)',
     replacement: 'if (others.length > 1)',
     testFile: 'test/transactions/coordinator.test.ts',
@@ -598,7 +599,7 @@ export const mistakes = [
   {
     guarantee: 'Atomic',
     name: 'any-verdict-commits',
-    file: `${core}/data/transactions/commit.ts`,
+    file: `${features}/transactions/coordinator/commit.ts`,
     text: 'if (!verdict.isCommitted)',
     replacement: 'if (verdict.isCommitted === null)',
     testFile: 'test/transactions/coordinator.test.ts',
@@ -607,7 +608,7 @@ export const mistakes = [
   {
     guarantee: 'No lost update',
     name: 'locking-read-does-not-catch-up',
-    file: `${core}/data/writes/catch-up.ts`,
+    file: `${core}/quorum/writes/catch-up.ts`,
     text: '!includes(own.get(id)?.seen ?? emptyClock, others.get(id) ?? emptyClock)',
     replacement: '!includes(others.get(id) ?? emptyClock, own.get(id)?.seen ?? emptyClock)',
     testFile: 'test/transactions/coordinator.test.ts',
@@ -616,7 +617,7 @@ export const mistakes = [
   {
     guarantee: 'No lost update',
     name: 'locks-need-no-lease',
-    file: `${core}/data/transactions/transaction.ts`,
+    file: `${features}/transactions/coordinator/transaction.ts`,
     text: 'collection.definition.replicationFactor !== 1 &&',
     replacement: 'collection.definition.replicationFactor === 1 &&',
     ...simulatedTransactions,
@@ -624,7 +625,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'repeat-ignores-earlier-attempt',
-    file: `${core}/data/transactions/keys.ts`,
+    file: `${features}/transactions/coordinator/keys.ts`,
     text: 'if (members.length === 0) continue;',
     replacement: 'if (members.length >= 0) continue;',
     ...simulatedTransactions,
@@ -632,7 +633,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'key-of-transaction-stays-on-its-node',
-    file: `${core}/data/transactions/coordinator.ts`,
+    file: `${features}/transactions/coordinator/coordinator.ts`,
     text: 'level: level ?? settings.consistencyLevel };',
     replacement: "level: 'one' };",
     ...simulatedTransactions,
@@ -640,7 +641,7 @@ export const mistakes = [
   {
     guarantee: 'Atomic',
     name: 'recovery-commits-an-abort',
-    file: `${core}/cluster/transactions/part-progress.ts`,
+    file: `${core}/two-phase/part-progress.ts`,
     text: "newest.isCommitted ? 'commit' : 'rollback'",
     replacement: "newest.isCommitted ? 'commit' : 'commit'",
     ...simulatedTransactions,
@@ -666,7 +667,7 @@ export const mistakes = [
   {
     guarantee: 'Replicated DDL',
     name: 'every-node-takes-ddl',
-    file: `${core}/schema/changes/asking.ts`,
+    file: `${core}/ddl/changes/asking.ts`,
     text: 'if pgquorum_ddl.keep_role() then return; end if;',
     replacement: 'if pgquorum_ddl.keep_role() is not null then return; end if;',
     testFile: 'test/schemas/replay.test.ts',
@@ -710,7 +711,7 @@ export const mistakes = [
   {
     guarantee: 'Counters add up',
     name: 'gateway-sets-what-triggers-add',
-    file: `${core}/collections/trigger.ts`,
+    file: `${core}/tables/trigger.ts`,
     text: '`__request is not null and current_setting(',
     replacement: '`__request is not null or current_setting(',
     testFile: 'test/merging/triggers.test.ts',
@@ -719,7 +720,7 @@ export const mistakes = [
   {
     guarantee: 'Counters add up',
     name: 'late-try-ignores-its-fence',
-    file: `${core}/replica/postgres/write-rows.pg.ts`,
+    file: `${core}/quorum/replica/postgres/write-rows.pg.ts`,
     text: 'where u.permit <> (',
     replacement: 'where false and u.permit <> (',
     testFile: 'test/merging/triggers.test.ts',
@@ -728,7 +729,7 @@ export const mistakes = [
   {
     guarantee: 'Counters add up',
     name: 'two-histories-share-a-cell',
-    file: `${core}/collections/trigger.ts`,
+    file: `${core}/tables/trigger.ts`,
     text: '__unconfirmed := pgquorum.server_start_us();',
     replacement: '__unconfirmed := 0;',
     testFile: 'test/identity/restored-counters.test.ts',
@@ -797,7 +798,7 @@ export const mistakes = [
   {
     guarantee: 'Tenants',
     name: 'filter-replaces-the-tenant',
-    file: `${core}/data/search/tenant-filter.ts`,
+    file: `${core}/rows/filters/tenant-filter.ts`,
     text: 'return { ...filter, $tenant: tenant };',
     replacement: 'return filter;',
     testFile: 'test/security/tenants.test.ts',
@@ -806,7 +807,7 @@ export const mistakes = [
   {
     guarantee: 'Tenants',
     name: 'range-takes-in-a-neighbour',
-    file: `${core}/collections/tenants.ts`,
+    file: `${core}/tables/tenants.ts`,
     text: '>= ${bind(`${tenant}/`)}::text',
     replacement: '>= ${bind(tenant)}::text',
     testFile: 'test/security/tenants.test.ts',

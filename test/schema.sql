@@ -3081,7 +3081,7 @@ declare
   one record;
   types text := jsonb_path_query_array(entry, '$.live.table.key[*].type');
 begin
-  -- See keyFormats and keyPartTextSql in libs/core/src/collections/key-types.ts.
+  -- See keyFormats and keyPartTextSql in libs/core/src/tables/key-types.ts.
   if types !~ 'date|timestamp' then statement := replace(statement, ' set datestyle = ''ISO, YMD''', ''); end if;
   if types !~ 'timestamp' then statement := replace(statement, ' set timezone = ''UTC''', ''); end if;
   if types !~ 'real|double' then statement := replace(statement, ' set extra_float_digits = 1', ''); end if;
@@ -3247,7 +3247,7 @@ declare
   body text;
 begin
   if at is null and name_now = here.table_name then return; end if;
-  -- The functions keep the rules of their collection. They quote every name (libs/core/src/collections/trigger.ts).
+  -- The functions keep the rules of their collection. They quote every name (libs/core/src/tables/trigger.ts).
   for body in select pg_get_functiondef(g.tgfoid) from pg_trigger g join pg_proc p on p.oid = g.tgfoid
     where g.tgrelid = here.relation and p.pronamespace = 'pgquorum'::regnamespace and g.tgname <> 'pgquorum_wait'
   loop
@@ -3522,7 +3522,7 @@ CREATE TABLE pgquorum.topology_part (
 -- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
+COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/topology/topology.ts).';
 
 --
 -- Name: writer_setting(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3536,7 +3536,7 @@ CREATE FUNCTION pgquorum.writer_setting() RETURNS jsonb
 -- Name: FUNCTION writer_setting(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.writer_setting() IS 'See WriterSetting in libs/core/src/shards/writers/terms.ts.';
+COMMENT ON FUNCTION pgquorum.writer_setting() IS 'See WriterSetting in libs/core/src/writer/rules/terms.ts.';
 
 --
 -- Name: is_late_change(bigint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4483,7 +4483,7 @@ CREATE TABLE pgquorum.index_build (
 -- Name: TABLE index_build; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.index_build IS 'The work of libs/core/src/schema/indexes/builds.pg.ts. A row stays until its build has left nothing behind.';
+COMMENT ON TABLE pgquorum.index_build IS 'The work of libs/core/src/ddl/indexes/builds.pg.ts. A row stays until its build has left nothing behind.';
 
 --
 -- Name: COLUMN index_build.is_awaited; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -4598,7 +4598,7 @@ begin
       'First run: ALTER SEQUENCE ... AS bigint')
       where not changed.is_new and one.seqincrement between 2 and 500000 and one.seqmax = one.type_max;
     if one.seqincrement > 0 then
-      -- The next number of place 0, as in schema/tables/sequence-steps.ts.
+      -- The next number of place 0, as in ddl/tables/sequence-steps.ts.
       first := first + one.seqincrement * mod(places - mod(floor((first - 1) / one.seqincrement), places), places);
     end if;
     if one.seqcycle or first + one.seqincrement::numeric * places not between one.seqmin and one.seqmax then
@@ -6499,7 +6499,7 @@ CREATE FUNCTION pgquorum.version_key_name(name text) RETURNS text
 -- Name: FUNCTION version_key_name(name text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.version_key_name(name text) IS 'The name of a key column in the version table, which also has columns of its own (libs/core/src/collections/key-sql.ts).';
+COMMENT ON FUNCTION pgquorum.version_key_name(name text) IS 'The name of a key column in the version table, which also has columns of its own (libs/core/src/tables/key-sql.ts).';
 
 --
 -- Name: same_key_sql(pgquorum.collection, text, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -7591,7 +7591,7 @@ CREATE TABLE pgquorum.install_template (
 -- Name: TABLE install_template; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.install_template IS 'The statements that turn a table with such a key into a collection (libs/core/src/schema/changes/templates.ts). The template without a key removes a collection.';
+COMMENT ON TABLE pgquorum.install_template IS 'The statements that turn a table with such a key into a collection (libs/core/src/ddl/changes/templates.ts). The template without a key removes a collection.';
 
 --
 -- Name: template_for(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -9824,7 +9824,7 @@ COMMENT ON COLUMN pgquorum.lease.epoch IS 'The index in the Raft log of the comm
 -- Name: COLUMN lease.details; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.lease.details IS 'Since when it is held, by which session, and who waits for it (libs/core/src/cluster/topology/lease-state.ts).';
+COMMENT ON COLUMN pgquorum.lease.details IS 'Since when it is held, by which session, and who waits for it (libs/core/src/topology/lease-state.ts).';
 
 --
 -- Name: lease_session; Type: TABLE; Schema: pgquorum; Owner: -

@@ -6,8 +6,8 @@ import { loadSettings } from '#core/platform/config/settings.ts';
 import { closeLateNode } from '#core/membership/identity/close.pg.ts';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
-import { runNodeReconciler } from '#core/schema/reconcile-node.pg.ts';
+import { runControlMember, controlSettings } from '#core/topology/control/member.pg.ts';
+import { runNodeReconciler } from '#core/ddl/reconcile-node.pg.ts';
 
 const settings = loadSettings(process.env);
 const { nodes: listed = [], cluster, replicatorNodes } = settings;

@@ -3,7 +3,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import { until } from '#core/platform/loops.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { processesIn } from '#embedded/process.ts';
+import { processesIn } from '#local-cluster/process.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { say } from './figures.ts';
 

@@ -3,7 +3,7 @@ import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { freePorts } from '#embedded/ports.ts';
+import { freePorts } from '#local-cluster/ports.ts';
 import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import type { Servers } from '#testing/servers.pg.ts';
 import { HttpSender } from './http-sender.ts';

@@ -5,10 +5,10 @@
 import type pg from 'pg';
 import { until } from '#core/platform/loops.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { hasIndexWorkSql } from '#core/schema/indexes/editions.pg.ts';
-import { readIndexProgress } from '#core/schema/indexes/progress.pg.ts';
-import { runIndexer } from '#core/schema/indexes/indexer.pg.ts';
-import { withClient } from '#embedded/database.pg.ts';
+import { hasIndexWorkSql } from '#features/search/indexer/editions.pg.ts';
+import { readIndexProgress } from '#core/ddl/indexes/progress.pg.ts';
+import { runIndexer } from '#features/search/indexer/indexer.pg.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { say } from './figures.ts';
 import type { HttpSender } from './http-sender.ts';

@@ -3,7 +3,7 @@
  * kind, so that the results can be compared.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import type { CollectionDefinition } from '#core/collections/definition.ts';
+import type { CollectionDefinition } from '#core/tables/definition.ts';
 import { processCpuMs, serverCpuMs } from './cpu.ts';
 import { makeCollection, removeCollection, type Pair } from './servers.ts';
 import { replicateNatively } from './native.ts';

@@ -9,7 +9,7 @@ import { createHash } from 'node:crypto';
 import { copyFileSync, mkdirSync, readdirSync, readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 
 export interface Question {
   readonly question: string;

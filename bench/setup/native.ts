@@ -1,7 +1,7 @@
 /** The baseline: Postgres's own logical replication of one table between the same two nodes, in binary format. */
 import { setTimeout as delay } from 'node:timers/promises';
-import type { CollectionDefinition } from '#core/collections/definition.ts';
-import { withClient } from '#embedded/database.pg.ts';
+import type { CollectionDefinition } from '#core/tables/definition.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
 import { makePlainTable, type Pair } from './servers.ts';
 
 export interface NativeReplication extends AsyncDisposable {

@@ -3,16 +3,16 @@
  * would affect the results.
  */
 import pg from 'pg';
-import { ownTable, type CollectionDefinition } from '#core/collections/definition.ts';
-import { createTableStatements } from '#core/collections/install.ts';
-import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
+import { ownTable, type CollectionDefinition } from '#core/tables/definition.ts';
+import { createTableStatements } from '#core/tables/install.ts';
+import { wantedIndexes } from '#core/ddl/indexes/wanted.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
 import { dimension } from './rows.ts';
-import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
+import { createCollection, dropCollection } from '#core/ddl/create/change.pg.ts';
 
 const settings = {
   shared_buffers: '512MB',

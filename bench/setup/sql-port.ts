@@ -1,7 +1,7 @@
 /** A cluster with the SQL port, and the tables of a small bank. */
-import { withClient } from '#embedded/database.pg.ts';
-import { freePorts } from '#embedded/ports.ts';
-import type { Regions } from '#embedded/regions.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
+import { freePorts } from '#local-cluster/ports.ts';
+import type { Regions } from '#local-cluster/regions.ts';
 import type { Servers, TestServer } from '#testing/servers.pg.ts';
 import { portRole } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';

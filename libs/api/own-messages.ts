@@ -2,8 +2,8 @@
  * Converts hand-written gRPC messages from and to their JSON form. These messages were written for the hot paths, but
  * other operations use them too.
  */
-import { fenceText } from '#core/cluster/topology/index.ts';
-import type { EmbeddingView } from '#core/data/index.ts';
+import { fenceText } from '#core/topology/index.ts';
+import type { EmbeddingView } from '#core/quorum/index.ts';
 import type { VersionView } from '#core/model/versioning/version-view.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { readJson, type SentJson } from './wire.ts';

@@ -1,6 +1,6 @@
 /** Schemas that many operations share. Tests compare every answer with its schema. */
 import { z } from 'zod';
-import type { EmbeddingView, Sibling } from '#core/data/index.ts';
+import type { EmbeddingView, Sibling } from '#core/quorum/index.ts';
 import { jobStates, type JobView } from '#core/jobs/job.ts';
 import type { VersionView } from '#core/model/versioning/version-view.ts';
 import { errorCodes, type ErrorCode } from '#core/platform/errors/codes.ts';

@@ -10,9 +10,9 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, truncateSync 
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import { brokerArguments, prepareBroker, type BrokerConfig, type Listener } from '#embedded/kafka.ts';
-import { freePorts } from '#embedded/ports.ts';
-import { signal } from '#embedded/process.ts';
+import { brokerArguments, prepareBroker, type BrokerConfig, type Listener } from '#local-cluster/kafka.ts';
+import { freePorts } from '#local-cluster/ports.ts';
+import { signal } from '#local-cluster/process.ts';
 import { type GuardedServer, startGuarded } from './guarded-server.ts';
 import { kafkaAvailable } from './kafka-jars.ts';
 import { sharedInTestRun, testRunPid } from './test-run.ts';

@@ -1,5 +1,5 @@
-import { definitionRequest, parseDefinition } from '#core/data/collections/definition-request.ts';
-import type { CollectionDefinition } from '#core/collections/definition.ts';
+import { definitionRequest, parseDefinition } from '#core/ddl/directory/definition-request.ts';
+import type { CollectionDefinition } from '#core/tables/definition.ts';
 
 /** The default definition of the product, with three dimensions and eight shards. */
 export const testDefinition: CollectionDefinition = parseDefinition(

@@ -20,11 +20,11 @@ import {
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { machineCacheDir } from '#embedded/find-postgres.ts';
-import { waitForLock } from '#embedded/lock.ts';
-import { run } from '#embedded/process.ts';
-import { fetchWheel, wheelBinDir } from '#embedded/wheel.ts';
-import { kafkaJars, kafkaVersion } from '#embedded/kafka.ts';
+import { machineCacheDir } from '#local-cluster/find-postgres.ts';
+import { waitForLock } from '#local-cluster/lock.ts';
+import { run } from '#local-cluster/process.ts';
+import { fetchWheel, wheelBinDir } from '#local-cluster/wheel.ts';
+import { kafkaJars, kafkaVersion } from '#local-cluster/kafka.ts';
 
 const minuteMs = 60_000;
 const postgresMajor = 18;

@@ -11,7 +11,7 @@ import { createHash } from 'node:crypto';
 import { chmodSync, existsSync, mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { machineCacheDir } from '#embedded/find-postgres.ts';
+import { machineCacheDir } from '#local-cluster/find-postgres.ts';
 
 /** The file has two slots for the offset, and then the index of the valid one. So nobody reads half of an offset. */
 const source = `

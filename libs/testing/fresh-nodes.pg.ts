@@ -8,7 +8,7 @@
 import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
 import pg from 'pg';
-import { chownTo, makeTraversableFolder } from '#embedded/account.ts';
+import { chownTo, makeTraversableFolder } from '#local-cluster/account.ts';
 import {
   grantOrigins,
   prepareDatabase,
@@ -17,10 +17,10 @@ import {
   serverUrl,
   withClient,
   withDatabase,
-} from '#embedded/database.pg.ts';
-import { freePorts, isPortFree } from '#embedded/ports.ts';
-import { PostgresServer } from '#embedded/server.ts';
-import { guardWhileAlive } from '#embedded/guard.ts';
+} from '#local-cluster/database.pg.ts';
+import { freePorts, isPortFree } from '#local-cluster/ports.ts';
+import { PostgresServer } from '#local-cluster/server.ts';
+import { guardWhileAlive } from '#local-cluster/guard.ts';
 import { query } from './query.pg.ts';
 import { isPortTaken, majorsOf, type TestNode } from './servers.pg.ts';
 import { copyTemplate, templateFor, templateSettings, type TestMajor } from './template.pg.ts';

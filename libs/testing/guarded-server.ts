@@ -18,7 +18,7 @@ import {
   waitForExit,
   type ProcessAccount,
   type ProcessIdentity,
-} from '#embedded/process.ts';
+} from '#local-cluster/process.ts';
 
 /**
  * The shell script of the guard. Its arguments are the watched pid, the folder, and then the command. `/proc` is better

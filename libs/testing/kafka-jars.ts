@@ -1,6 +1,6 @@
 /** Says whether tests can run Kafka and Kafka Connect on this machine, and downloads their jars on first use. */
-import { javaProblem, kafkaJars, kafkaLogging, kafkaVersion } from '#embedded/kafka.ts';
-import { mavenJars, type Artifact, type Jars } from '#embedded/maven.ts';
+import { javaProblem, kafkaJars, kafkaLogging, kafkaVersion } from '#local-cluster/kafka.ts';
+import { mavenJars, type Artifact, type Jars } from '#local-cluster/maven.ts';
 import { skipped } from './variables.ts';
 
 /** Kafka Connect with its file sink, Debezium's JDBC sink, and the classes that Debezium's consumers use. */

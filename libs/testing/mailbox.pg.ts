@@ -1,6 +1,6 @@
 /** Creates a mailbox with its own connections, for a Raft member that runs outside a replicator. */
 import type { RaftTransport } from '#core/raft/ports.ts';
-import { ControlConnections } from '#core/cluster/control/connections.pg.ts';
+import { ControlConnections } from '#core/topology/control/connections.pg.ts';
 import { PostgresMailbox } from '#core/raft/mailbox.pg.ts';
 
 export function mailboxOn(

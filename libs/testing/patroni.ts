@@ -6,11 +6,11 @@ import { copyFileSync, mkdirSync, mkdtempSync, realpathSync, rmSync, writeFileSy
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { chownTo, serverAccount } from '#embedded/account.ts';
-import { runtimeDatabase, runtimeRole, serverUrl } from '#embedded/database.pg.ts';
-import { serverEnvironment } from '#embedded/installation.ts';
-import { freePorts } from '#embedded/ports.ts';
-import { processesIn, run, signal, waitForExit } from '#embedded/process.ts';
+import { chownTo, serverAccount } from '#local-cluster/account.ts';
+import { runtimeDatabase, runtimeRole, serverUrl } from '#local-cluster/database.pg.ts';
+import { serverEnvironment } from '#local-cluster/installation.ts';
+import { freePorts } from '#local-cluster/ports.ts';
+import { processesIn, run, signal, waitForExit } from '#local-cluster/process.ts';
 import { startGuarded, type GuardedServer } from './guarded-server.ts';
 import { pythonWith, type PythonAvailability } from './python-packages.ts';
 import { query } from './query.pg.ts';

@@ -1,9 +1,9 @@
 /** Runs the real pg_upgrade on the data folder of a test server. */
 import { appendFileSync, copyFileSync, renameSync, rmSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import type { ServerAccount } from '#embedded/account.ts';
-import { serverEnvironment, type Installation } from '#embedded/installation.ts';
-import { run } from '#embedded/process.ts';
+import type { ServerAccount } from '#local-cluster/account.ts';
+import { serverEnvironment, type Installation } from '#local-cluster/installation.ts';
+import { run } from '#local-cluster/process.ts';
 
 interface UpgradeOptions {
   readonly dataDir: string;

@@ -4,8 +4,8 @@ import { once } from 'node:events';
 import { existsSync, mkdtempSync, rmSync, writeFileSync, chmodSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { serverAccount } from '#embedded/account.ts';
-import { freePorts, isPortFree } from '#embedded/ports.ts';
+import { serverAccount } from '#local-cluster/account.ts';
+import { freePorts, isPortFree } from '#local-cluster/ports.ts';
 import { eventually } from './wait.ts';
 
 export const pgbouncerPath = ['/usr/sbin/pgbouncer', '/usr/bin/pgbouncer'].find((path) => existsSync(path));

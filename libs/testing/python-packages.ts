@@ -2,9 +2,9 @@
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { machineCacheDir } from '#embedded/find-postgres.ts';
-import { waitForLock } from '#embedded/lock.ts';
-import { run } from '#embedded/process.ts';
+import { machineCacheDir } from '#local-cluster/find-postgres.ts';
+import { waitForLock } from '#local-cluster/lock.ts';
+import { run } from '#local-cluster/process.ts';
 
 const installMsMax = 300_000;
 

@@ -8,9 +8,9 @@
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, readFileSync, renameSync } from 'node:fs';
 import { join } from 'node:path';
-import { machineCacheDir } from '#embedded/find-postgres.ts';
-import { waitForLock } from '#embedded/lock.ts';
-import { run } from '#embedded/process.ts';
+import { machineCacheDir } from '#local-cluster/find-postgres.ts';
+import { waitForLock } from '#local-cluster/lock.ts';
+import { run } from '#local-cluster/process.ts';
 import { pythonWith } from './python-packages.ts';
 
 export const embeddingModel = 'Xenova/all-MiniLM-L6-v2';

@@ -8,7 +8,7 @@
 import { mkdtempSync, realpathSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { chownTo, makeTraversableFolder, serverAccount } from '#embedded/account.ts';
+import { chownTo, makeTraversableFolder, serverAccount } from '#local-cluster/account.ts';
 import {
   grantOrigins,
   prepareDatabase,
@@ -16,13 +16,13 @@ import {
   runtimeRole,
   serverUrl,
   withClient,
-} from '#embedded/database.pg.ts';
-import { freePorts } from '#embedded/ports.ts';
-import { processesIn, signal } from '#embedded/process.ts';
-import { PostgresServer, type ServerOptions, type StopMode } from '#embedded/server.ts';
+} from '#local-cluster/database.pg.ts';
+import { freePorts } from '#local-cluster/ports.ts';
+import { processesIn, signal } from '#local-cluster/process.ts';
+import { PostgresServer, type ServerOptions, type StopMode } from '#local-cluster/server.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { Guard } from '#embedded/guard.ts';
-import type { Installation } from '#embedded/installation.ts';
+import { Guard } from '#local-cluster/guard.ts';
+import type { Installation } from '#local-cluster/installation.ts';
 import { pgUpgrade } from './pg-upgrade.ts';
 import {
   copyTemplate,

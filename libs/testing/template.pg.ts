@@ -26,21 +26,21 @@ import {
   makeTraversableFolder,
   serverAccount,
   type ServerAccount,
-} from '#embedded/account.ts';
+} from '#local-cluster/account.ts';
 import {
   prepareDatabase,
   runtimeDatabase,
   runtimeRole,
   serverUrl,
   withClient,
-} from '#embedded/database.pg.ts';
-import { findPostgres, machineCacheDir } from '#embedded/find-postgres.ts';
-import type { Installation } from '#embedded/installation.ts';
-import { waitForLock } from '#embedded/lock.ts';
-import { freePorts } from '#embedded/ports.ts';
-import { run } from '#embedded/process.ts';
-import { testServerSettings } from '#embedded/server-settings.ts';
-import { PostgresServer } from '#embedded/server.ts';
+} from '#local-cluster/database.pg.ts';
+import { findPostgres, machineCacheDir } from '#local-cluster/find-postgres.ts';
+import type { Installation } from '#local-cluster/installation.ts';
+import { waitForLock } from '#local-cluster/lock.ts';
+import { freePorts } from '#local-cluster/ports.ts';
+import { run } from '#local-cluster/process.ts';
+import { testServerSettings } from '#local-cluster/server-settings.ts';
+import { PostgresServer } from '#local-cluster/server.ts';
 import { loadMigrations, migrate } from '#core/postgres/migrate.pg.ts';
 
 /**

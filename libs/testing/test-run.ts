@@ -8,9 +8,9 @@
 import { mkdirSync, readFileSync, realpathSync, renameSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { makeTraversableFolder, serverAccount } from '#embedded/account.ts';
-import { waitForLock } from '#embedded/lock.ts';
-import { identify } from '#embedded/process.ts';
+import { makeTraversableFolder, serverAccount } from '#local-cluster/account.ts';
+import { waitForLock } from '#local-cluster/lock.ts';
+import { identify } from '#local-cluster/process.ts';
 
 /** Returns the pid of the main Jest process. With `--runInBand` that is this process, otherwise its parent. */
 export function testRunPid(): number {

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { eventually, noteSeen } from './wait.ts';
 
 const briefly = { withinMs: 20 };

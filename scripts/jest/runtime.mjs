@@ -20,7 +20,9 @@ const tests = pathToFileURL(join(projectRoot, 'test') + sep).href;
 const folders = {
   api: 'libs/api',
   core: 'libs/core/src',
-  embedded: 'libs/embedded',
+  features: 'libs/features',
+  host: 'libs/host',
+  'local-cluster': 'libs/local-cluster',
   testing: 'libs/testing',
 };
 const own = new Map(

@@ -3,7 +3,7 @@
  * server.
  */
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
-import { decodeToken } from '#core/replica/token.ts';
+import { decodeToken } from '#core/quorum/replica/token.ts';
 import { PgquorumClient, type Change, type WrittenItem } from '../../libs/client/index.ts';
 import { freshGateway } from '../harness/cluster.ts';
 import { FaultyProxy } from './client/faulty-proxy.ts';

@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 import { freshGateway } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';

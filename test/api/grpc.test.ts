@@ -6,7 +6,7 @@ import { loadSync } from '@grpc/proto-loader';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { protoFileOf, protoPackage, services } from '#api/catalog.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { skipped } from '#testing/variables.ts';
 import { freshGateway } from '../harness/cluster.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';

@@ -4,19 +4,19 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { Limiters } from '#core/platform/bandwidth/limiter.ts';
-import { openDataFolder } from '#embedded/data-folder.ts';
-import { findPostgres } from '#embedded/find-postgres.ts';
-import { isHeld, tryLock } from '#embedded/lock.ts';
+import { openDataFolder } from '#local-cluster/data-folder.ts';
+import { findPostgres } from '#local-cluster/find-postgres.ts';
+import { isHeld, tryLock } from '#local-cluster/lock.ts';
 import { runJob } from '#core/jobs/run-job.pg.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { removeReplicaWork } from '#core/membership/leaving/remove-work.pg.ts';
-import { removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
+import { removeReplicaJob } from '#core/topology/replica-request.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { up } from '../../apps/cli/src/supervisor/up.ts';
 import { attach, runAttachJob, startAttachJob } from '../attach/attaching.ts';
 import { freshGateway, startCluster, type Cluster } from '../harness/cluster.ts';
 import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
 
 let gateway: TestGateway;
 /** A cluster without replication between its two nodes. */

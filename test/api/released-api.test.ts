@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 
 const protoFolder = join(projectRoot, 'libs/core/proto');
 const buf = join(projectRoot, 'node_modules/@bufbuild/buf/bin/buf');

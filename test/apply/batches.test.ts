@@ -2,7 +2,7 @@
  * BATCH_SIZE and SYNC_INTERVAL_MS decide which changes an applier puts into one transaction. The xmin of a row shows
  * which transaction wrote it.
  */
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

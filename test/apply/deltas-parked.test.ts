@@ -1,10 +1,10 @@
 /** A delta that is parked until its whole row is fetched has been read from the log, but must not count as applied. */
 import { expect, test } from '@jest/globals';
-import { listCollections } from '#core/collections/catalog.pg.ts';
+import { listCollections } from '#core/tables/catalog.pg.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { isReached } from '#core/replica/postgres/token-reached.pg.ts';
-import { findWrites } from '#core/replica/postgres/arrivals.pg.ts';
-import type { Token } from '#core/replica/token.ts';
+import { isReached } from '#core/quorum/replica/postgres/token-reached.pg.ts';
+import { findWrites } from '#core/quorum/replica/postgres/arrivals.pg.ts';
+import type { Token } from '#core/quorum/replica/token.ts';
 import { awaitBarriers, barriersOf, type Unapplied } from '#core/replication/drain/drain.ts';
 import { logsOf, PostgresLog } from '#core/replication/drain/log-replica.pg.ts';
 import { eventually } from '#testing/wait.ts';

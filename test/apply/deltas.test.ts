@@ -8,7 +8,7 @@ import { classifyFailure } from '#core/replication/apply/parking/failure.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
 import { StateFetcher } from '#core/replication/unparking/state-fetcher.pg.ts';
-import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';
+import { FaultProxy, totalTraffic } from '#local-cluster/fault-proxy.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { SlotReading } from '../harness/slot-reading.ts';

@@ -6,7 +6,7 @@ import { loadSettings } from '#core/platform/config/settings.ts';
 import { runUnlimitedCopier } from '#testing/copier.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { Nodes } from '#core/nodes/nodes.pg.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { openWal } from '../harness/edges.ts';

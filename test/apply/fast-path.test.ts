@@ -9,7 +9,7 @@ import { play, type History, type Row } from '#core/model/versioning/key-history
 import { deltaState, mergeStates, type KeyState, type Stamped } from '#core/model/versioning/merge.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { applyOnFastPath } from '#core/replication/apply/transaction/fast-path.pg.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { histories } from '#testing/variables.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { changeOf, ApplyScene, originNumber } from './apply-scene.ts';

@@ -1,6 +1,6 @@
 /** An edge keeps its speed limit, with both change logs. */
 import { describe, expect, test } from '@jest/globals';
-import { freePorts } from '#embedded/ports.ts';
+import { freePorts } from '#local-cluster/ports.ts';
 import { changeLogs } from '#testing/change-logs.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';

@@ -4,7 +4,7 @@ import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
-import { dropCollection } from '#core/schema/create/change.pg.ts';
+import { dropCollection } from '#core/ddl/create/change.pg.ts';
 
 test('a column that the target lacks pauses only that collection, which resumes without loss', async () => {
   await using cluster = await startCluster({

@@ -3,20 +3,20 @@
  * so that it is delivered again.
  */
 import { expect, test } from '@jest/globals';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { Fencing } from '#core/data/writes/fencing.ts';
-import { QuorumReplicator } from '#core/data/writes/quorum-replicator.ts';
+import { PostgresLeaseNetwork } from '#core/leases/network.pg.ts';
+import { RenewedLeases } from '#core/leases/renewals.ts';
+import { Nodes } from '#core/nodes/nodes.pg.ts';
+import { ShardPlacement } from '#core/topology/shard-placement.ts';
+import { CollectionDirectory } from '#core/ddl/directory/directory.pg.ts';
+import { ReplicaRouter } from '#core/quorum/routing/replica-router.pg.ts';
+import { Fencing } from '#core/quorum/writes/fencing.ts';
+import { QuorumReplicator } from '#core/quorum/writes/quorum-replicator.ts';
 import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
+import { ReplicaStates } from '#core/quorum/replica/postgres/replica-states.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -8,7 +8,7 @@ import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { SlotReading } from '../harness/slot-reading.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
-import { dropCollection } from '#core/schema/create/change.pg.ts';
+import { dropCollection } from '#core/ddl/create/change.pg.ts';
 
 test('the backlog of a paused collection is not read again and again', async () => {
   await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });

@@ -3,12 +3,12 @@
  * that never happens.
  */
 import { expect, test } from '@jest/globals';
-import { retireNumbers } from '#core/cluster/control/retire.pg.ts';
+import { retireNumbers } from '#core/topology/control/retire.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
-import { nodeNamed } from '#core/cluster/topology/topology.ts';
-import { newestTopology } from '#core/cluster/control/store.pg.ts';
+import { nodeNamed } from '#core/topology/topology.ts';
+import { newestTopology } from '#core/topology/control/store.pg.ts';
 
 test('a change that waits for a locked row is applied once the row is free, even if its origin is away', async () => {
   await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });

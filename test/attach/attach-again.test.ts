@@ -2,12 +2,12 @@
  * Attached tables that someone drops, renames or replaces. This must be noticed, and one call must attach them again.
  */
 import { expect, test } from '@jest/globals';
-import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { detachCollection } from '#features/attach/table/detach.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, rowsOf } from './attaching.ts';
 import { runVerify } from '../verify/run-verify.ts';
-import { dropCollection } from '#core/schema/create/change.pg.ts';
+import { dropCollection } from '#core/ddl/create/change.pg.ts';
 
 test('a table that replaced an attached one is not mistaken for it; after a new attach it is replicated', async () => {
   await using cluster = await startCluster({ count: 2, started: 'nodes' });

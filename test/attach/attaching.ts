@@ -1,8 +1,8 @@
 /** Attaches tables in a test cluster. The job runs with the same code as in replicators. */
-import { attachCollection, type AttachOutcome } from '#core/schema/attach/attach.pg.ts';
-import { attachJob } from '#core/schema/attach/attach-progress.ts';
-import { attachWork, type AttachJobOptions } from '#core/schema/attach/attach-job.pg.ts';
-import { attachRequest, parseAttach } from '#core/schema/attach/attach-request.ts';
+import { attachCollection, type AttachOutcome } from '#features/attach/table/attach.pg.ts';
+import { attachJob } from '#features/attach/table/attach-progress.ts';
+import { attachWork, type AttachJobOptions } from '#features/attach/table/attach-job.pg.ts';
+import { attachRequest, parseAttach } from '#core/ddl/existing/attach-request.ts';
 import { runJob } from '#core/jobs/run-job.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';

@@ -3,7 +3,7 @@
  * nodes, foreign keys also act on replicated rows.
  */
 import { expect, test } from '@jest/globals';
-import { Clashes } from '#core/data/clashes/clashes.pg.ts';
+import { Clashes } from '#core/conflicts/clashes/clashes.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { checkReferences } from '#core/replication/verify/orphans.pg.ts';
 import { eventually } from '#testing/wait.ts';

@@ -1,6 +1,6 @@
 /** Detaches while applications go on working, and with Kafka as the change log. */
 import { expect, test } from '@jest/globals';
-import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { detachCollection } from '#features/attach/table/detach.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, rowsOf } from './attaching.ts';

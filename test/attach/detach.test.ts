@@ -1,6 +1,6 @@
 /** A detach leaves the same rows on every node, or it is refused and changes nothing. */
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
-import { detachCollection, type DetachOptions } from '#core/schema/attach/detach.pg.ts';
+import { detachCollection, type DetachOptions } from '#features/attach/table/detach.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, rowsOf } from './attaching.ts';

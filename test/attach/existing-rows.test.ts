@@ -4,10 +4,10 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
-import { readTopology } from '#core/cluster/control/tables.pg.ts';
-import { stampNextSql } from '#core/collections/unversioned-rows.ts';
+import { readTopology } from '#core/topology/control/tables.pg.ts';
+import { stampNextSql } from '#core/tables/unversioned-rows.ts';
 import { anchorSlot } from '#core/model/names.ts';
-import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { detachCollection } from '#features/attach/table/detach.pg.ts';
 import { readOn } from '#testing/query.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';

@@ -3,10 +3,10 @@
  * other into an existing index takes many times longer.
  */
 import { expect, test } from '@jest/globals';
-import { readCollection } from '#core/collections/catalog.pg.ts';
-import { detachCollection } from '#core/schema/attach/detach.pg.ts';
-import { detachStatements } from '#core/collections/install.ts';
-import { buildDeferredIndexes } from '#core/schema/indexes/deferred.pg.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
+import { detachCollection } from '#features/attach/table/detach.pg.ts';
+import { detachStatements } from '#core/tables/install.ts';
+import { buildDeferredIndexes } from '#core/ddl/indexes/deferred.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, runAttachJob, startAttachJob } from './attaching.ts';

@@ -3,8 +3,8 @@
  * behind. Detach leaves a table as it was before.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { detachCollection } from '#core/schema/attach/detach.pg.ts';
-import { correctSequences } from '#core/schema/tables/correct-sequences.pg.ts';
+import { detachCollection } from '#features/attach/table/detach.pg.ts';
+import { correctSequences } from '#core/ddl/tables/correct-sequences.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attaching.ts';

@@ -2,8 +2,8 @@
 import { rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { serverEnvironment } from '#embedded/installation.ts';
-import { run } from '#embedded/process.ts';
+import { serverEnvironment } from '#local-cluster/installation.ts';
+import { run } from '#local-cluster/process.ts';
 import { query } from '#testing/query.pg.ts';
 import { templateFor } from '#testing/template.pg.ts';
 import type { Cluster } from '../harness/cluster.ts';

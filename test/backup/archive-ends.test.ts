@@ -3,18 +3,18 @@ import { execFileSync } from 'node:child_process';
 import { closeSync, existsSync, openSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { archiveFolder, fileName, reachedName, receivedOf } from '#core/backup/archive/files.ts';
+import { archiveFolder, fileName, reachedName, receivedOf } from '#features/backup/archive/files.ts';
 import {
   archiveReach,
   checkArchive,
   listArchive,
   pointBefore,
   readArchive,
-} from '#core/backup/archive/read.ts';
-import type { ArchiveFacts } from '#core/backup/archive/state.ts';
-import { Frontier } from '#core/backup/archive/writer.pg.ts';
-import { manifestName } from '#core/backup/format/manifest.ts';
-import { dropCollection } from '#core/schema/create/change.pg.ts';
+} from '#features/backup/archive/read.ts';
+import type { ArchiveFacts } from '#features/backup/archive/state.ts';
+import { Frontier } from '#features/backup/archive/writer.pg.ts';
+import { manifestName } from '#features/backup/format/manifest.ts';
+import { dropCollection } from '#core/ddl/create/change.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Archiving, largeText, type TestBackup } from './archiving.ts';
 

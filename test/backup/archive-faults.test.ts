@@ -2,10 +2,10 @@
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { archiveFolder } from '#core/backup/archive/files.ts';
-import { readManifest } from '#core/backup/format/backups.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
-import { backupRunsSql } from '#core/cluster/topology/backup-schedule.ts';
+import { archiveFolder } from '#features/backup/archive/files.ts';
+import { readManifest } from '#features/backup/format/backups.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
+import { backupRunsSql } from '#features/backup/format/schedule.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { startCluster } from '../harness/cluster.ts';

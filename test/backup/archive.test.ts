@@ -4,14 +4,14 @@ import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { gunzipSync } from 'node:zlib';
 import { expect, test } from '@jest/globals';
-import { partOf } from '#core/backup/archive/files.ts';
+import { partOf } from '#features/backup/archive/files.ts';
 import {
   archiveReach,
   checkArchive,
   listArchive,
   pointBefore,
   readArchive,
-} from '#core/backup/archive/read.ts';
+} from '#features/backup/archive/read.ts';
 import { eventually } from '#testing/wait.ts';
 import { Archiving, largeText, type Moment } from './archiving.ts';
 

@@ -1,7 +1,7 @@
 /** Backups and archives while a clock is wrong, and what a restore says about its moment. */
 import { expect, jest, test } from '@jest/globals';
-import type { RestoreRequest } from '#core/backup/restore/restore-job.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
+import type { RestoreRequest } from '#features/backup/restore/restore-job.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
 import { archiveStatus } from '#core/health/problems/archive-problems.ts';
 import type { Evidence } from '#core/health/problems/evidence.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';

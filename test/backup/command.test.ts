@@ -4,7 +4,7 @@ import { chmodSync, mkdtempSync, readdirSync, readFileSync, realpathSync, rmSync
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import type { BackupResult } from '#core/backup/take/backup-job.ts';
+import type { BackupResult } from '#features/backup/take/backup-job.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
 import { eventually, longWait } from '#testing/wait.ts';

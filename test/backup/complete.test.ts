@@ -2,11 +2,11 @@
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { readManifest } from '#core/backup/format/backups.ts';
-import type { RestoreResult } from '#core/backup/restore/restore-job.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
+import { readManifest } from '#features/backup/format/backups.ts';
+import type { RestoreResult } from '#features/backup/restore/restore-job.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { withClient } from '#embedded/database.pg.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { cleanEnvironment } from '../harness/processes.ts';

@@ -6,10 +6,10 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import type pg from 'pg';
-import { archiveReach } from '#core/backup/archive/read.ts';
-import { readManifest } from '#core/backup/format/backups.ts';
-import { restore } from '#core/backup/restore/restore.pg.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
+import { archiveReach } from '#features/backup/archive/read.ts';
+import { readManifest } from '#features/backup/format/backups.ts';
+import { restore } from '#features/backup/restore/restore.pg.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { isLong, seedOr } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';

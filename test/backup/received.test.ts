@@ -1,11 +1,11 @@
 /** What a node says in its heartbeats about the writes of its peers, and what a restore concludes from that. */
 import { expect, test } from '@jest/globals';
-import { pointBefore, receivedBefore } from '#core/backup/archive/read.ts';
-import { limitsOf, type Received } from '#core/backup/archive/received.ts';
-import { readManifest } from '#core/backup/format/backups.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
+import { pointBefore, receivedBefore } from '#features/backup/archive/read.ts';
+import { limitsOf, type Received } from '#features/backup/archive/received.ts';
+import { readManifest } from '#features/backup/format/backups.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
 import { beginResync } from '#core/changelog/resync-state.pg.ts';
-import { withClient } from '#embedded/database.pg.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
 import { recordMissed } from '#core/replication/apply/parking/parking.pg.ts';
 import { Archiving } from './archiving.ts';
 import { restoreInto } from './restoring.ts';

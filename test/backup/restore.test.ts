@@ -1,6 +1,6 @@
 /** Restoring a backup into an empty cluster, into the live one, and under another name. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { decideOn } from '#core/cluster/control/store.pg.ts';
+import { decideOn } from '#core/topology/control/store.pg.ts';
 import { conflictId } from '#core/model/changes/conflict-record.ts';
 import type { Dot } from '#core/model/clocks/dot.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -1,10 +1,10 @@
 /** Restores backups into test clusters without replicators, and reads what a collection has. */
-import { restore, type RestorePlace } from '#core/backup/restore/restore.pg.ts';
-import type { RestoreRequest, RestoreResult } from '#core/backup/restore/restore-job.ts';
-import type { BackupTarget } from '#core/backup/targets/target.ts';
+import { restore, type RestorePlace } from '#features/backup/restore/restore.pg.ts';
+import type { RestoreRequest, RestoreResult } from '#features/backup/restore/restore-job.ts';
+import type { BackupTarget } from '#features/backup/targets/target.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { attachCollection } from '#core/schema/attach/attach.pg.ts';
-import { parseAttach } from '#core/schema/attach/attach-request.ts';
+import { attachCollection } from '#features/attach/table/attach.pg.ts';
+import { parseAttach } from '#core/ddl/existing/attach-request.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 export const crdtRules = {

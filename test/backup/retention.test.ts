@@ -3,17 +3,17 @@ import { readdirSync, utimesSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { listBackups } from '#core/backup/format/backups.ts';
-import { backupId, manifestName, type Manifest } from '#core/backup/format/manifest.ts';
+import { listBackups } from '#features/backup/format/backups.ts';
+import { backupId, manifestName, type Manifest } from '#features/backup/format/manifest.ts';
 import {
   expiredBackups,
   markCounted,
   removeExpired,
   removeLeftovers,
-} from '#core/backup/retention/retention.ts';
-import { holdBackup } from '#core/backup/targets/hold.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
-import type { BackupTarget } from '#core/backup/targets/target.ts';
+} from '#features/backup/schedule/retention.ts';
+import { holdBackup } from '#features/backup/targets/hold.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
+import type { BackupTarget } from '#features/backup/targets/target.ts';
 import { namesIn, temporaryFolder } from './target-contract.ts';
 
 const daysAgo = (days: number): Date => new Date(Date.now() - days * 86_400_000);

@@ -4,8 +4,8 @@ import { existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { backupScheduleSetting } from '#core/cluster/topology/backup-schedule.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
+import { backupScheduleSetting } from '#features/backup/format/schedule.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { BackupPage, BackupScheduleStatus, Job } from '../../libs/client/index.ts';

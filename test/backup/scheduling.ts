@@ -1,8 +1,8 @@
 /** Scheduled backups in a cluster with real replicators. */
 import { expect } from '@jest/globals';
-import { archiveReach, readArchive } from '#core/backup/archive/read.ts';
-import { readManifest } from '#core/backup/format/backups.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
+import { archiveReach, readArchive } from '#features/backup/archive/read.ts';
+import { readManifest } from '#features/backup/format/backups.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { healthOf } from '../health/health-fixture.ts';

@@ -2,11 +2,11 @@
 import { existsSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { listArchive } from '#core/backup/archive/read.ts';
-import { listBackups, readManifest } from '#core/backup/format/backups.ts';
-import { manifestName, type Manifest } from '#core/backup/format/manifest.ts';
-import type { BackupResult } from '#core/backup/take/backup-job.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
+import { listArchive } from '#features/backup/archive/read.ts';
+import { listBackups, readManifest } from '#features/backup/format/backups.ts';
+import { manifestName, type Manifest } from '#features/backup/format/manifest.ts';
+import type { BackupResult } from '#features/backup/take/backup-job.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { isLong } from '#testing/variables.ts';

@@ -6,8 +6,8 @@ import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
 import { expect, test } from '@jest/globals';
 import { generateX25519Identity, identityToRecipient } from 'age-encryption';
-import { openTarget } from '#core/backup/targets/open.ts';
-import type { BackupTarget } from '#core/backup/targets/target.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
+import type { BackupTarget } from '#features/backup/targets/target.ts';
 
 export const mebibyte = 1024 * 1024;
 export const sha256Of = (bytes: Uint8Array): string => createHash('sha256').update(bytes).digest('hex');

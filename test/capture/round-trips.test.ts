@@ -1,7 +1,7 @@
 /** A reader with a slow link to its origin needs no round trip per transaction, and receives no unchanged vector. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { isDataChange, type LogBatch } from '#core/model/changes/change.ts';
-import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';
+import { FaultProxy, totalTraffic } from '#local-cluster/fault-proxy.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { openWal } from '../harness/edges.ts';
 import { startOf } from '../harness/slot-reading.ts';

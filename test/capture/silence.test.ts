@@ -7,7 +7,7 @@ import net from 'node:net';
 import { expect, test } from '@jest/globals';
 import { SlotStream } from '#core/changelog/wal/slot.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { startCluster } from '../harness/cluster.ts';
 
 test('opening a stream ends when the server answers nothing any more', async () => {

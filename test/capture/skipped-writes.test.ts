@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import { setTimeout as delay } from 'node:timers/promises';
 import { publicationCheckMs, reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
-import { unversionedWritesSql } from '#core/collections/unversioned-writes.ts';
+import { unversionedWritesSql } from '#core/tables/unversioned-writes.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { SlotReading } from '../harness/slot-reading.ts';

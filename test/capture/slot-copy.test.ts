@@ -3,7 +3,7 @@ import { expect, test } from '@jest/globals';
 import { lsnFromText } from '#core/changelog/lsn.ts';
 import { SlotStream } from '#core/changelog/wal/slot.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { startCluster } from '../harness/cluster.ts';
 
 test.each([

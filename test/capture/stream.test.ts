@@ -3,7 +3,7 @@ import { expect, test } from '@jest/globals';
 import { randomBytes } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
 import { eventually } from '#testing/wait.ts';
-import { dropCollection } from '#core/schema/create/change.pg.ts';
+import { dropCollection } from '#core/ddl/create/change.pg.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { columnOf, SlotReading, startOf } from '../harness/slot-reading.ts';
 import { codeOf, problem } from './stream-problems.ts';

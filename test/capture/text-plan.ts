@@ -1,8 +1,8 @@
 /** Returns the plan with which the first node would search for the words of a search. */
-import { readCollection } from '#core/collections/catalog.pg.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { parseSearch } from '#core/data/search/request.ts';
-import { searchStatement } from '#core/data/search/statement.ts';
+import { parseSearch } from '#features/search/queries/request.ts';
+import { searchStatement } from '#features/search/queries/statement.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 
 export async function textPlan(

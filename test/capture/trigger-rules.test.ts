@@ -3,8 +3,8 @@
  * the counters that writes draw.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import type { ConflictRules } from '#core/collections/conflict-rules.ts';
-import { changeCollection } from '#core/schema/create/change.pg.ts';
+import type { ConflictRules } from '#core/tables/conflict-rules.ts';
+import { changeCollection } from '#core/ddl/create/change.pg.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 interface Row extends Record<string, unknown> {

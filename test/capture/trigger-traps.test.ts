@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { keyText } from '#core/model/changes/change.ts';
-import { installStatements } from '#core/collections/install.ts';
+import { installStatements } from '#core/tables/install.ts';
 import { keyHash } from '#core/model/placement/key-hash.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';

@@ -1,5 +1,5 @@
 import { publicationsIdSql } from '#core/changelog/wal/publication.pg.ts';
-import type { CollectionDefinition } from '#core/collections/definition.ts';
+import type { CollectionDefinition } from '#core/tables/definition.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';

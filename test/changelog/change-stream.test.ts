@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { PgquorumClient } from '../../libs/client/index.ts';
-import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
+import { limitAnchor } from '#features/change-streams/streams/anchor.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { ChangeListener, listen } from './change-listener.ts';

@@ -4,7 +4,7 @@ import { expect, test } from '@jest/globals';
 import type pg from 'pg';
 import type { LogBatch } from '#core/model/changes/change.ts';
 import { runFeed, type FeedOptions } from '#core/changelog/kafka/feed.pg.ts';
-import { runRepublish } from '#core/changelog/kafka/republish.pg.ts';
+import { runRepublish } from '#features/change-streams/formats/republish.pg.ts';
 import { MemoryLog } from '#core/changelog/memory.ts';
 import type { ChangeLogWriter } from '#core/changelog/port.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';

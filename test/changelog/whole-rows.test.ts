@@ -3,12 +3,12 @@
  * whole rows, while nodes get exactly what the transaction wrote.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { changeJson } from '#core/changelog/encoding/change-json.ts';
+import { changeJson } from '#features/change-streams/formats/change-json.ts';
 import { changeCodec, changeType, PROTOBUF } from '#core/changelog/encoding/codec.ts';
-import { DebeziumEncoder } from '#core/changelog/encoding/debezium.ts';
+import { DebeziumEncoder } from '#features/change-streams/formats/debezium.ts';
 import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
-import { Regions } from '#embedded/regions.ts';
+import { Regions } from '#local-cluster/regions.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { SlotReading, type ReadingOptions } from '../harness/slot-reading.ts';
 

@@ -1,7 +1,7 @@
 /** Runs the scripts that `pgquorum init` writes, as the administrator of a server does. */
 import { join } from 'node:path';
-import { withDatabase } from '#embedded/database.pg.ts';
-import { run, type RunOptions } from '#embedded/process.ts';
+import { withDatabase } from '#local-cluster/database.pg.ts';
+import { run, type RunOptions } from '#local-cluster/process.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 

@@ -4,11 +4,11 @@ import { chmodSync, existsSync, mkdtempSync, realpathSync, rmSync, writeFileSync
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { serverAccount } from '#embedded/account.ts';
-import { openDataFolder } from '#embedded/data-folder.ts';
-import { EmbeddedNode } from '#embedded/node.pg.ts';
-import { identify } from '#embedded/process.ts';
-import { testServerSettings } from '#embedded/server-settings.ts';
+import { serverAccount } from '#local-cluster/account.ts';
+import { openDataFolder } from '#local-cluster/data-folder.ts';
+import { EmbeddedNode } from '#local-cluster/node.pg.ts';
+import { identify } from '#local-cluster/process.ts';
+import { testServerSettings } from '#local-cluster/server-settings.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { jsonOfCli } from './run.ts';
 

@@ -3,7 +3,7 @@ import { mkdtempSync, readdirSync, readFileSync, statSync, writeFileSync } from 
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import type { PreflightReport } from '#core/membership/index.ts';
-import { withDatabase } from '#embedded/database.pg.ts';
+import { withDatabase } from '#local-cluster/database.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';

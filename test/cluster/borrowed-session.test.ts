@@ -1,7 +1,7 @@
 /** Status queries may borrow the connection of a Raft member. They must not delay Raft. */
 import { expect, test } from '@jest/globals';
-import { ControlConnections } from '#core/cluster/control/connections.pg.ts';
-import { BorrowedSession } from '#core/cluster/nodes/borrowed-session.pg.ts';
+import { ControlConnections } from '#core/topology/control/connections.pg.ts';
+import { BorrowedSession } from '#core/nodes/borrowed-session.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 

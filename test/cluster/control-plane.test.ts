@@ -7,7 +7,7 @@ import { untilHealthy } from '../health/health-fixture.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { readMemberStatus } from '#core/cluster/control/tables.pg.ts';
+import { readMemberStatus } from '#core/topology/control/tables.pg.ts';
 import { query } from '#testing/query.pg.ts';
 
 const places = [0, 1, 2];

@@ -11,7 +11,7 @@ import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';
+import { FaultProxy, totalTraffic } from '#local-cluster/fault-proxy.ts';
 import { copyFolder, promote } from '../identity/copies.ts';
 import { mailboxOn } from '#testing/mailbox.pg.ts';
 

@@ -5,7 +5,7 @@
 import { existsSync, rmSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from '@jest/globals';
-import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { newestTopology, TopologyStore } from '#core/topology/control/store.pg.ts';
 import type { HealthProblem } from '#core/health/problems/problem.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { query } from '#testing/query.pg.ts';

@@ -1,6 +1,6 @@
 /** Eight nodes, on which only the Raft members run. Tests which nodes are voters when a voter fails and returns. */
 import { test } from '@jest/globals';
-import { runControlMember } from '#core/cluster/control/member.pg.ts';
+import { runControlMember } from '#core/topology/control/member.pg.ts';
 import { raftNodeDefaults } from '#core/raft/raft-node-settings.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';

@@ -11,7 +11,7 @@ import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Cluster as Library } from '../../apps/library/src/cluster.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice, untilHealthy } from '../health/health-fixture.ts';
 import { type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';

@@ -2,14 +2,14 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
-import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
+import { renewTriggers } from '#core/tables/renew-triggers.pg.ts';
 import { locks } from '#core/postgres/locks.ts';
-import { changeRequest, parseChange } from '#core/data/collections/definition-request.ts';
+import { changeRequest, parseChange } from '#core/ddl/directory/definition-request.ts';
 import { addRecord } from '../conflicts/conflict-records.ts';
 import { eventually } from '#testing/wait.ts';
 import { freshGateway } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
-import { changeCollection } from '#core/schema/create/change.pg.ts';
+import { changeCollection } from '#core/ddl/create/change.pg.ts';
 import { parseWith } from '#core/platform/requests/fields.ts';
 
 let gateway: TestGateway;

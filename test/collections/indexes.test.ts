@@ -3,14 +3,14 @@
  * measure their recall.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { readCollection } from '#core/collections/catalog.pg.ts';
-import { rangeIndexName } from '#core/collections/range-index.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
+import { rangeIndexName } from '#core/tables/range-index.ts';
 import type { JobView } from '#core/jobs/job.ts';
-import { parseSearch } from '#core/data/search/request.ts';
-import type { FilterIndexes } from '#core/data/search/filter-sql.ts';
-import { searchStatement } from '#core/data/search/statement.ts';
-import { tableStatement } from '#core/data/search/filter-sample.ts';
-import type { SearchPlan } from '#core/data/search/plan.ts';
+import { parseSearch } from '#features/search/queries/request.ts';
+import type { FilterIndexes } from '#core/rows/filters/filter-sql.ts';
+import { searchStatement } from '#features/search/queries/statement.ts';
+import { tableStatement } from '#core/rows/filters/sample.ts';
+import type { SearchPlan } from '#features/search/queries/plan.ts';
 import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
 import { GrpcClient } from '../support/grpc-client.ts';

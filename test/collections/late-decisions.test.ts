@@ -1,17 +1,17 @@
 /** The process that proposed a decision dies before any node has committed it. Each node must reconcile by itself. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { newestEntry } from '#core/shards/moves/shards.pg.ts';
+import { newestEntry } from '#core/rebalancing/moves/shards.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
-import type { CollectionChange } from '#core/cluster/topology/collection-commands.ts';
-import { decideOn, newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { collectionNamed } from '#core/cluster/topology/topology.ts';
+import type { CollectionChange } from '#core/topology/collection-commands.ts';
+import { decideOn, newestTopology, TopologyStore } from '#core/topology/control/store.pg.ts';
+import { collectionNamed } from '#core/topology/topology.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { reconcileNode } from '#core/schema/reconcile-node.pg.ts';
-import { attachRequest, parseAttach } from '#core/schema/attach/attach-request.ts';
-import { ownTable } from '#core/collections/definition.ts';
-import { attachCollection, previewAttach } from '#core/schema/attach/attach.pg.ts';
+import { reconcileNode } from '#core/ddl/reconcile-node.pg.ts';
+import { attachRequest, parseAttach } from '#core/ddl/existing/attach-request.ts';
+import { ownTable } from '#core/tables/definition.ts';
+import { attachCollection, previewAttach } from '#features/attach/table/attach.pg.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { dropCollection } from '#core/schema/create/change.pg.ts';
+import { dropCollection } from '#core/ddl/create/change.pg.ts';
 import { recordMissed } from '#core/replication/apply/parking/parking.pg.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { listeningLogger } from '#testing/logger.ts';

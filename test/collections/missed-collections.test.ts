@@ -7,7 +7,7 @@ import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { Nodes } from '#core/nodes/nodes.pg.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 
 let cluster: Cluster;

@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { reconcileIndexes } from '#core/schema/indexes/reconcile.pg.ts';
+import { reconcileIndexes } from '#core/ddl/indexes/reconcile.pg.ts';
 import { startCluster } from '../harness/cluster.ts';
 
 test('an HNSW index is built without parallel workers only before pgvector 0.8.2', async () => {

@@ -1,12 +1,12 @@
 /** What a resolution writes and closes on one node. The test inserts records as apply would create them. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { readCollection } from '#core/collections/catalog.pg.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
 import {
   resolveKey,
   type ResolveKeyOptions,
   type ResolveKeyOutcome,
-} from '#core/data/conflicts/resolution.pg.ts';
+} from '#core/conflicts/records/resolution.pg.ts';
 import { conflictId } from '#core/model/changes/conflict-record.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { Dot } from '#core/model/clocks/dot.ts';

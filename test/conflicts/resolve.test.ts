@@ -1,7 +1,7 @@
 /** Resolves conflicts with a call, and checks what readers see of open conflicts before that. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { bulkDecisionWork } from '#core/data/conflicts/bulk-decision.pg.ts';
+import { bulkDecisionWork } from '#core/conflicts/records/bulk-decision.pg.ts';
 import type { JobNode } from '#core/jobs/job.ts';
 import { isTemporary } from '#core/postgres/classify.ts';
 import { freshGateway } from '../harness/cluster.ts';

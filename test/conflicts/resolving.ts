@@ -1,6 +1,6 @@
 /** A cluster whose replicator runs custom resolvers, and writes that are guaranteed to be concurrent. */
 import type pg from 'pg';
-import type { ConflictView } from '#core/data/conflicts/view.ts';
+import type { ConflictView } from '#core/conflicts/records/view.ts';
 import { eventually } from '#testing/wait.ts';
 import type { LogName } from '#testing/change-logs.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -1,6 +1,6 @@
 /** How long conflict records are kept, and what the replicator reports about them. */
 import { expect, test } from '@jest/globals';
-import { pruneConflicts } from '#core/data/conflicts/prune.pg.ts';
+import { pruneConflicts } from '#core/conflicts/records/prune.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { metricsAt, metricsPortIn } from '../support/metric-lines.ts';

@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Locator, Page } from 'playwright-core';
-import { allowSchemaChanges, withClient } from '#embedded/database.pg.ts';
+import { allowSchemaChanges, withClient } from '#local-cluster/database.pg.ts';
 import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';

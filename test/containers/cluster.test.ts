@@ -6,7 +6,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { parse } from 'yaml';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { Following } from '../kafka/following.ts';
 import { ComposeCluster, containersSkipped } from './compose-cluster.ts';

@@ -2,8 +2,8 @@
 import { spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
 import { parseEnv } from 'node:util';
-import { freePorts } from '#embedded/ports.ts';
-import { run } from '#embedded/process.ts';
+import { freePorts } from '#local-cluster/ports.ts';
+import { run } from '#local-cluster/process.ts';
 import { dockerProblem, projectImage, testImage } from '#testing/docker-images.ts';
 import { testRunPid } from '#testing/test-run.ts';
 import { skipped } from '#testing/variables.ts';

@@ -3,7 +3,7 @@
  * the rows meanwhile.
  */
 import { expect, test } from '@jest/globals';
-import type { ConflictRules } from '#core/collections/conflict-rules.ts';
+import type { ConflictRules } from '#core/tables/conflict-rules.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { SlotReading } from '../harness/slot-reading.ts';
 

@@ -1,7 +1,7 @@
 /** SQL clients execute operations on CRDT fields. Tests their effect on the version of the key, and their locks. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type pg from 'pg';
-import { installStatements } from '#core/collections/install.ts';
+import { installStatements } from '#core/tables/install.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { valueOf, valuesOf } from '#core/model/crdt/values.ts';

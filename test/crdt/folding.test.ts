@@ -4,8 +4,8 @@
  */
 import { randomUUID } from 'node:crypto';
 import { expect, test } from '@jest/globals';
-import type { ConflictRules } from '#core/collections/conflict-rules.ts';
-import { installStatements } from '#core/collections/install.ts';
+import type { ConflictRules } from '#core/tables/conflict-rules.ts';
+import { installStatements } from '#core/tables/install.ts';
 import { CounterCompactor } from '#core/replication/folding/compactor.pg.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';

@@ -5,7 +5,7 @@
 import { randomUUID } from 'node:crypto';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { freePorts } from '#embedded/ports.ts';
+import { freePorts } from '#local-cluster/ports.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { createResolved, race } from '../conflicts/resolving.ts';

@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { available, deployPath } from './tools.ts';
 
 const units = ['pgquorum-gateway.service', 'pgquorum-replicator@.service'];

@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parse, parseAllDocuments } from 'yaml';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { skipped } from '#testing/variables.ts';
 
 const probes = {

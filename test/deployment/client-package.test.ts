@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { packageVersion, projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { example } from '../documents/examples.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -7,7 +7,7 @@ import { originTrials } from '#core/postgres/rights.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { transactionsAtOnce } from '#core/postgres/connection-shares.ts';
-import { embeddedServerSettings } from '#embedded/server-settings.ts';
+import { embeddedServerSettings } from '#local-cluster/server-settings.ts';
 import { officialImages } from '#testing/docker-images.ts';
 import { compose, composeProblem, type Variables } from '../containers/compose-program.ts';
 

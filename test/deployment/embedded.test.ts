@@ -12,16 +12,16 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from '@jest/globals';
-import { firstClosedFolder, makeTraversableFolder, serverAccount } from '#embedded/account.ts';
-import { EmbeddedCluster } from '#embedded/cluster.pg.ts';
-import { openDataFolder } from '#embedded/data-folder.ts';
-import { withClient } from '#embedded/database.pg.ts';
-import { isHeld, readHolder, tryLock } from '#embedded/lock.ts';
-import { EmbeddedNode } from '#embedded/node.pg.ts';
-import { freePorts } from '#embedded/ports.ts';
-import { identify } from '#embedded/process.ts';
-import { testServerSettings } from '#embedded/server-settings.ts';
-import { fetchWheel } from '#embedded/wheel.ts';
+import { firstClosedFolder, makeTraversableFolder, serverAccount } from '#local-cluster/account.ts';
+import { EmbeddedCluster } from '#local-cluster/cluster.pg.ts';
+import { openDataFolder } from '#local-cluster/data-folder.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
+import { isHeld, readHolder, tryLock } from '#local-cluster/lock.ts';
+import { EmbeddedNode } from '#local-cluster/node.pg.ts';
+import { freePorts } from '#local-cluster/ports.ts';
+import { identify } from '#local-cluster/process.ts';
+import { testServerSettings } from '#local-cluster/server-settings.ts';
+import { fetchWheel } from '#local-cluster/wheel.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
@@ -165,7 +165,7 @@ const waitUntilTaken = (port: number): Promise<Response> =>
 
 describe('a lock file', () => {
   test('is held by one of several starters', async () => {
-    const source = join(import.meta.dirname, '../../libs/embedded/lock.ts');
+    const source = join(import.meta.dirname, '../../libs/local-cluster/lock.ts');
     const script = `
       const { tryLock, isHeld } = await import(${JSON.stringify(source)});
       process.stdout.write(isHeld(tryLock(process.argv[1])) ? 'held' : 'not');

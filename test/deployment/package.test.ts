@@ -18,8 +18,8 @@ import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { readHolder } from '#embedded/lock.ts';
-import { identify, run } from '#embedded/process.ts';
+import { readHolder } from '#local-cluster/lock.ts';
+import { identify, run } from '#local-cluster/process.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
@@ -114,7 +114,13 @@ test('the consumer for Kafka needs only kafkajs and protobufjs, and nothing of t
   const alone = join(folder, 'consumer');
   const copy = (from: string, to: string): void =>
     cpSync(from, join(alone, 'node_modules', to), { recursive: true });
-  for (const path of ['package.json', 'migrations', 'libs', 'dist/libs/kafka', 'dist/libs/core'])
+  for (const path of [
+    'package.json',
+    'migrations',
+    'libs',
+    'dist/libs/features/change-streams',
+    'dist/libs/core',
+  ])
     copy(join(installed, path), join('pgquorum', path));
   for (const name of ['kafkajs', 'protobufjs', 'long']) copy(join(app, 'node_modules', name), name);
   const program = `import { ChangeDeserializer } from 'pgquorum/kafka';

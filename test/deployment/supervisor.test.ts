@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { afterEach, beforeEach, expect, test } from '@jest/globals';
-import { identify, isRunning } from '#embedded/process.ts';
+import { identify, isRunning } from '#local-cluster/process.ts';
 import { SupervisedChild } from '../../apps/cli/src/supervisor/child.ts';
 import { LogFile } from '../../apps/cli/src/supervisor/log.ts';
 import { ProcessRecord } from '../../apps/cli/src/supervisor/leftovers.ts';

@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { parquetWriteFile } from 'hyparquet-writer';
-import { withClient, withDatabase } from '#embedded/database.pg.ts';
+import { withClient, withDatabase } from '#local-cluster/database.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { psql, runScripts } from '../cli/administrator.ts';
 import { readerOf } from './transcript.ts';

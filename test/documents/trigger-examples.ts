@@ -1,6 +1,6 @@
 /** Makes the files in docs/internals/triggers: the trigger functions of two example tables. */
-import type { CollectionTable } from '#core/collections/definition.ts';
-import { triggerFunctions, type TriggerOptions } from '#core/collections/trigger.ts';
+import type { CollectionTable } from '#core/tables/definition.ts';
+import { triggerFunctions, type TriggerOptions } from '#core/tables/trigger.ts';
 
 const table: CollectionTable = {
   collection: 'posts',
@@ -12,7 +12,7 @@ const table: CollectionTable = {
 };
 
 const exampleFile = (about: string, options: Required<Pick<TriggerOptions, 'rules' | 'shape'>>): string =>
-  `-- \`npm run generate\` makes this file from libs/core/src/collections/trigger.ts, which explains what a version is.
+  `-- \`npm run generate\` makes this file from libs/core/src/tables/trigger.ts, which explains what a version is.
 --
 -- The trigger functions for insert, update, delete and truncate of this attached table, with ${table.shards} shards:
 --

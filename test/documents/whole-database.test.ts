@@ -5,7 +5,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { withClient, withDatabase } from '#embedded/database.pg.ts';
+import { withClient, withDatabase } from '#local-cluster/database.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';

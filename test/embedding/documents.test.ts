@@ -1,7 +1,7 @@
 /** Documents: the gateway makes the passages of a source equal to those of a text, and embeds only what is new. */
 import { setTimeout as delay } from 'node:timers/promises';
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
-import { passageIds } from '#core/data/documents/passage-id.ts';
+import { passageIds } from '#features/embedding/documents/passage-id.ts';
 import { EmbeddingEndpoint, vectorOf } from '#testing/embedding-endpoint.ts';
 import { PgquorumClient, type DocumentOptions } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
-import { indexedRowsMin } from '#core/collections/vector-index.ts';
+import { indexedRowsMin } from '#core/tables/vector-index.ts';
 import { EmbeddingEndpoint, vectorOf } from '#testing/embedding-endpoint.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/index.ts';

@@ -1,8 +1,8 @@
 /** How a text is split into passages. No server is needed. */
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { splitText, type SplitOptions } from '#core/data/documents/split.ts';
-import { estimateTokens } from '#core/data/embedding/tokens.ts';
+import { splitText, type SplitOptions } from '#features/embedding/documents/split.ts';
+import { estimateTokens } from '#features/embedding/embedders/tokens.ts';
 
 const split = (text: string, options: Partial<SplitOptions> = {}) =>
   splitText(text, { format: 'markdown', tokensMax: 256, yieldTime: async () => undefined, ...options });

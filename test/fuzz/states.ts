@@ -2,7 +2,7 @@
  * Reads the content of a random table on a node as readable text that can be compared. Long values are shown by their
  * hash.
  */
-import { inVersions, isVersionOfSql, versionKeyName } from '#core/collections/key-sql.ts';
+import { inVersions, isVersionOfSql, versionKeyName } from '#core/tables/key-sql.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import type { FinalRecord, FinalState, FinalVersion } from '../harness/checkers/ledger.ts';

@@ -4,7 +4,7 @@ import { expect, test } from '@jest/globals';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { eventually } from '#testing/wait.ts';

@@ -1,6 +1,6 @@
 /** A client far away from the gateway. A large message must take only a few round trips, not one for every 64 KiB. */
 import { expect, test } from '@jest/globals';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { freshGateway } from '../harness/cluster.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 

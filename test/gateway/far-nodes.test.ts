@@ -1,11 +1,11 @@
 /** Two of three nodes are 350 ms away, with TLS. To open a connection to them takes more than two seconds. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { LeaseStore } from '#core/cluster/leases/store.ts';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { PostgresLeaseNetwork } from '#core/leases/network.pg.ts';
+import { LeaseStore } from '#core/leases/store.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { eventually } from '#testing/wait.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 import { untilHealthy } from '../health/health-fixture.ts';

@@ -3,9 +3,9 @@
  * Nothing may be lost, done twice or left behind.
  */
 import { expect, test } from '@jest/globals';
-import { attachCollection } from '#core/schema/attach/attach.pg.ts';
-import { attachJob } from '#core/schema/attach/attach-progress.ts';
-import { parseAttach } from '#core/schema/attach/attach-request.ts';
+import { attachCollection } from '#features/attach/table/attach.pg.ts';
+import { attachJob } from '#features/attach/table/attach-progress.ts';
+import { parseAttach } from '#core/ddl/existing/attach-request.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
 import { eventually, longWait } from '#testing/wait.ts';

@@ -5,8 +5,8 @@
  */
 import { readFileSync } from 'node:fs';
 import { expect, test } from '@jest/globals';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { freePorts } from '#embedded/ports.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
+import { freePorts } from '#local-cluster/ports.ts';
 import { startKafka } from '#testing/broker.kafka.ts';
 import { changeLogs } from '#testing/change-logs.ts';
 import { eventually, longWait } from '#testing/wait.ts';

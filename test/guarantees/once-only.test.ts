@@ -1,7 +1,7 @@
 /** A request with an idempotency key takes effect once, whichever nodes are down when it is repeated. */
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { allOperations } from '#api/catalog.ts';
-import { batchRows } from '#core/data/rows/changer.pg.ts';
+import { batchRows } from '#core/rows/changer.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';

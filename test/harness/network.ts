@@ -1,6 +1,6 @@
 /** The regions of a test cluster, and its Kafka brokers. */
-import { freePorts } from '#embedded/ports.ts';
-import { Regions } from '#embedded/regions.ts';
+import { freePorts } from '#local-cluster/ports.ts';
+import { Regions } from '#local-cluster/regions.ts';
 import { sharedKafka, startKafka, startKafkaCluster, type KafkaBroker } from '#testing/broker.kafka.ts';
 
 /** A node, or the listener of a broker for the clients of one region. */

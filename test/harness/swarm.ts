@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { awaitAll } from '#core/postgres/await-all.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { askedDraw, askedLog, askedRuns, skipped } from '#testing/variables.ts';

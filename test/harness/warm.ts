@@ -11,7 +11,7 @@
  * An idle replicator takes processor time, and its transactions delay the new slots of other clusters. So the files
  * that name `warmCluster` run one after the other, and scripts/jest/environment.mjs ends the cluster after them.
  */
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
 import { eventually, type WaitOptions } from '#testing/wait.ts';
 import { startCluster, type Cluster } from './cluster.ts';
 

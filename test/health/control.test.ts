@@ -1,7 +1,7 @@
 /** Stops and starts replicators and servers, and checks the problems that health reports for the control plane. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
 import type { HealthProblem } from '#core/health/problems/problem.ts';
 import type { Edge } from '#core/health/status/status.ts';
 import { eventually } from '#testing/wait.ts';

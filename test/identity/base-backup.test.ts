@@ -2,7 +2,7 @@
 import { rmSync } from 'node:fs';
 import { join, dirname } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { blockWith, Shell } from '../uninstall/pages.ts';
 import { audit, goBack, impatient, startWriting, written } from './writers.ts';
 

@@ -1,6 +1,6 @@
 /** A node keeps its writes and goes on working after its clock was set back. */
 import { expect, test } from '@jest/globals';
-import { resetFutureTimes } from '#core/cluster/nodes/future-times.pg.ts';
+import { resetFutureTimes } from '#core/nodes/future-times.pg.ts';
 import { positionSince, readEvents } from '#core/jobs/events/log.pg.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
 import { ClusterClock } from '#core/platform/cluster-clock.ts';

@@ -1,9 +1,9 @@
 /** Helpers that copy a server, promote a standby, and read the identity of a node. */
 import { expect } from '@jest/globals';
 import { rmSync } from 'node:fs';
-import { chownTo, serverAccount } from '#embedded/account.ts';
-import { withClient } from '#embedded/database.pg.ts';
-import { run } from '#embedded/process.ts';
+import { chownTo, serverAccount } from '#local-cluster/account.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
+import { run } from '#local-cluster/process.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';

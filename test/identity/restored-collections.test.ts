@@ -5,16 +5,16 @@
  */
 import { expect, test } from '@jest/globals';
 import { join } from 'node:path';
-import { attachCollection } from '#core/schema/attach/attach.pg.ts';
-import { parseAttach } from '#core/schema/attach/attach-request.ts';
-import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { attachCollection } from '#features/attach/table/attach.pg.ts';
+import { parseAttach } from '#core/ddl/existing/attach-request.ts';
+import { detachCollection } from '#features/attach/table/detach.pg.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { copyFolder, identityOf } from './copies.ts';
 import { impatient } from './writers.ts';
-import { dropCollection } from '#core/schema/create/change.pg.ts';
+import { dropCollection } from '#core/ddl/create/change.pg.ts';
 import { startCluster } from '../harness/cluster.ts';
 
 const logs = await changeLogs(['wal']);

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { gzipSync } from 'node:zlib';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { dotOf } from '#core/model/versioning/version-view.ts';
-import { encodeToken } from '#core/replica/token.ts';
+import { encodeToken } from '#core/quorum/replica/token.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { freshGateway } from '../harness/cluster.ts';

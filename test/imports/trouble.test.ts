@@ -4,7 +4,7 @@ import { gzipSync } from 'node:zlib';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { collectGarbage } from '#testing/garbage.ts';
 import { eventually } from '#testing/wait.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 import { allOf, importLines, linesOf, openExport, openImport, type Report } from './line-client.ts';

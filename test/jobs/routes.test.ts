@@ -1,9 +1,9 @@
 /** A gateway shows the jobs of all nodes, over HTTP and gRPC. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { JobBoard } from '#core/data/jobs/board.pg.ts';
+import { JobBoard } from '#core/health/boards/jobs.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { eventually } from '#testing/wait.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { Nodes } from '#core/nodes/nodes.pg.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';

@@ -9,7 +9,12 @@ import { formatTopicName } from '#core/model/names.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
-import { GapError, MemoryVersions, MessageError, type ConsumeOptions } from '../../libs/kafka/index.ts';
+import {
+  GapError,
+  MemoryVersions,
+  MessageError,
+  type ConsumeOptions,
+} from '#features/change-streams/consumer/index.ts';
 import { Following } from './following.ts';
 import { Origin, writeOf, type OriginOptions, type Write } from './origin.ts';
 

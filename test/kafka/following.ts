@@ -1,7 +1,12 @@
 /** Runs `consumeChanges` for a test, and records what its handlers get. */
 import { Kafka, logLevel } from 'kafkajs';
 import { eventually } from '#testing/wait.ts';
-import { consumeChanges, type ConsumeOptions, type Gap, type RowChange } from '../../libs/kafka/index.ts';
+import {
+  consumeChanges,
+  type ConsumeOptions,
+  type Gap,
+  type RowChange,
+} from '#features/change-streams/consumer/index.ts';
 
 export class Following {
   readonly changes: RowChange[] = [];

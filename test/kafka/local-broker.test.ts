@@ -2,9 +2,9 @@
 import { chmodSync, existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, expect, test } from '@jest/globals';
-import { dataFolderPaths } from '#embedded/data-folder.ts';
-import { Guard } from '#embedded/guard.ts';
-import { isRunning, processesIn, signal } from '#embedded/process.ts';
+import { dataFolderPaths } from '#local-cluster/data-folder.ts';
+import { Guard } from '#local-cluster/guard.ts';
+import { isRunning, processesIn, signal } from '#local-cluster/process.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';

@@ -12,7 +12,7 @@ import {
   topicsOf,
   type ChangeFormat,
   type Upsert,
-} from '../../libs/kafka/index.ts';
+} from '#features/change-streams/consumer/index.ts';
 import { encoderOf, writeOf } from './origin.ts';
 
 function sent(change: Change, format: ChangeFormat = 'protobuf', node = 'eu') {

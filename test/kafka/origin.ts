@@ -1,13 +1,13 @@
 /** Simulates a node without Postgres. Writes rows with chosen versions to its topic, with the replicator's writer. */
 import { changeCodec, type ChangeEncoder } from '#core/changelog/encoding/codec.ts';
-import { DebeziumEncoder } from '#core/changelog/encoding/debezium.ts';
+import { DebeziumEncoder } from '#features/change-streams/formats/debezium.ts';
 import type { Codec } from '#core/changelog/encoding/record-batch.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import type { Change, WriteChange } from '#core/model/changes/change.ts';
 import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
 import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
-import type { ChangeFormat } from '../../libs/kafka/index.ts';
+import type { ChangeFormat } from '#features/change-streams/consumer/index.ts';
 
 export interface Write {
   readonly collection?: string;

@@ -10,7 +10,7 @@ import { transformSync } from '@swc/core';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { pythonWith } from '#testing/python-packages.ts';
@@ -171,9 +171,10 @@ async function checkTypes(): Promise<void> {
   const { compilerOptions } = JSON.parse(readFileSync(join(projectRoot, 'tsconfig.json'), 'utf8')) as {
     compilerOptions: { paths: Record<string, string[]> };
   };
-  const paths = Object.entries({ ...compilerOptions.paths, 'pgquorum/kafka': ['libs/kafka/index.ts'] }).map(
-    ([name, [path]]) => [name, [join(projectRoot, path!)]],
-  );
+  const paths = Object.entries({
+    ...compilerOptions.paths,
+    'pgquorum/kafka': ['libs/features/change-streams/consumer/index.ts'],
+  }).map(([name, [path]]) => [name, [join(projectRoot, path!)]]);
   const config = {
     compilerOptions: { ...compilerOptions, rootDir: '/', paths: Object.fromEntries(paths) as object },
     include: ['*.mts'],

@@ -1,7 +1,7 @@
 /** Transactions in a topic: what its messages say, and what its reader returns. */
 import { describe, expect, test } from '@jest/globals';
 import { changeCodec, changeType, type ChangeEncoder } from '#core/changelog/encoding/codec.ts';
-import { DebeziumEncoder } from '#core/changelog/encoding/debezium.ts';
+import { DebeziumEncoder } from '#features/change-streams/formats/debezium.ts';
 import { TopicConnection } from '#core/changelog/kafka/client.kafka.ts';
 import { fetchMessages } from '#core/changelog/kafka/fetch.kafka.ts';
 import { inspectTopic } from '#core/changelog/kafka/topic.kafka.ts';

@@ -9,7 +9,7 @@ import { once } from 'node:events';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import type { FaultProxy } from '#embedded/fault-proxy.ts';
+import type { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { askedRuns, isLong } from '#testing/variables.ts';

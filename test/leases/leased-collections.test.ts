@@ -2,10 +2,10 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { readWriters, transferWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
+import { PostgresLeaseNetwork } from '#core/leases/network.pg.ts';
+import { RenewedLeases } from '#core/leases/renewals.ts';
+import { readWriters, transferWriter, type WriterRequest } from '#core/writer/lease/requests.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';

@@ -1,14 +1,14 @@
 /** The lease store and the fence of SQL, on three nodes. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
-import { decideOn } from '#core/cluster/control/store.pg.ts';
-import { nodeNamed } from '#core/cluster/topology/topology.ts';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import type { WriterLease } from '#core/cluster/leases/store.ts';
+import { decideOn } from '#core/topology/control/store.pg.ts';
+import { nodeNamed } from '#core/topology/topology.ts';
+import { PostgresLeaseNetwork } from '#core/leases/network.pg.ts';
+import type { WriterLease } from '#core/leases/store.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { warmCluster } from '../harness/warm.ts';
 import { granted, withLeases, storeOf } from './stores.ts';

@@ -1,7 +1,7 @@
 /** The guarantee "fenced" for a write that is on its way. routes.test.ts has the other fenced writes. */
 import { expect, test } from '@jest/globals';
 import pg from 'pg';
-import type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
+import type { LeaseInfo } from '#core/topology/lease-names.ts';
 import { eventually } from '#testing/wait.ts';
 import { leaseCluster } from './stores.ts';
 

@@ -4,7 +4,7 @@ import { addWitness } from '#core/membership/witness/witness.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { granted, leaseCluster, storeOf } from './stores.ts';

@@ -1,9 +1,9 @@
 /** Leases, fenced writes and writers through HTTP and gRPC, on three nodes. */
 import type { ServiceError } from '@grpc/grpc-js';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import type { LeaseInfo } from '#core/topology/lease-names.ts';
+import { PostgresLeaseNetwork } from '#core/leases/network.pg.ts';
+import { RenewedLeases } from '#core/leases/renewals.ts';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';

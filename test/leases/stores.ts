@@ -1,7 +1,7 @@
 /** Lease stores of a test cluster. */
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { LeaseStore, type Granted, type Held, type WriterLease } from '#core/cluster/leases/store.ts';
-import { isCurrent } from '#core/cluster/control/lease-tables.pg.ts';
+import { PostgresLeaseNetwork } from '#core/leases/network.pg.ts';
+import { LeaseStore, type Granted, type Held, type WriterLease } from '#core/leases/store.ts';
+import { isCurrent } from '#core/topology/control/lease-tables.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

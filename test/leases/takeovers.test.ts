@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import type { FaultProxy } from '#embedded/fault-proxy.ts';
+import type { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { askedRuns, isLong } from '#testing/variables.ts';

@@ -9,7 +9,7 @@ import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { type DnsServer, startDnsServer, useAsSystemDns, type TestRecord } from '#testing/dns-server.ts';
-import { Guard } from '#embedded/guard.ts';
+import { Guard } from '#local-cluster/guard.ts';
 import { query } from '#testing/query.pg.ts';
 import { type Servers, startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';

@@ -3,8 +3,8 @@
  * nodes. A node that was removed as lost must be told so when it returns.
  */
 import { describe, expect, jest, test } from '@jest/globals';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { readTopology } from '#core/cluster/control/tables.pg.ts';
+import { Nodes } from '#core/nodes/nodes.pg.ts';
+import { readTopology } from '#core/topology/control/tables.pg.ts';
 import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
 import { watchReturned } from '#core/membership/identity/returned.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -14,11 +14,11 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { confirming } from '../identity/confirming.ts';
 import type { NodeUrl, TestGateway } from '../support/gateway-fixture.ts';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 

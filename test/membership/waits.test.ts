@@ -3,7 +3,7 @@
  * wait for that lock. This file also tests joins that are cancelled, and a process that is stopped while it waits.
  */
 import { expect, test } from '@jest/globals';
-import { decideOn } from '#core/cluster/control/store.pg.ts';
+import { decideOn } from '#core/topology/control/store.pg.ts';
 import { locks } from '#core/postgres/locks.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';

@@ -1,6 +1,6 @@
 /** Counters and merged columns, with plain SQL on three nodes. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { freePorts } from '#embedded/ports.ts';
+import { freePorts } from '#local-cluster/ports.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';

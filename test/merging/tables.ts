@@ -1,6 +1,6 @@
 /** Attached tables with counters and merged columns, and writes that do not see each other. */
 import { expect } from '@jest/globals';
-import type { ConflictRulesRequest } from '#core/collections/conflict-rules.ts';
+import type { ConflictRulesRequest } from '#core/tables/conflict-rules.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 export interface MergingTable {

@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { schemaChangeScript } from '#core/schema/changes/script.ts';
+import { schemaChangeScript } from '#core/ddl/changes/script.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';

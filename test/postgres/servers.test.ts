@@ -4,8 +4,8 @@ import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
-import { withClient } from '#embedded/database.pg.ts';
-import { identify, isRunning } from '#embedded/process.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
+import { identify, isRunning } from '#local-cluster/process.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 

@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createServer as createTlsServer } from 'node:tls';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { frame, requestCodes } from '#core/data/sql/frames.ts';
+import { frame, requestCodes } from '#core/writer/sql-port/frames.ts';
 import { createPool, withConnection } from '#core/postgres/connect.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { Authority } from '../security/authority.ts';

@@ -8,7 +8,7 @@ import { dirname, join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 import { print } from '../documents/examples.ts';

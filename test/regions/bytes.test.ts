@@ -4,7 +4,7 @@ import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
 import { SlotStream } from '#core/changelog/wal/slot.pg.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
-import { Regions } from '#embedded/regions.ts';
+import { Regions } from '#local-cluster/regions.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -1,8 +1,8 @@
 /** The round trips of the control plane: changes of collections, the locks that they take, and leases. */
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { PostgresLeaseNetwork } from '#core/leases/network.pg.ts';
+import { RenewedLeases } from '#core/leases/renewals.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/client.ts';
 import { startRegions, roundTrips, scale, type RegionalCluster } from './distances.ts';

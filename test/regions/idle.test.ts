@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, jest, test } from '@jest/globals';
 import pg from 'pg';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { Nodes } from '#core/nodes/nodes.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { needOnPage } from '../postgres/footprint-page.ts';

@@ -3,8 +3,8 @@ import { once } from 'node:events';
 import net from 'node:net';
 import pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from '@jest/globals';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { Regions } from '#embedded/regions.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
+import { Regions } from '#local-cluster/regions.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 

@@ -1,7 +1,7 @@
 /** Counts what an update of metadata costs between regions. The vector does not change, so it must not travel. */
 import { expect, test } from '@jest/globals';
 import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
-import { Regions } from '#embedded/regions.ts';
+import { Regions } from '#local-cluster/regions.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 

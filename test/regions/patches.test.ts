@@ -1,7 +1,7 @@
 /** Patches that the gateway itself delivers to the replicas: their bytes, and their conflicts. No replicator runs. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { copyReservations } from '#core/changelog/index.pg.ts';
-import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
+import { pruneRequests } from '#core/quorum/writes/prune-requests.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';

@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
 import { latestRequestsMax } from '#core/changelog/wal/reread.pg.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { attachAll } from '../attach/attaching.ts';

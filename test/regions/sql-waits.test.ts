@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { ReplicaWaits } from '#core/cluster/edges/replica-waits.pg.ts';
+import { ReplicaWaits } from '#core/writer/waits/replica-waits.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { isUnreachable } from '#core/postgres/classify.ts';
 import { changeLogs } from '#testing/change-logs.ts';

@@ -5,8 +5,8 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import type pg from 'pg';
 import { edgesIndexSql, hasAppliedSql } from '#core/replication/apply/reached.ts';
-import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
-import { schemaChangeScript } from '#core/schema/changes/script.ts';
+import { whileQuiesced } from '#core/ddl/changes/quiesce.pg.ts';
+import { schemaChangeScript } from '#core/ddl/changes/script.ts';
 import { portRole, testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Health } from '../../libs/client/index.ts';

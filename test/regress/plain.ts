@@ -1,5 +1,5 @@
 /** The plain Postgres that the port is compared with. Each play gets a new database without pgquorum. */
-import { runtimeDatabase, withClient, withDatabase } from '#embedded/database.pg.ts';
+import { runtimeDatabase, withClient, withDatabase } from '#local-cluster/database.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { portRole, testInstallation } from '#testing/template.pg.ts';
 import { portPassword } from '../harness/sql-port.ts';

@@ -5,9 +5,9 @@
  */
 import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { machineCacheDir } from '#embedded/find-postgres.ts';
-import { waitForLock } from '#embedded/lock.ts';
-import { run } from '#embedded/process.ts';
+import { machineCacheDir } from '#local-cluster/find-postgres.ts';
+import { waitForLock } from '#local-cluster/lock.ts';
+import { run } from '#local-cluster/process.ts';
 
 /** Each suite is unpacked into a folder of its name, which then has the folder `sql`. */
 const suites = [

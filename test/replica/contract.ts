@@ -1,7 +1,7 @@
-/** The contract that every implementation of the port to a replica must pass (libs/core/src/replica/port.ts). */
+/** The contract that every implementation of the port to a replica must pass (libs/core/src/quorum/replica/port.ts). */
 import { expect, test } from '@jest/globals';
 import { randomBytes, randomUUID } from 'node:crypto';
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { dotOf, versionText } from '#core/model/versioning/version-view.ts';
@@ -9,9 +9,9 @@ import { monotonicMs } from '#core/platform/runtime.ts';
 import { classify } from '#core/postgres/classify.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { requestError } from '#core/postgres/request-error.ts';
-import { expectHolders } from '#core/replica/expected-topology.ts';
-import type { Replicas, Replica } from '#core/replica/port.ts';
-import type { Token } from '#core/replica/token.ts';
+import { expectHolders } from '#core/quorum/replica/expected-topology.ts';
+import type { Replicas, Replica } from '#core/quorum/replica/port.ts';
+import type { Token } from '#core/quorum/replica/token.ts';
 import {
   writeName,
   type KeyItem,
@@ -20,7 +20,7 @@ import {
   type BasedPatch,
   type WrittenKey,
   type WrittenPatch,
-} from '#core/replica/writes.ts';
+} from '#core/quorum/replica/writes.ts';
 import { eventually } from '#testing/wait.ts';
 
 /** Two nodes. Replication between them is stopped. */

@@ -1,17 +1,17 @@
 /** Runs the contracts of the replica port against Postgres, and against the in-memory nodes of the simulation. */
 import { afterAll, beforeAll, describe } from '@jest/globals';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { readCollection } from '#core/collections/catalog.pg.ts';
+import { Nodes } from '#core/nodes/nodes.pg.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
+import { ReplicaStates } from '#core/quorum/replica/postgres/replica-states.pg.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { MemoryCluster } from '../simulation/requests/cluster.ts';
 import { replicaContract, type Subject } from './contract.ts';
 import { decisionContract, transactionContract, type TransactionSubject } from './transaction-contract.ts';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { postgresTransactions } from '#core/data/transactions/replica.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import { CollectionDirectory } from '#core/ddl/directory/directory.pg.ts';
+import { ReplicaRouter } from '#core/quorum/routing/replica-router.pg.ts';
+import { postgresTransactions } from '#features/transactions/coordinator/replica.pg.ts';
+import { ShardPlacement } from '#core/topology/shard-placement.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
 const counter = { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } } as const;

@@ -1,19 +1,23 @@
 /**
  * The contract that every implementation of the port for transactions must pass
- * (libs/core/src/data/transactions/port.ts and libs/core/src/cluster/transactions/port.ts).
+ * (libs/features/transactions/coordinator/port.ts and libs/core/src/two-phase/port.ts).
  */
 import { afterEach, expect, test } from '@jest/globals';
 import { randomBytes, randomUUID } from 'node:crypto';
-import type { CommitCommand } from '#core/cluster/topology/transaction-state.ts';
-import type { DecidedPart } from '#core/cluster/transactions/part-progress.ts';
-import { encodeState } from '#core/cluster/transactions/write-set.ts';
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import { abortReasonOf, failureOf } from '#core/data/transactions/errors.ts';
-import type { Marker, NodeTransaction, TransactionReplicas } from '#core/data/transactions/port.ts';
+import type { CommitCommand } from '#core/topology/transaction-state.ts';
+import type { DecidedPart } from '#core/two-phase/part-progress.ts';
+import { encodeState } from '#core/two-phase/write-set.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import { abortReasonOf, failureOf } from '#features/transactions/coordinator/errors.ts';
+import type {
+  Marker,
+  NodeTransaction,
+  TransactionReplicas,
+} from '#features/transactions/coordinator/port.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import type { Replicas } from '#core/replica/port.ts';
+import type { Replicas } from '#core/quorum/replica/port.ts';
 import { eventually } from '#testing/wait.ts';
 
 /** What the contract tests: the ports of a cluster with two nodes. */

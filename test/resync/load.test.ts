@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { StatePlace } from '#core/model/changes/change.ts';
 import type { CopyStep } from '#core/replication/copy/copy.pg.ts';
-import { Regions } from '#embedded/regions.ts';
+import { Regions } from '#local-cluster/regions.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { copying } from '#testing/copier.pg.ts';

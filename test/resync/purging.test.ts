@@ -4,7 +4,7 @@ import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
 import type { ChangeLogReader } from '#core/changelog/port.ts';
 import { isDataChange, type DataChange } from '#core/model/changes/change.ts';
-import { readCollection } from '#core/collections/catalog.pg.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
 import {
   readCommittedCounter,
   deleteTombstones,
@@ -13,7 +13,7 @@ import {
 import { eventually } from '#testing/wait.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { decodeToken, encodeToken, type TokenWrite } from '#core/replica/token.ts';
+import { decodeToken, encodeToken, type TokenWrite } from '#core/quorum/replica/token.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { openWal } from '../harness/edges.ts';
 

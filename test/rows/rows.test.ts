@@ -1,8 +1,8 @@
 /** Rows by filter, within one request. No replicator runs, so differences that a test makes between nodes remain. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { windowKeys } from '#core/data/rows/page.pg.ts';
-import { metadataBytesMax } from '#core/replica/writes.ts';
-import { encodeToken } from '#core/replica/token.ts';
+import { windowKeys } from '#core/rows/page.pg.ts';
+import { metadataBytesMax } from '#core/quorum/replica/writes.ts';
+import { encodeToken } from '#core/quorum/replica/token.ts';
 import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import { eventually } from '#testing/wait.ts';

@@ -1,8 +1,8 @@
 /** A cluster of three nodes whose schema `public` is replicated, and an application that owns that schema. */
 import { expect } from '@jest/globals';
 import type pg from 'pg';
-import { whileQuiesced, type QuiesceOptions } from '#core/schema/changes/quiesce.pg.ts';
-import { schemaChangeScript } from '#core/schema/changes/script.ts';
+import { whileQuiesced, type QuiesceOptions } from '#core/ddl/changes/quiesce.pg.ts';
+import { schemaChangeScript } from '#core/ddl/changes/script.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';

@@ -8,7 +8,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { isUnreachable } from '#core/postgres/classify.ts';
 import { hasCondition } from '#core/postgres/sqlstate.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';

@@ -1,7 +1,7 @@
 /** Migrations between regions that are far apart. */
 import { expect, test } from '@jest/globals';
 import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
-import { totalTraffic } from '#embedded/fault-proxy.ts';
+import { totalTraffic } from '#local-cluster/fault-proxy.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { asApp, startApplication } from './application.ts';

@@ -3,9 +3,9 @@ import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { machineCacheDir } from '#embedded/find-postgres.ts';
-import { waitForLock } from '#embedded/lock.ts';
-import { run } from '#embedded/process.ts';
+import { machineCacheDir } from '#local-cluster/find-postgres.ts';
+import { waitForLock } from '#local-cluster/lock.ts';
+import { run } from '#local-cluster/process.ts';
 
 const packages = ['drizzle-orm@0.45.4', 'drizzle-kit@0.31.11', 'pg@8.23.1'];
 const timeoutMs = 300_000;

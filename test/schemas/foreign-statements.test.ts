@@ -3,7 +3,7 @@ import { chmodSync, mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readKeyText } from '#core/changelog/wal/values.ts';
-import { keyPartProblem } from '#core/collections/row-address.ts';
+import { keyPartProblem } from '#core/tables/row-address.ts';
 import { comparableSql } from '#core/postgres/expressions.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';

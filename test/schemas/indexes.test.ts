@@ -1,7 +1,7 @@
 /** Concurrent indexes on the nodes that repeat them. The tests share a cluster, and run in order. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { tableDump } from '#core/backup/format/table-dump.ts';
-import { openSnapshot } from '#core/backup/take/snapshot.pg.ts';
+import { tableDump } from '#features/backup/format/table-dump.ts';
+import { openSnapshot } from '#features/backup/take/snapshot.pg.ts';
 import { readNodeSchema } from '#core/health/problems/schema-objects.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';

@@ -1,11 +1,11 @@
 /** Schema changes on the node where they are made. The tests share a cluster, and run in order. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
-import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
-import { schemaChangeScript } from '#core/schema/changes/script.ts';
-import { SchemaCluster } from '#core/schema/changes/cluster.pg.ts';
+import { renewTriggers } from '#core/tables/renew-triggers.pg.ts';
+import { whileQuiesced } from '#core/ddl/changes/quiesce.pg.ts';
+import { schemaChangeScript } from '#core/ddl/changes/script.ts';
+import { SchemaCluster } from '#core/ddl/changes/cluster.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { stepsFor } from '#core/schema/tables/sequence-steps.ts';
+import { stepsFor } from '#core/ddl/tables/sequence-steps.ts';
 import { eventually } from '#testing/wait.ts';
 import { runCli, startCli } from '../cli/run.ts';
 import type { Cluster } from '../harness/cluster.ts';

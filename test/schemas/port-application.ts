@@ -3,7 +3,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from '@jest/globals';
 import type { HealthProblem } from '#core/health/problems/problem.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { runCli, type Ended } from '../cli/run.ts';

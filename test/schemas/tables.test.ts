@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readKeyText } from '#core/changelog/wal/values.ts';
-import { keyPartTextSql } from '#core/collections/key-types.ts';
+import { keyPartTextSql } from '#core/tables/key-types.ts';
 import { keyHash } from '#core/model/placement/key-hash.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';

@@ -1,7 +1,7 @@
 /** A gateway follows the log: a row is found as soon as it is visible, and still when its code is in memory. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { readCollection } from '#core/collections/catalog.pg.ts';
-import { listIndexed, recount } from '#core/schema/indexes/editions.pg.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
+import { listIndexed, recount } from '#features/search/indexer/editions.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { buildIndex, expectExact, insertSql, searchUntilInMemory } from './vector-index.ts';

@@ -5,7 +5,7 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { checkIndex, vectorIndexes } from '#core/data/search/index-check.pg.ts';
+import { checkIndex, vectorIndexes } from '#features/search/queries/index-check.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { freshGateway, startCluster } from '../harness/cluster.ts';

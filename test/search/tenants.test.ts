@@ -1,6 +1,6 @@
 /** How many rows Postgres reads for the search of one tenant among 1,000. The benchmark measures the time. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { smallTenantRows } from '#core/data/search/tenant-sql.ts';
+import { smallTenantRows } from '#features/search/queries/tenant-sql.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type SearchRequest } from '../../libs/client/index.ts';

@@ -1,6 +1,6 @@
 /** The asynchronous vector index: every visible row is found, whatever the replicator is doing. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { entriesSql } from '#core/collections/vector-index.ts';
+import { entriesSql } from '#core/tables/vector-index.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import {

@@ -1,7 +1,12 @@
 /** Inspects the asynchronous vector indexes of a cluster. */
 import { expect } from '@jest/globals';
-import { readCollection } from '#core/collections/catalog.pg.ts';
-import { beginEdition, fillBatch, listIndexed, retireEditions } from '#core/schema/indexes/editions.pg.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
+import {
+  beginEdition,
+  fillBatch,
+  listIndexed,
+  retireEditions,
+} from '#features/search/indexer/editions.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { PgquorumClient, SearchRequest } from '../../libs/client/index.ts';
 import type { Cluster } from '../harness/cluster.ts';

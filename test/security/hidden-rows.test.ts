@@ -3,7 +3,7 @@
  * never be treated as deleted.
  */
 import { expect, test } from '@jest/globals';
-import { listCollections } from '#core/collections/catalog.pg.ts';
+import { listCollections } from '#core/tables/catalog.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attachAll } from '../attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -1,9 +1,9 @@
 /** The pg_dump of an application whose role owns the database, with the commands of docs/operating/own-backups.md. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
-import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
-import { schemaChangeScript } from '#core/schema/changes/script.ts';
-import { dropCollection } from '#core/schema/create/change.pg.ts';
+import { reconcileDumpRights } from '#core/tables/dump-rights.pg.ts';
+import { schemaChangeScript } from '#core/ddl/changes/script.ts';
+import { dropCollection } from '#core/ddl/create/change.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { attachAll } from '../attach/attaching.ts';

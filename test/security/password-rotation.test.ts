@@ -2,7 +2,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import type { Node } from '#core/cluster/nodes/index.pg.ts';
+import type { Node } from '#core/nodes/index.pg.ts';
 import { Logins } from '#core/health/logins.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { passwordOf, withPassword } from '#core/platform/config/url-password.ts';

@@ -3,7 +3,7 @@
  * other node or reader may lose anything.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { switchShard } from '#core/shards/moves/move.ts';
+import { switchShard } from '#core/rebalancing/moves/move.ts';
 import { eventually } from '#testing/wait.ts';
 import { listen } from '../changelog/change-listener.ts';
 import { shardedCluster, createSharded, untilPlaced, type ShardedCluster } from './sharded.ts';

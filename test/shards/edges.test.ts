@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { randomUUID } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { pruneMarkers } from '#core/cluster/transactions/markers.pg.ts';
+import { pruneMarkers } from '#core/two-phase/markers.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { changeLogs } from '#testing/change-logs.ts';
 import { eventually, longWait } from '#testing/wait.ts';

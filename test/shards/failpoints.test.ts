@@ -5,7 +5,7 @@
 import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { moveJob } from '#core/shards/moves/jobs.ts';
+import { moveJob } from '#core/rebalancing/moves/jobs.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';

@@ -3,11 +3,11 @@
  * yet must not be treated as lost.
  */
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
-import { readCollection } from '#core/collections/catalog.pg.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
 import { readCommittedCounter, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
-import { changeEntry } from '#core/shards/moves/change.ts';
-import type { MovePhase } from '#core/shards/moves/move.ts';
-import { newestEntry, shardsOn } from '#core/shards/moves/shards.pg.ts';
+import { changeEntry } from '#core/rebalancing/moves/change.ts';
+import type { MovePhase } from '#core/rebalancing/moves/move.ts';
+import { newestEntry, shardsOn } from '#core/rebalancing/moves/shards.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
@@ -19,7 +19,7 @@ import {
   type ShardedCluster,
 } from './sharded.ts';
 import { moveOnce, moveShard, movingOptions } from './moving.ts';
-import { readMap } from '#core/collections/shard-map.pg.ts';
+import { readMap } from '#core/tables/shard-map.pg.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {

@@ -5,7 +5,7 @@
  * of its shard, with the same data.
  */
 import { expect, test } from '@jest/globals';
-import { newReplicas } from '#core/cluster/topology/replica-sets.ts';
+import { newReplicas } from '#core/topology/replica-sets.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -8,13 +8,13 @@ import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { changeEntry } from '#core/shards/moves/change.ts';
+import { changeEntry } from '#core/rebalancing/moves/change.ts';
 import type { ShardEntry } from '#core/model/shards/entry.ts';
 import type { JobView } from '#core/jobs/job.ts';
-import type { MoveArguments } from '#core/shards/moves/jobs.ts';
-import { cancelMove, type MovePhase } from '#core/shards/moves/move.ts';
-import { Mover, type MoverOptions } from '#core/shards/moves/mover.pg.ts';
-import { newestEntry, shardsOn } from '#core/shards/moves/shards.pg.ts';
+import type { MoveArguments } from '#core/rebalancing/moves/jobs.ts';
+import { cancelMove, type MovePhase } from '#core/rebalancing/moves/move.ts';
+import { Mover, type MoverOptions } from '#core/rebalancing/moves/mover.pg.ts';
+import { newestEntry, shardsOn } from '#core/rebalancing/moves/shards.pg.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
@@ -31,8 +31,8 @@ import {
   type ShardedCluster,
 } from './sharded.ts';
 import { moveShard, movingOptions } from './moving.ts';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { entryOf } from '#core/cluster/topology/collection-commands.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
+import { entryOf } from '#core/topology/collection-commands.ts';
 import { insertOnPrimaries, isAccepted } from '../support/sharded-sql.ts';
 
 let cluster: ShardedCluster;

@@ -1,8 +1,8 @@
 /** Moves shards in a test cluster without a job. */
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { shardCopier, shardsOn, type CopierSettings } from '#core/shards/moves/shards.pg.ts';
-import type { ShardChange } from '#core/shards/plan/planner.ts';
-import { awaitCleaning, switchShard, type MoveOptions } from '#core/shards/moves/move.ts';
+import { shardCopier, shardsOn, type CopierSettings } from '#core/rebalancing/moves/shards.pg.ts';
+import type { ShardChange } from '#core/rebalancing/plan/planner.ts';
+import { awaitCleaning, switchShard, type MoveOptions } from '#core/rebalancing/moves/move.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 const silent = createLogger({ app: 'test', level: 'warn', write: () => undefined });

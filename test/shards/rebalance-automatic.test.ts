@@ -1,6 +1,6 @@
 /** The leader rebalances, or suggests it, when a node joins, has been down for long, and is back. */
 import { expect, test } from '@jest/globals';
-import type { RebalancePlan } from '#core/shards/plan/plan.ts';
+import type { RebalancePlan } from '#core/rebalancing/plan/plan.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

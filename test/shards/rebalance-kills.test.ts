@@ -4,8 +4,8 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
-import { createCollection } from '#core/schema/create/change.pg.ts';
-import type { RebalancePlan } from '#core/shards/plan/plan.ts';
+import { createCollection } from '#core/ddl/create/change.pg.ts';
+import type { RebalancePlan } from '#core/rebalancing/plan/plan.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { isLong } from '#testing/variables.ts';

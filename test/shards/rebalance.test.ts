@@ -3,13 +3,13 @@
  * modes test/shards/rebalance-automatic.test.ts.
  */
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
-import { createCollection } from '#core/schema/create/change.pg.ts';
-import { shardsOn } from '#core/shards/moves/shards.pg.ts';
-import type { RebalancePlan } from '#core/shards/plan/plan.ts';
-import { decideOn, newestTopology } from '#core/cluster/control/store.pg.ts';
-import { storing } from '#core/shards/plan/state.ts';
-import { changeEntry } from '#core/shards/moves/change.ts';
-import { RebalanceSurvey } from '#core/shards/rebalance/survey.pg.ts';
+import { createCollection } from '#core/ddl/create/change.pg.ts';
+import { shardsOn } from '#core/rebalancing/moves/shards.pg.ts';
+import type { RebalancePlan } from '#core/rebalancing/plan/plan.ts';
+import { decideOn, newestTopology } from '#core/topology/control/store.pg.ts';
+import { storing } from '#core/rebalancing/plan/state.ts';
+import { changeEntry } from '#core/rebalancing/moves/change.ts';
+import { RebalanceSurvey } from '#core/rebalancing/automatic/survey.pg.ts';
 import { startJob } from '#core/jobs/job-store.pg.ts';
 import { isFinished, type JobView } from '#core/jobs/job.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';

@@ -1,6 +1,6 @@
 /** Collections whose shards are on some of the nodes only. */
 import type pg from 'pg';
-import type { CollectionDefinition } from '#core/collections/definition.ts';
+import type { CollectionDefinition } from '#core/tables/definition.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';

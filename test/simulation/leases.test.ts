@@ -5,10 +5,10 @@
  *                                one each time
  */
 import { expect, test } from '@jest/globals';
-import { Links } from '#core/cluster/leases/links.ts';
-import { LeaseReader } from '#core/cluster/leases/reader.ts';
-import { LeaseStore, type Granted } from '#core/cluster/leases/store.ts';
-import { leaseVoters } from '#core/cluster/topology/topology.ts';
+import { Links } from '#core/leases/links.ts';
+import { LeaseReader } from '#core/leases/reader.ts';
+import { LeaseStore, type Granted } from '#core/leases/store.ts';
+import { leaseVoters } from '#core/topology/topology.ts';
 import { askedRuns, histories, isLong, seedOr } from '#testing/variables.ts';
 import type { Database } from './leases/database.ts';
 import { faults } from './leases/faults.ts';

@@ -3,16 +3,16 @@
  * bug.
  */
 import { expect, test } from '@jest/globals';
-import { identify, type WriteContext } from '#core/data/writes/request.ts';
-import { deleting } from '#core/data/writes/row-writes.ts';
+import { identify, type WriteContext } from '#core/quorum/writes/request.ts';
+import { deleting } from '#core/quorum/writes/row-writes.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { derivedAfter } from '#core/model/versioning/derived.ts';
 import { compareVersions } from '#core/model/versioning/version.ts';
 import { sleep, randomId } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import type { MemoryStore } from '#core/replica/memory-store.testing.ts';
-import type { Replica } from '#core/replica/port.ts';
+import type { MemoryStore } from '#core/quorum/replica/memory-store.testing.ts';
+import type { Replica } from '#core/quorum/replica/port.ts';
 import { Prng } from './prng.ts';
 import { onVirtualClock } from './requests/clock.ts';
 import { MemoryCluster } from './requests/cluster.ts';

@@ -1,6 +1,6 @@
 /** Counts the messages of simulated nodes (docs/internals/simulation.md#replica-sets). */
 import { expect, test } from '@jest/globals';
-import { peersOf } from '#core/cluster/topology/edges.ts';
+import { peersOf } from '#core/topology/edges.ts';
 import { sleep } from '#core/platform/runtime.ts';
 import { Prng } from './prng.ts';
 import { onVirtualClock } from './requests/clock.ts';

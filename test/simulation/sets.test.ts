@@ -8,8 +8,8 @@ import { askedRuns, isLong, seedOr } from '#testing/variables.ts';
 import { Prng } from './prng.ts';
 import { onVirtualClock } from './requests/clock.ts';
 import { History } from './sets/history.ts';
-import { peersOf } from '#core/cluster/topology/edges.ts';
-import { shardMaps } from '#core/cluster/topology/topology.ts';
+import { peersOf } from '#core/topology/edges.ts';
+import { shardMaps } from '#core/topology/topology.ts';
 
 const firstSeed = seedOr(1);
 const usualRuns = 6;

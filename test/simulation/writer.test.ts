@@ -4,7 +4,7 @@
  *   PGQUORUM_TEST_SEED=<seed>    the seed of the first history, as a failure prints it
  */
 import { expect, test } from '@jest/globals';
-import { setWriter, writerSettingOf } from '#core/shards/writers/terms.ts';
+import { setWriter, writerSettingOf } from '#core/writer/rules/terms.ts';
 import { askedRuns, histories, isLong, seedOr } from '#testing/variables.ts';
 import { World, type Commit, type Mistake, type Node, type Setting } from './writer/world.ts';
 

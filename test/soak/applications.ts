@@ -5,8 +5,8 @@
  */
 import { existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { machineCacheDir } from '#embedded/find-postgres.ts';
-import { run } from '#embedded/process.ts';
+import { machineCacheDir } from '#local-cluster/find-postgres.ts';
+import { run } from '#local-cluster/process.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 
 export interface Version {

@@ -1,7 +1,7 @@
 /** Three regions that are 150 ms apart, and the commands that an application and its operator run there. */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { query } from '#testing/query.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { runCli, type Ended } from '../cli/run.ts';

@@ -3,7 +3,7 @@
  * that a client has received before this warning has passed without a majority.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { tailBytesMax } from '#core/data/sql/answers.ts';
+import { tailBytesMax } from '#core/writer/sql-port/answers.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';

@@ -6,7 +6,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type pg from 'pg';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';

@@ -6,7 +6,7 @@ import { networkInterfaces } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { frame, int32, requestCodes } from '#core/data/sql/frames.ts';
+import { frame, int32, requestCodes } from '#core/writer/sql-port/frames.ts';
 import { portRole } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

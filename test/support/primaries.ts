@@ -2,7 +2,7 @@
  * The primary node of a collection depends on the collection's name. These functions find a name for a test that needs
  * a certain primary.
  */
-import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import { ShardPlacement } from '#core/topology/shard-placement.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 

@@ -14,7 +14,7 @@ interface Banned {
 
 const product = /^(libs|apps)\/.*(?<!\.test)\.tsx?$/;
 /** The product, without the console and the packages that run in the programs of users. */
-const server = /^(libs\/(core|embedded)|apps\/(?!console)).*(?<!\.test|\.testing)\.ts$/;
+const server = /^(libs\/(core|features|host|local-cluster)|apps\/(?!console)).*(?<!\.test|\.testing)\.ts$/;
 const anyScript = /\.(tsx?|mjs)$/;
 const inProduct = (text: string): ProjectFile => ({ path: 'libs/core/src/replication/apply/x.pg.ts', text });
 
@@ -36,7 +36,7 @@ const banned: readonly Banned[] = [
     instead: 'connect and createPool of postgres/connect.pg.ts: they set durability, names and deadlines',
     where: product,
     except:
-      /libs\/(testing\/|fixtures\/|embedded\/database|core\/src\/(postgres\/connect|replication\/apply\/target\/session|changelog\/wal\/slot))/,
+      /libs\/(testing\/|fixtures\/|local-cluster\/database|core\/src\/(postgres\/connect|replication\/apply\/target\/session|changelog\/wal\/slot))/,
     broken: inProduct('const client = new pg.Client();'),
   },
   {
@@ -65,7 +65,7 @@ const banned: readonly Banned[] = [
     // The client, the fixtures and the console are not part of the server. The other exceptions deal with real
     // processes and networks.
     except:
-      /^(libs\/(testing|client|embedded|fixtures)|apps\/console)\/|\/(platform\/(runtime|faults\/delays)|cli\/src\/(watchdog|guarded-command))\.ts$/,
+      /^(libs\/(testing|client|local-cluster|fixtures)|apps\/console)\/|\/(platform\/(runtime|faults\/delays)|cli\/src\/(watchdog|guarded-command))\.ts$/,
     broken: inProduct('const deadline = performance.now() + 1000;'),
   },
   {
@@ -73,7 +73,7 @@ const banned: readonly Banned[] = [
     pattern: /\brandomBytes\(/,
     instead: 'randomHex of platform/runtime.ts',
     where: product,
-    except: /^libs\/(testing|embedded)\/|\/(runtime|setup-script|setup\/(keys|questions))\.ts$/,
+    except: /^libs\/(testing|local-cluster)\/|\/(runtime|setup-script|setup\/(keys|questions))\.ts$/,
     broken: inProduct('const slot = randomBytes(4);'),
   },
   {
@@ -98,7 +98,7 @@ const banned: readonly Banned[] = [
     what: 'the characters of a SQLSTATE',
     pattern: /(?<!errcode = )'([0-5][0-9A-Z]|P[0Q]|XX)[0-9P]\d\d'|[sS]tate.*startsWith\('/,
     instead: 'its name in postgres/sqlstate.ts',
-    where: /^(libs\/core|apps)\/.*(?<!\.test|\.testing)\.ts$/,
+    where: /^(libs\/(core|features|host)|apps)\/.*(?<!\.test|\.testing)\.ts$/,
     // The pipeline imitates an error of the server, and its folder imports nothing from outside.
     except: /postgres\/(sqlstate|driver\/pipeline\.pg)\.ts$/,
     broken: inProduct(`if (sqlStateOf(cause) === '55P03') return;`),
@@ -135,9 +135,9 @@ const banned: readonly Banned[] = [
   {
     what: 'a further statement for the state of a node',
     pattern: /\$\{(nodeStateSql|memberStatusSql)\}|\bstatusPool\.query\b/,
-    instead: 'the probe of cluster/nodes/probe.pg.ts, or a section of health/status/report.pg.ts',
+    instead: 'the probe of nodes/probe.pg.ts, or a section of health/status/report.pg.ts',
     where: product,
-    except: /\/(cluster\/(nodes\/(probe|node)|control\/tables)|health\/status\/report)\.pg\.ts$/,
+    except: /\/(nodes\/(probe|node)|control\/tables|health\/status\/report)\.pg\.ts$/,
     broken: inProduct('await node.statusPool.query(sql);'),
   },
   {
@@ -149,7 +149,7 @@ const banned: readonly Banned[] = [
     // snapshot and shape: a backup watches the catalog rows themselves for changes, also those of dropped columns.
     // quantized: it reads the column of an index, in a statement that is sent with each search and must stay short.
     except:
-      /\/(postgres\/columns\.pg|changes\/(script|asking)|take\/snapshot\.pg|archive\/shape\.pg|search\/quantized)\.ts$/,
+      /\/(postgres\/columns\.pg|changes\/(script|asking)|take\/snapshot\.pg|archive\/shape\.pg|queries\/quantized)\.ts$/,
     broken: inProduct('select a.attname from pg_attribute a'),
   },
   {
@@ -158,7 +158,8 @@ const banned: readonly Banned[] = [
     instead: 'TopicConnection of changelog/kafka/client.kafka.ts',
     where: product,
     // The consumer runs in the programs of users, with their settings.
-    except: /libs\/(testing\/|(core\/src\/changelog\/kafka\/client|kafka\/consumer)\.kafka)/,
+    except:
+      /libs\/(testing\/|(core\/src\/changelog\/kafka\/client|features\/change-streams\/consumer\/consumer)\.kafka)/,
     broken: inProduct('const kafka = new Kafka({});'),
   },
   {
@@ -168,15 +169,15 @@ const banned: readonly Banned[] = [
     where: product,
     except:
       // These two files of postgres/ follow the variables of libpq.
-      /libs\/(testing|embedded|fixtures)\/|apps\/[a-z]+\/src\/(main|process|settings)\.ts|supervisor\/applications\.ts|postgres\/(programs|passwords|dial\.pg)\.ts/,
+      /libs\/(testing|local-cluster|fixtures)\/|apps\/[a-z]+\/src\/(main|process|settings)\.ts|supervisor\/applications\.ts|postgres\/(programs|passwords|dial\.pg)\.ts/,
     broken: inProduct(`const level = process.env['LEVEL'];`),
   },
   {
     what: 'a move of a shard beside the mover',
     pattern: /\bswitchShard\(/,
-    instead: 'a goal for the Mover of shards/moves/mover.pg.ts, which holds the lease',
+    instead: 'a goal for the Mover of rebalancing/moves/mover.pg.ts, which holds the lease',
     where: product,
-    except: /shards\/moves\/(move|mover\.pg)\.ts$/,
+    except: /rebalancing\/moves\/(move|mover\.pg)\.ts$/,
     broken: inProduct('await switchShard(options);'),
   },
   {
@@ -212,10 +213,10 @@ const banned: readonly Banned[] = [
   {
     what: 'statements that drop or rebuild an index, or build one concurrently',
     pattern: /['`](drop index|reindex|create (unique )?index concurrently) [^'`]*\$\{/,
-    instead: 'reconcileIndexes of schema/indexes/reconcile.pg.ts',
+    instead: 'reconcileIndexes of ddl/indexes/reconcile.pg.ts',
     where: product,
     // Preflight only shows the statement to the operator. The replay of schema changes is in a room above.
-    except: /(schema\/indexes\/reconcile|apply\/schema\/indexes)\.pg\.ts$|membership\/preflight\//,
+    except: /(ddl\/indexes\/reconcile|apply\/schema\/indexes)\.pg\.ts$|membership\/preflight\//,
     broken: inProduct('await client.query(`drop index concurrently ${name}`);'),
   },
   {
@@ -234,7 +235,7 @@ const banned: readonly Banned[] = [
     what: 'listen and notify in triggers',
     pattern: /pg_notify|\bnotify\s+\w/i,
     instead: 'nothing: PREPARE TRANSACTION refuses a transaction that used it',
-    where: /^libs\/core\/src\/collections\/|^migrations\//,
+    where: /^libs\/core\/src\/tables\/|^migrations\//,
     // No trigger calls the functions of this migration. They run after the commit.
     except: /_sql_waits\.sql$/,
     broken: { path: 'migrations/000009_x.sql', text: `perform pg_notify('a', 'b');` },

@@ -5,21 +5,22 @@ import type { Rule } from './rules.ts';
 type Node = { readonly type?: string } & Readonly<Record<string, unknown>>;
 
 /** The product, without the packages that run in the programs of users, and without the console. */
-const where = /^(libs\/(core|embedded)|apps\/(?!console))[^.]*(\.(?!test)\w+)?\.ts$/;
+const where = /^(libs\/(core|features|host|local-cluster)|apps\/(?!console))[^.]*(\.(?!test)\w+)?\.ts$/;
 
 /** Files with a loop that looks like a poll or a retry, each with the reason why it is allowed. */
 const exceptions: Readonly<Record<string, string>> = {
   'platform/loops.ts': 'has `until` and `retry`',
-  'cluster/leases/reader.ts': 'runs on the timers of the port of leases, which the simulation replaces',
-  'cluster/leases/store.ts': 'runs on the timers of the port of leases, which the simulation replaces',
-  'cluster/leases/session.ts': 'runs on the timers of the port of leases, which the simulation replaces',
-  'cluster/transactions/decide.ts': 'fails over between nodes',
+  'leases/reader.ts': 'runs on the timers of the port of leases, which the simulation replaces',
+  'leases/store.ts': 'runs on the timers of the port of leases, which the simulation replaces',
+  'leases/session.ts': 'runs on the timers of the port of leases, which the simulation replaces',
+  'two-phase/decide.ts': 'fails over between nodes',
   'replication/apply/parking/apply-in-parts.pg.ts': 'reacts to each kind of failure in another way',
   'replication/apply/transaction/transaction.pg.ts': 'reacts to each kind of failure in another way',
   'platform/bandwidth/backpressure.ts': 'waits for a time that is known',
-  'libs/embedded/fault-proxy.ts': 'waits for a time that is known',
-  'changelog/streams/channel.ts': 'waits for an event, with a limit',
-  'data/imports/import.ts': 'reports progress',
+  'libs/local-cluster/fault-proxy.ts': 'waits for a time that is known',
+  'libs/features/change-streams/streams/channel.ts': 'waits for an event, with a limit',
+  'libs/features/change-streams/consumer/member.kafka.ts': 'runs in the programs of users',
+  'libs/features/import-export/imports/import.ts': 'reports progress',
 };
 
 const isLoop = ({ type }: Node): boolean => /^(For|While|DoWhile)Statement$/.test(type ?? '');
@@ -74,5 +75,5 @@ export const loopRules: readonly Rule[] = [
         return `${path}:${before.split('\n').length}: ${name}`;
       });
   },
-  broken: { path: 'libs/core/src/data/x.pg.ts', text: broken },
+  broken: { path: 'libs/core/src/quorum/x.pg.ts', text: broken },
 }));

@@ -13,8 +13,8 @@ function countFields(text: string, name: string): number {
 export const countModes = (textOf: (path: string) => string): ModeCounts => ({
   settings: Object.keys(settingsTable).length,
   fields:
-    countFields(textOf('libs/core/src/collections/definition.ts'), 'CollectionDefinition') +
-    countFields(textOf('libs/core/src/collections/conflict-rules.ts'), 'ConflictRules'),
+    countFields(textOf('libs/core/src/tables/definition.ts'), 'CollectionDefinition') +
+    countFields(textOf('libs/core/src/tables/conflict-rules.ts'), 'ConflictRules'),
   loops: countMatches(textOf('apps/replicator/src/loops.ts'), /\bdoes:\s+['"`]/g),
 });
 

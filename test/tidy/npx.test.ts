@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { afterAll, expect, test } from '@jest/globals';
 import { packageVersion, projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 
 const cache = mkdtempSync(join(tmpdir(), 'pgquorum-npm-'));
 afterAll(() => rmSync(cache, { recursive: true }));

@@ -19,9 +19,10 @@ const isTest = (path: string): boolean => path.endsWith('.test.ts');
 const isScript = (path: string): boolean => /\.(tsx?|mjs)$/.test(path);
 /** The folders whose code must be pure (no I/O, clock or randomness), and the few other files that they import. */
 const pureFiles = [
-  /^libs\/core\/src\/(model|raft\/core|cluster\/topology)\/.*\.ts$/,
+  /^libs\/core\/src\/(model|raft\/core)\/.*\.ts$/,
+  /^libs\/core\/src\/topology\/[^/.]*\.ts$/,
   /^libs\/core\/src\/platform\/(errors|config|access|requests)\/(?!project-root|admission-queue)/,
-  /^libs\/core\/src\/collections\/(definition|embedder|writers|conflict-rules)\.ts$/,
+  /^libs\/core\/src\/tables\/(definition|embedder|writers|conflict-rules)\.ts$/,
   /^libs\/core\/src\/(postgres\/(identifier|cluster-node)|platform\/(wrapped|backoff)|jobs\/job)\.ts$/,
 ];
 const isPure = (path: string): boolean =>
@@ -126,7 +127,9 @@ const barrels: Rule = {
     // Packages that others import need a single entry file.
     isScript(file.path) &&
     !isDoorFile(file.path) &&
-    !/^(libs\/(client|kafka)|apps\/library\/src)\/index\.ts$/.test(file.path)
+    !/^(libs\/(client|features|features\/change-streams\/consumer)|apps\/library\/src)\/index\.ts$/.test(
+      file.path,
+    )
       ? [
           ...(/(^|\/)index\.(ts|mjs)$/.test(file.path) ? [`${file.path}: name it after what is inside`] : []),
           ...matchingLines(

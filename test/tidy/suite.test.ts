@@ -80,7 +80,7 @@ test('CI fills its time with changed tests, then with changed subjects, and then
   const otherJobs = jobs.filter(({ group }) => group === 'others').map((job) => ({ ...job, seconds: 3 }));
   const notDue = pathsOf(otherJobs.filter((job) => suite.dueJobs([job], 0).length === 0));
   const backups = notDue.filter((path) => path.startsWith('test/backup/'));
-  const changed = [notDue.at(-1)!, 'libs/core/src/backup/take/backup-job.ts'];
+  const changed = [notDue.at(-1)!, 'libs/features/backup/take/backup-job.ts'];
   const roomy = suite.furtherJobs(otherJobs, { run: 0, changed, seconds: 100 });
   expect(roomy.chosen).toHaveLength(100);
   expect(pathsOf(roomy.chosen.slice(1, 1 + backups.length)).toSorted()).toEqual(backups);

@@ -45,7 +45,7 @@ describe('circles of imports', () => {
 
   test('are seen, also if only the folders are in one, and if only types are imported', () => {
     const file = (path: string, from: string) => ({
-      path: `libs/core/src/data/${path}`,
+      path: `libs/core/src/quorum/${path}`,
       text: `import type { A } from '${from}';`,
     });
     const folders = [file('a/x.ts', '../b/x.ts'), file('b/y.ts', '../a/y.ts')];
@@ -79,9 +79,11 @@ describe('doors', () => {
   });
 });
 
-/** The files that these files of the core load at run time. */
+/** The files that these files of the core or of a feature load at run time. */
 function loadedBy(...first: string[]): string[] {
-  const loaded = new Set(first.map((path) => `libs/core/src/${path}`));
+  const loaded = new Set(
+    first.map((path) => `libs/${path.startsWith('features/') ? '' : 'core/src/'}${path}`),
+  );
   for (const file of loaded.values().flatMap((path) => files.filter((candidate) => candidate.path === path)))
     for (const { from, typeOnly } of importsOf(file)) if (!typeOnly) loaded.add(target(file, from));
   return [...loaded];
@@ -89,22 +91,22 @@ function loadedBy(...first: string[]): string[] {
 
 test('a search does not load Raft', () => {
   const isRaft = (path: string): boolean => path.includes('/raft/');
-  expect(loadedBy('data/search/searcher.pg.ts').filter(isRaft)).toEqual([]);
-  expect(loadedBy('data/collections/directory.pg.ts').filter(isRaft)).not.toEqual([]);
+  expect(loadedBy('features/search/queries/searcher.pg.ts').filter(isRaft)).toEqual([]);
+  expect(loadedBy('ddl/directory/directory.pg.ts').filter(isRaft)).not.toEqual([]);
 });
 
 test('writes, reads by id and transactions stand above the port, and load no file that talks to Postgres', () => {
   const talksToPostgres = (path: string): boolean => path.endsWith('.pg.ts');
   const above = [
-    'data/writes/writer.ts',
-    'data/writes/quorum-replicator.ts',
-    'data/reads/reader.ts',
-    'data/reads/level-reader.ts',
-    'data/transactions/coordinator.ts',
-    'cluster/transactions/recovery.ts',
+    'quorum/writes/writer.ts',
+    'quorum/writes/quorum-replicator.ts',
+    'quorum/reads/reader.ts',
+    'quorum/reads/level-reader.ts',
+    'features/transactions/coordinator/coordinator.ts',
+    'two-phase/recovery.ts',
   ];
   expect(loadedBy(...above).filter(talksToPostgres)).toEqual([]);
-  expect(loadedBy('data/search/statement.ts').filter(talksToPostgres)).not.toEqual([]);
+  expect(loadedBy('features/search/queries/statement.ts').filter(talksToPostgres)).not.toEqual([]);
 });
 
 test('wall-clock.md lists the files that read a wall clock, and no others', () => {
@@ -112,7 +114,9 @@ test('wall-clock.md lists the files that read a wall clock, and no others', () =
     /ClockMs\(|wallClockText|(clock|statement|transaction)_timestamp\(|(now|transaction)_hlc\(|expiryNowSql\(/;
   const readers = files
     .filter(({ path }) =>
-      /^(libs\/core|apps\/(gateway|replicator)|migrations)\/.*(?<!\.test|\.testing)\.(ts|sql)$/.test(path),
+      /^(libs\/(core|features|host)|apps\/(gateway|replicator)|migrations)\/.*(?<!\.test|\.testing)\.(ts|sql)$/.test(
+        path,
+      ),
     )
     .filter(({ text }) => readsClock.test(withoutComments(text)))
     .map(({ path }) => path);

@@ -2,8 +2,8 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { parseTransactionId, type Coordinator } from '#core/data/transactions/coordinator.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
+import { parseTransactionId, type Coordinator } from '#features/transactions/coordinator/coordinator.ts';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { collectGarbage } from '#testing/garbage.ts';

@@ -4,9 +4,9 @@
  */
 import { randomUUID } from 'node:crypto';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { TableLocks } from '#core/cluster/nodes/table-locks.pg.ts';
-import { emitTransactionEvents } from '#core/cluster/transactions/events.pg.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
+import { TableLocks } from '#core/nodes/table-locks.pg.ts';
+import { emitTransactionEvents } from '#core/two-phase/events.pg.ts';
 import { transactionTextSql } from '#core/changelog/wal/create-slot.pg.ts';
 import { explain } from '#core/health/problems/causes.ts';
 import { readLockHolders } from '#core/health/problems/lock-holders.pg.ts';

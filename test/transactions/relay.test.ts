@@ -1,7 +1,7 @@
 /** Requests of a transaction that reach another gateway than the one that has begun it. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
-import { withClient } from '#embedded/database.pg.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { abortedFor, lock, me, openRelayed, sessionsSql, upsert, type Relayed } from './relayed.ts';

@@ -1,12 +1,12 @@
 /** The transaction code of a gateway, without its HTTP and gRPC servers. */
 import 'reflect-metadata';
 import { NestFactory } from '@nestjs/core';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { Aliases } from '#core/data/collections/aliases.pg.ts';
-import { Coordinator } from '#core/data/transactions/coordinator.ts';
-import { Relay } from '#core/data/transactions/relay.ts';
-import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
+import { RenewedLeases } from '#core/leases/renewals.ts';
+import type { Nodes } from '#core/nodes/nodes.pg.ts';
+import { Aliases } from '#core/ddl/directory/aliases.pg.ts';
+import { Coordinator } from '#features/transactions/coordinator/coordinator.ts';
+import { Relay } from '#features/transactions/coordinator/relay.ts';
+import { ReplicaStates } from '#core/quorum/replica/postgres/replica-states.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { CoreModule } from '../../apps/gateway/src/core.module.ts';
 import { GatewayMetrics } from '../../apps/gateway/src/metrics.ts';

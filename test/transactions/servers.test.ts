@@ -7,7 +7,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { inspectNodes, preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { preflightReport } from '#core/membership/preflight/preflight.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';

@@ -1,5 +1,5 @@
 /** Ways to hold a transaction at a chosen step while the topology changes. */
-import type { Coordinator } from '#core/data/transactions/coordinator.ts';
+import type { Coordinator } from '#features/transactions/coordinator/coordinator.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';

@@ -1,10 +1,10 @@
 /** Transactions while shards move, writers change and a node leaves. Shard n of `bank` begins on the node n % 3. */
 import { randomUUID } from 'node:crypto';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
-import { uninstall } from '#core/membership/uninstall/uninstall.pg.ts';
+import { uninstall } from '#features/attach/uninstall/uninstall.pg.ts';
 import { hasRetryCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { readCommittedCounter } from '#core/replication/purging/horizon.pg.ts';
-import { cancelMove, switchShard, type MoveOptions } from '#core/shards/moves/move.ts';
+import { cancelMove, switchShard, type MoveOptions } from '#core/rebalancing/moves/move.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { expect, test } from '@jest/globals';
-import { uninstall } from '#core/membership/uninstall/uninstall.pg.ts';
+import { uninstall } from '#features/attach/uninstall/uninstall.pg.ts';
 import { addWitness } from '#core/membership/witness/witness.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';

@@ -1,7 +1,7 @@
 /** `pgquorum uninstall` on one cluster: first what it refuses, then what it leaves. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
-import { uninstall, type UninstallOptions } from '#core/membership/uninstall/uninstall.pg.ts';
+import { uninstall, type UninstallOptions } from '#features/attach/uninstall/uninstall.pg.ts';
 import { archiveSlot } from '#core/model/names.ts';
 import { eventually } from '#testing/wait.ts';
 import { attachAll, rowsOf } from '../attach/attaching.ts';

@@ -1,14 +1,14 @@
 /** The entries, snapshots and messages of the Raft log of version 1. */
 import { expect, test } from '@jest/globals';
 import type pg from 'pg';
-import { ControlMachine } from '#core/cluster/control/machine.pg.ts';
-import { beginTopology, readTopology } from '#core/cluster/control/tables.pg.ts';
-import { commandOf, commandVersions } from '#core/cluster/topology/cluster-version.ts';
-import { fromSnapshot, snapshotOf } from '#core/cluster/topology/snapshot.ts';
-import { noTopology } from '#core/cluster/topology/topology.ts';
+import { ControlMachine } from '#core/topology/control/machine.pg.ts';
+import { beginTopology, readTopology } from '#core/topology/control/tables.pg.ts';
+import { commandOf, commandVersions } from '#core/topology/cluster-version.ts';
+import { fromSnapshot, snapshotOf } from '#core/topology/snapshot.ts';
+import { noTopology } from '#core/topology/topology.ts';
 import { PostgresRaftStorage } from '#core/raft/storage.pg.ts';
 import { decode, encode } from '#core/raft/wire.ts';
-import { withClient } from '#embedded/database.pg.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { golden, plain } from './golden.ts';
 import { sampleEntries, sampleEnvelopes } from './sample-raft.ts';

@@ -2,8 +2,8 @@
 import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
-import { sendProposal } from '#core/cluster/control/tables.pg.ts';
-import { withClient } from '#embedded/database.pg.ts';
+import { sendProposal } from '#core/topology/control/tables.pg.ts';
+import { withClient } from '#local-cluster/database.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/index.ts';
 import type { Cluster } from '../harness/cluster.ts';

@@ -2,11 +2,11 @@
  * The values from which the golden files of Raft were made. They have the types of the code. So if a type changes, they
  * have to change too, and then differ from the golden files.
  */
-import type { Command } from '#core/cluster/topology/decide.ts';
-import type { LeaseCommand, LeaseStep } from '#core/cluster/topology/lease-state.ts';
-import type { Proposal } from '#core/cluster/topology/machine-state.ts';
-import type { TransactionCommand } from '#core/cluster/topology/transaction-state.ts';
-import type { CollectionDefinition, CollectionTable } from '#core/collections/definition.ts';
+import type { Command } from '#core/topology/decide.ts';
+import type { LeaseCommand, LeaseStep } from '#core/topology/lease-state.ts';
+import type { Proposal } from '#core/topology/machine-state.ts';
+import type { TransactionCommand } from '#core/topology/transaction-state.ts';
+import type { CollectionDefinition, CollectionTable } from '#core/tables/definition.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { noMembers } from '#core/raft/core/membership.ts';
 import type { Entry, MessageBody, Snapshot } from '#core/raft/core/message.ts';

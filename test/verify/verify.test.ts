@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import type { Report } from '#core/replication/verify/report.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { eventually } from '#testing/wait.ts';
 import { countedRowByRow } from '../apply/whole.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

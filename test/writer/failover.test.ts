@@ -1,8 +1,8 @@
 /** The writer fails. Anti-entropy is off, so only the writers can bring a commit to a node that has missed it. */
 import { randomBytes } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { readTopology } from '#core/cluster/control/tables.pg.ts';
-import { readPositions } from '#core/shards/writers/positions.pg.ts';
+import { readTopology } from '#core/topology/control/tables.pg.ts';
+import { readPositions } from '#core/writer/failover/positions.pg.ts';
 import { changeLogs } from '#testing/change-logs.ts';
 import { readOn } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';

@@ -1,6 +1,6 @@
 /** What a failover does about the commits that only the old writer has: docs/guides/failover.md. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { writerSettingOf } from '#core/shards/writers/terms.ts';
+import { writerSettingOf } from '#core/writer/rules/terms.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';

@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { ReplicaWaits } from '#core/cluster/edges/replica-waits.pg.ts';
+import { ReplicaWaits } from '#core/writer/waits/replica-waits.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { pgBin } from '../backup/taking.ts';

@@ -1,8 +1,8 @@
 /** Shared steps of the tests of the writer. */
 import { expect } from '@jest/globals';
-import { readTopology } from '#core/cluster/control/tables.pg.ts';
+import { readTopology } from '#core/topology/control/tables.pg.ts';
 import { readOn } from '#testing/query.pg.ts';
-import { writerSettingOf } from '#core/shards/writers/terms.ts';
+import { writerSettingOf } from '#core/writer/rules/terms.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 

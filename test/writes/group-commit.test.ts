@@ -4,21 +4,21 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { randomBytes, randomUUID } from 'node:crypto';
-import type { Node } from '#core/cluster/nodes/node.pg.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { readCollection, type CollectionRow } from '#core/collections/catalog.pg.ts';
-import { embeddingBytes } from '#core/data/writes/embedding.ts';
-import { GroupCommit, type GroupWrite } from '#core/data/writes/group-commit.ts';
-import { upsertRows, deleteRows } from '#core/data/writes/row-writes.ts';
+import type { Node } from '#core/nodes/node.pg.ts';
+import { Nodes } from '#core/nodes/nodes.pg.ts';
+import { readCollection, type CollectionRow } from '#core/tables/catalog.pg.ts';
+import { embeddingBytes } from '#core/quorum/writes/embedding.ts';
+import { GroupCommit, type GroupWrite } from '#core/quorum/writes/group-commit.ts';
+import { upsertRows, deleteRows } from '#core/quorum/writes/row-writes.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import type { ExpectedTopology } from '#core/replica/expected-topology.ts';
-import type { Replica } from '#core/replica/port.ts';
-import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { PostgresReplica } from '#core/replica/postgres/replica.pg.ts';
-import type { KeyItem, NodeOutcome, RequestIdentity } from '#core/replica/writes.ts';
+import type { ExpectedTopology } from '#core/quorum/replica/expected-topology.ts';
+import type { Replica } from '#core/quorum/replica/port.ts';
+import { ReplicaStates } from '#core/quorum/replica/postgres/replica-states.pg.ts';
+import { PostgresReplica } from '#core/quorum/replica/postgres/replica.pg.ts';
+import type { KeyItem, NodeOutcome, RequestIdentity } from '#core/quorum/replica/writes.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 

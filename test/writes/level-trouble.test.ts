@@ -3,14 +3,14 @@
  * replicator runs.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { readCollection } from '#core/collections/catalog.pg.ts';
+import { readCollection } from '#core/tables/catalog.pg.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { eventually } from '#testing/wait.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { nodeNamed } from '#core/cluster/topology/topology.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
+import { TopologyStore } from '#core/topology/control/store.pg.ts';
+import { nodeNamed } from '#core/topology/topology.ts';
+import { Nodes } from '#core/nodes/nodes.pg.ts';
+import { ReplicaStates } from '#core/quorum/replica/postgres/replica-states.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { type Answer, type TestGateway } from '../support/gateway-fixture.ts';

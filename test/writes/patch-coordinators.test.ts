@@ -1,8 +1,8 @@
 /** A patch is repeated on another node while nothing is replicated. After replication it must count once. */
 import { expect, test } from '@jest/globals';
-import type { ConflictRules } from '#core/collections/conflict-rules.ts';
+import type { ConflictRules } from '#core/tables/conflict-rules.ts';
 import { eventually } from '#testing/wait.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 

@@ -1,6 +1,6 @@
 /** A busy cluster remembers many requests. Forgetting the old ones must not read all others. */
 import { expect, test } from '@jest/globals';
-import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
+import { pruneRequests } from '#core/quorum/writes/prune-requests.pg.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { ClusterClock } from '#core/platform/cluster-clock.ts';
 import { followClock } from '#core/platform/runtime.ts';

@@ -2,8 +2,8 @@
 import { expect, test } from '@jest/globals';
 import { copyRecords } from '#core/changelog/request-records.pg.ts';
 import { beginResync } from '#core/changelog/resync-state.pg.ts';
-import { batchRows } from '#core/data/rows/changer.pg.ts';
-import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
+import { batchRows } from '#core/rows/changer.pg.ts';
+import { pruneRequests } from '#core/quorum/writes/prune-requests.pg.ts';
 import { changeLogs } from '#testing/change-logs.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

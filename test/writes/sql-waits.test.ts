@@ -1,13 +1,13 @@
 /** pgquorum.await_replicas and the tokens of SQL. Each node has its own replicator, so that a test can stop one. */
 import { getEventListeners } from 'node:events';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { ReplicaWaits, type ReplicaWaitsOptions } from '#core/cluster/edges/replica-waits.pg.ts';
+import { ReplicaWaits, type ReplicaWaitsOptions } from '#core/writer/waits/replica-waits.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
-import { encodeToken } from '#core/replica/token.ts';
+import { encodeToken } from '#core/quorum/replica/token.ts';
 
 let cluster: Cluster;
 let keys = 0;

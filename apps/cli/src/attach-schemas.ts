@@ -1,5 +1,5 @@
 /** `pgquorum attach --schema` and `attach --fix`: prints the plan, and runs the job unless the plan has obstacles. */
-import type { AttachSchemaJob } from '#core/schema/index.ts';
+import type { AttachSchemaJob } from '#features/attach/schema/request.ts';
 import type { PlannedTable, SchemaPlan } from '../../../libs/client/index.ts';
 import type { Cli } from './cli.ts';
 import { CommandError, usageError } from './exit.ts';

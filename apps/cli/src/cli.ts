@@ -7,7 +7,7 @@ import { once } from 'node:events';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import { setTimer } from '#core/platform/runtime.ts';
-import { dataFolderPaths } from '#embedded/data-folder.ts';
+import { dataFolderPaths } from '#local-cluster/data-folder.ts';
 import { PgquorumClient, type Job, type StartedJob } from '../../../libs/client/index.ts';
 import { CommandError, exitCodes, Finished, usageError } from './exit.ts';
 import type { Given, globalOptions } from './options.ts';

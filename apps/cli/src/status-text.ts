@@ -1,5 +1,5 @@
 /** The text of `pgquorum status`: one screen, or every problem in full. Pure. */
-import { localReasonTexts } from '#core/schema/whole/local-reasons.ts';
+import { localReasonTexts } from '#core/ddl/existing/local-reasons.ts';
 import type { Alias, Health, HealthProblem, Node } from '../../../libs/client/index.ts';
 import {
   agoText,

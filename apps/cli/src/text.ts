@@ -6,7 +6,7 @@
  */
 import { wallClockMs } from '#core/platform/runtime.ts';
 import type { JobProgress } from '../../../libs/client/index.ts';
-import type { Upgrade } from '#core/cluster/versions/versions.ts';
+import type { Upgrade } from '#core/nodes/versions/versions.ts';
 
 /** The ANSI code of each style. The placeholder of the code at index n is the Unicode noncharacter U+FDD0 + n. */
 const styleCodes = [0, 1, 2, 31, 32, 33];

@@ -9,39 +9,28 @@ import {
   type FactoryProvider,
   type InjectionToken,
 } from '@nestjs/common';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/index.pg.ts';
-import { whyNotInKafka } from '#core/cluster/edges/replica-waits.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/index.ts';
-import { ReadRates } from '#core/shards/index.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/index.ts';
-import {
-  Aliases,
-  CollectionDirectory,
-  ConflictStore,
-  JobBoard,
-  postgresTransactions,
-  Relay,
-  ReplicaRouter,
-  resolverCheck,
-  SearchMemory,
-  SqlPort,
-} from '#core/data/index.pg.ts';
-import {
-  Coordinator,
-  Embedders,
-  Rerankers,
-  Fencing,
-  QuorumReplicator,
-  Writer,
-  type TransactionEnd,
-} from '#core/data/index.ts';
-import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
+import { PostgresLeaseNetwork } from '#core/leases/index.pg.ts';
+import { SqlPort, whyNotInKafka } from '#core/writer/index.pg.ts';
+import { RenewedLeases } from '#core/leases/index.ts';
+import { ReadRates } from '#core/rebalancing/index.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { ShardPlacement } from '#core/topology/index.ts';
+import { Aliases, CollectionDirectory } from '#core/ddl/index.pg.ts';
+import { ConflictStore, resolverCheck } from '#core/conflicts/index.pg.ts';
+import { JobBoard } from '#core/health/index.pg.ts';
+import { postgresTransactions } from '#features/transactions/coordinator/replica.pg.ts';
+import { Relay } from '#features/transactions/coordinator/relay.ts';
+import { ReplicaRouter, ReplicaStates } from '#core/quorum/index.pg.ts';
+import { SearchMemory } from '#features/search/codes/memory.pg.ts';
+import { Coordinator, type TransactionEnd } from '#features/transactions/coordinator/coordinator.ts';
+import { Embedders } from '#features/embedding/embedders/embedders.ts';
+import { Rerankers } from '#features/search/reranking/rerankers.ts';
+import { Fencing, QuorumReplicator, Writer } from '#core/quorum/index.ts';
 import { embeddersOf, rerankersOf } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares, transactionsAtOnce } from '#core/postgres/connection-shares.ts';
-import type { AskSupervisor } from '#embedded/channel.ts';
+import type { AskSupervisor } from '#local-cluster/channel.ts';
 import type { KeySet } from './access/key-set.ts';
 import { GatewayMetrics } from './metrics.ts';
 

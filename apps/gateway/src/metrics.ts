@@ -1,9 +1,9 @@
 /** The gateway's metrics. Values from the databases are read when somebody asks for the metrics. */
-import type { SecondRead } from '#core/cluster/nodes/index.ts';
-import type { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { peersOf } from '#core/cluster/topology/index.ts';
-import type { SearchMemory } from '#core/data/index.pg.ts';
-import type { TransactionEnd } from '#core/data/index.ts';
+import type { SecondRead } from '#core/nodes/index.ts';
+import type { Nodes } from '#core/nodes/index.pg.ts';
+import { peersOf } from '#core/topology/index.ts';
+import type { SearchMemory } from '#features/search/codes/memory.pg.ts';
+import type { TransactionEnd } from '#features/transactions/coordinator/coordinator.ts';
 import {
   HealthMetrics,
   replicaStatuses,

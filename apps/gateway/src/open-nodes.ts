@@ -3,9 +3,8 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares } from '#core/postgres/connection-shares.ts';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { Nodes, ProcessReporter } from '#core/nodes/index.pg.ts';
 import { admitWaiting, openCluster } from '#core/membership/index.pg.ts';
-import { ProcessReporter } from '#core/cluster/versions/processes.pg.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 
 export interface OpenNodes {

@@ -5,7 +5,7 @@ import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { setTimer } from '#core/platform/runtime.ts';
-import { supervisorOf } from '#embedded/channel.ts';
+import { supervisorOf } from '#local-cluster/channel.ts';
 import { limitGarbage } from '#core/platform/garbage.ts';
 import { createGateway } from './gateway.ts';
 import { startTracing } from './tracing.ts';

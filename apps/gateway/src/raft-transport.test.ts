@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import { MemoryRaftDisk } from '#core/raft/memory.ts';
 import { RaftNode } from '#core/raft/raft-node.ts';
-import { freePorts } from '#embedded/ports.ts';
+import { freePorts } from '#local-cluster/ports.ts';
 import { GrpcRaftTransport } from './raft-transport.ts';
 
 test('a Raft group speaks gRPC, also after a node was away', async () => {

@@ -1,6 +1,6 @@
 /** A replicator with the operations on nodes and shards. They run the same code as the HTTP routes. */
 import type { Health, LeaderView, TopologyView } from '#core/health/index.ts';
-import type { Measure, RebalancePlan } from '#core/shards/index.ts';
+import type { Measure, RebalancePlan } from '#core/rebalancing/index.ts';
 import { ownCall, Replicator } from './replicator.ts';
 import type { NodeView } from '#core/health/index.pg.ts';
 

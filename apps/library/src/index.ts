@@ -21,7 +21,7 @@ export type { StateMachine } from '#core/raft/ports.ts';
 export type { RaftStorage, RaftWrite, StoredRaft } from '#core/raft/ports.ts';
 export type { RaftTransport } from '#core/raft/ports.ts';
 export { GrpcRaftTransport, type GrpcRaftOptions } from '../../gateway/src/raft-transport.ts';
-export type { RebalancePlan } from '#core/shards/index.ts';
+export type { RebalancePlan } from '#core/rebalancing/index.ts';
 export { Cluster, type StableOptions } from './cluster.ts';
 export { Replicator } from './replicator.ts';
 export type {
@@ -35,9 +35,9 @@ export type {
 } from './replicator.ts';
 export type { ReplicaAddress, ReplicationConfig } from './replication-config.ts';
 export { LeaseStore, type LeaseStoreConfig } from './lease-store.ts';
-export type { LeaseInfo } from '#core/cluster/topology/index.ts';
-export { WriterLease } from '#core/cluster/leases/index.ts';
-export type { AcquireOptions, Fenced, Granted, Held, Lost, Released } from '#core/cluster/leases/index.ts';
+export type { LeaseInfo } from '#core/topology/index.ts';
+export { WriterLease } from '#core/leases/index.ts';
+export type { AcquireOptions, Fenced, Granted, Held, Lost, Released } from '#core/leases/index.ts';
 export { TransactionCoordinator } from './transaction-coordinator.ts';
 export type { CommitOptions, ShardTransaction, TransactionOptions } from './transaction-coordinator.ts';
 export type { Condition, TransactionOperation } from '../../../libs/client/transaction.ts';

@@ -1,6 +1,6 @@
 /** Leases for a program that connects to the nodes directly. A lease ends as soon as the holder's process ends. */
-import { PostgresLeaseNetwork, processHolder } from '#core/cluster/leases/index.pg.ts';
-import { LeaseStore as AnyLeaseStore } from '#core/cluster/leases/index.ts';
+import { PostgresLeaseNetwork, processHolder } from '#core/leases/index.pg.ts';
+import { LeaseStore as AnyLeaseStore } from '#core/leases/index.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { settingsOf, type ReplicaAddress, type ReplicationConfig } from './replication-config.ts';
 

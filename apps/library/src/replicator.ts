@@ -2,7 +2,7 @@
  * Replication inside another program: the loops of apps/replicator and the operations of apps/gateway, without their
  * servers. They are loaded by `start()`, so that programs which only use the algorithms do not load them.
  */
-import { fenceText, type LeaseInfo } from '#core/cluster/topology/index.ts';
+import { fenceText, type LeaseInfo } from '#core/topology/index.ts';
 import { errorCodes, type ErrorCode } from '#core/platform/errors/codes.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { JobView } from '#core/jobs/job.ts';
@@ -10,7 +10,7 @@ import type { ClusterEvent, EventType } from '#core/jobs/events/event.ts';
 import { anonymous, Rights } from '#core/platform/access/rights.ts';
 import { until } from '#core/platform/loops.ts';
 import type { ReplicaView } from '#core/health/index.ts';
-import type { ItemResult } from '#core/data/index.ts';
+import type { ItemResult } from '#core/quorum/index.ts';
 import type { Operations } from '../../gateway/src/embedded.ts';
 import type { Loops } from '../../replicator/src/embedded.ts';
 import type { LagView } from '../../gateway/src/features/status.ts';

@@ -22,7 +22,7 @@ import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { createRegistry } from '#core/platform/observability/metrics.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
-import { movesToKafka } from '#core/cluster/topology/index.ts';
+import { movesToKafka } from '#core/topology/index.ts';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
 import { openCluster, type InitOptions, type OpenedCluster } from '#core/membership/index.pg.ts';
 import { ClusterView } from './cluster-view.ts';
@@ -31,7 +31,7 @@ import { StatusServer } from './status.server.ts';
 import { REPLICATION, type Replication } from './replication.ts';
 import { Supervisor } from './supervisor.ts';
 import { servedOf } from './loops.ts';
-import { Embedders } from '#core/data/index.ts';
+import { Embedders } from '#features/embedding/embedders/embedders.ts';
 
 @Injectable()
 class Loops implements OnApplicationBootstrap, BeforeApplicationShutdown {

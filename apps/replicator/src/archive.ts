@@ -1,5 +1,5 @@
 /** The loop that archives the changes of a node in files, for point-in-time restore. */
-import { runArchives } from '#core/backup/index.pg.ts';
+import { runArchives } from '#features/backup/archive/keeper.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication } from './replication.ts';

@@ -1,5 +1,5 @@
 /** The loop that runs the schedule of backups, with its metrics. */
-import { runBackupSchedule } from '#core/backup/index.pg.ts';
+import { runBackupSchedule } from '#features/backup/schedule/scheduler.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication } from './replication.ts';

@@ -12,13 +12,8 @@ import {
 } from '#core/changelog/index.pg.ts';
 import { changeFormats } from '#core/platform/config/settings.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import {
-  DebeziumEncoder,
-  lsnText,
-  type ChangeLogReader,
-  type ChangeLogWriter,
-  type DebeziumOptions,
-} from '#core/changelog/index.ts';
+import { DebeziumEncoder, type DebeziumOptions } from '#features/change-streams/formats/debezium.ts';
+import { lsnText, type ChangeLogReader, type ChangeLogWriter } from '#core/changelog/index.ts';
 import { kafkaAddress, kafkaProblem } from '#core/changelog/kafka/address.ts';
 import {
   deleteTopics,

@@ -1,7 +1,7 @@
 /** How this process sees the cluster: which nodes are up, and the status of all nodes. All loops share it. */
-import type { ControlMember } from '#core/cluster/control/index.pg.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { guardiansOf, type NodeTopology } from '#core/cluster/topology/index.ts';
+import type { ControlMember } from '#core/topology/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { guardiansOf, type NodeTopology } from '#core/topology/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';

@@ -1,5 +1,6 @@
 /** With Kafka: feeds a node's topic from its WAL, and publishes the topic in another format for other consumers. */
-import { requireConfirmed, runRepublish } from '#core/changelog/index.pg.ts';
+import { requireConfirmed } from '#core/changelog/index.pg.ts';
+import { runRepublish } from '#features/change-streams/formats/republish.pg.ts';
 import { beginFeed } from '#core/membership/index.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';

@@ -3,13 +3,15 @@
  * the privileges that the database's owner needs for pg_dump, finds local tables with rows, and counts open conflicts.
  */
 import type pg from 'pg';
-import { limitAnchor, reconcilePublication } from '#core/changelog/index.pg.ts';
-import { followPartitions, repartitioned } from '#core/collections/partitions.pg.ts';
-import { pruneMarkers } from '#core/cluster/transactions/index.pg.ts';
-import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
+import { limitAnchor } from '#features/change-streams/streams/anchor.pg.ts';
+import { reconcilePublication } from '#core/changelog/index.pg.ts';
+import { followPartitions, repartitioned } from '#core/tables/partitions.pg.ts';
+import { pruneMarkers } from '#core/two-phase/index.pg.ts';
+import { reconcileDumpRights } from '#core/tables/dump-rights.pg.ts';
 import { dropClosedSlots } from '#core/replication/index.pg.ts';
-import { correctSequences, watchLocalTables } from '#core/schema/index.pg.ts';
-import { completeRecords, countOpenConflicts, pruneConflicts, pruneRequests } from '#core/data/index.pg.ts';
+import { correctSequences, watchLocalTables } from '#core/ddl/index.pg.ts';
+import { completeRecords, countOpenConflicts, pruneConflicts } from '#core/conflicts/index.pg.ts';
+import { pruneRequests } from '#core/quorum/index.pg.ts';
 import { pruneEvents } from '#core/jobs/events/log.pg.ts';
 import { pruneJobs } from '#core/jobs/job-store.pg.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
@@ -19,7 +21,7 @@ import { isConnectionError } from '#core/postgres/classify.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import type { Replication } from './replication.ts';
-import { endOversleptSessions, resetFutureTimes } from '#core/cluster/nodes/index.pg.ts';
+import { endOversleptSessions, resetFutureTimes } from '#core/nodes/index.pg.ts';
 
 const pruneEveryMs = 60_000;
 /** The time between two rounds while the cluster is idle. */

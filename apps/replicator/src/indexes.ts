@@ -3,7 +3,7 @@
  * rebuilds those that do not reach all rows. Only one node of the cluster rebuilds such an index at a time.
  */
 import type pg from 'pg';
-import { ownLeases } from '#core/cluster/leases/index.pg.ts';
+import { ownLeases } from '#core/leases/index.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
@@ -20,8 +20,10 @@ import {
   vectorIndexes,
   type IndexState,
   type VectorIndex,
-} from '#core/data/index.pg.ts';
-import { PlainSearchWatch, runIndexBuilds, runIndexer } from '#core/schema/index.pg.ts';
+} from '#features/search/queries/index-check.pg.ts';
+import { PlainSearchWatch } from '#features/search/indexer/plain-searches.pg.ts';
+import { runIndexBuilds } from '#core/ddl/index.pg.ts';
+import { runIndexer } from '#features/search/indexer/indexer.pg.ts';
 import type { Replication } from './replication.ts';
 
 const connection = { application: 'pgquorum indexes' };

@@ -7,33 +7,35 @@ import {
   resizeWork,
   type RemoveWorkOptions,
 } from '#core/membership/index.pg.ts';
-import { attachJob, attachSchemaJob } from '#core/schema/index.ts';
-import { attachSchemaWork, attachWork, indexJob, indexWork } from '#core/schema/index.pg.ts';
-import { backupJob, restoreJob, verifyBackupJob } from '#core/backup/index.ts';
-import { backupWork, restoreWork, verifyBackupWork } from '#core/backup/index.pg.ts';
-import {
-  bulkDecisionJob,
-  bulkDecisionWork,
-  changeRowsWork,
-  deleteRowsJob,
-  patchRowsJob,
-  reembedWork,
-} from '#core/data/index.pg.ts';
+import { attachJob } from '#features/attach/table/attach-progress.ts';
+import { attachSchemaJob } from '#features/attach/schema/request.ts';
+import { attachSchemaWork } from '#features/attach/schema/job.pg.ts';
+import { attachWork } from '#features/attach/table/attach-job.pg.ts';
+import { indexJob, indexWork } from '#core/ddl/index.pg.ts';
+import { backupJob } from '#features/backup/take/backup-job.ts';
+import { restoreJob } from '#features/backup/restore/restore-job.ts';
+import { verifyBackupJob } from '#features/backup/verify/verify-job.ts';
+import { backupWork } from '#features/backup/take/backup-work.pg.ts';
+import { restoreWork } from '#features/backup/restore/restore.pg.ts';
+import { verifyBackupWork } from '#features/backup/verify/verify-work.pg.ts';
+import { bulkDecisionJob, bulkDecisionWork } from '#core/conflicts/index.pg.ts';
+import { changeRowsWork, deleteRowsJob, patchRowsJob } from '#core/rows/index.pg.ts';
+import { reembedWork } from '#features/embedding/embedders/reembed.pg.ts';
 import type { JobWorks } from '#core/jobs/job.ts';
-import { addReplicaJob, removeReplicaJob, resizeJob } from '#core/cluster/topology/index.ts';
+import { addReplicaJob, removeReplicaJob, resizeJob } from '#core/topology/index.ts';
 import {
   changeFactorWork,
   moveWork,
   rebalanceWork,
   takeShardsWork,
   type ShardJobSettings,
-} from '#core/shards/index.pg.ts';
+} from '#core/rebalancing/index.pg.ts';
 import { syncJob, syncWork, verifyJob, verifyWork } from '#core/replication/index.pg.ts';
-import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '#core/shards/index.ts';
-import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
+import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '#core/rebalancing/index.ts';
+import { throwAwayNodes } from '#local-cluster/throw-away.pg.ts';
 import { deleteTopicsOf, readTopicToEnd } from './change-log.ts';
 import type { Replication } from './replication.ts';
-import { reembedJob } from '#core/data/index.ts';
+import { reembedJob } from '#features/embedding/embedders/reembed.ts';
 
 export function shardSettings({ settings, limiters, logger }: Replication): ShardJobSettings {
   const { cluster, rebalance, rebalanceAfterMs, resyncKeysPerS: keysPerSecond } = settings;

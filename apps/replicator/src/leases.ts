@@ -1,12 +1,12 @@
 /** The loops that work with leases, configured by the settings. */
-import { ownLeases, runLeaseReaper } from '#core/cluster/leases/index.pg.ts';
+import { ownLeases, runLeaseReaper } from '#core/leases/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { runWriter } from '#core/shards/index.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/index.ts';
+import { runWriter } from '#core/writer/index.pg.ts';
+import { ShardPlacement } from '#core/topology/index.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication } from './replication.ts';
-import { runEmbedder } from '#core/data/index.pg.ts';
+import { runEmbedder } from '#features/embedding/embedders/loop.pg.ts';
 
 export const endGoneLeases =
   ({ nodes, settings: { cluster } }: Replication) =>

@@ -2,17 +2,17 @@
  * The list of everything that a replicator does continuously. `everyMs` is the pause between two rounds of an idle
  * loop; 0 means that the loop waits for changes instead. After an error a loop is restarted (supervisor.ts).
  */
-import { watchSources } from '#core/cluster/control/index.pg.ts';
+import { watchSources } from '#core/topology/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { until, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/index.pg.ts';
-import { watchClocks } from '#core/cluster/nodes/index.pg.ts';
-import { runRecovery, type TransactionEvent } from '#core/cluster/transactions/index.ts';
-import { postgresDecisions } from '#core/cluster/transactions/index.pg.ts';
+import { watchClocks } from '#core/nodes/index.pg.ts';
+import { runRecovery, type TransactionEvent } from '#core/two-phase/index.ts';
+import { postgresDecisions } from '#core/two-phase/index.pg.ts';
 import { samplePeriodMs } from '#core/health/index.ts';
 import { watchReplication } from '#core/health/index.pg.ts';
-import { ShardPlacement, witnessesOf, type TopologyNode } from '#core/cluster/topology/index.ts';
+import { ShardPlacement, witnessesOf, type TopologyNode } from '#core/topology/index.ts';
 import { runCompactor, runReferenceChecks } from '#core/replication/index.pg.ts';
 import { scheduleBackups } from './backup-schedule.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
@@ -37,8 +37,8 @@ import {
 import { applyLimits } from './throttle.ts';
 import type { Replication } from './replication.ts';
 import { verifyShards } from './verifying.ts';
-import { Clashes, runClashes, runResolvers } from '#core/data/index.pg.ts';
-import { runSqlWaits } from '#core/cluster/edges/sql-waits.pg.ts';
+import { Clashes, runClashes, runResolvers } from '#core/conflicts/index.pg.ts';
+import { runSqlWaits } from '#core/writer/index.pg.ts';
 
 interface Numbered {
   readonly name: string;

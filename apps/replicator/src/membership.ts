@@ -8,16 +8,16 @@ import {
   watchIdentity,
   watchReturned,
 } from '#core/membership/index.pg.ts';
-import { removeReplicaJob, resizeJob, type TopologyNode } from '#core/cluster/topology/index.ts';
-import { runAutomaticRebalance, runShardUpkeep } from '#core/shards/index.pg.ts';
-import { deleteRowsJob, patchRowsJob } from '#core/data/index.pg.ts';
+import { removeReplicaJob, resizeJob, type TopologyNode } from '#core/topology/index.ts';
+import { runAutomaticRebalance, runShardUpkeep } from '#core/rebalancing/index.pg.ts';
+import { deleteRowsJob, patchRowsJob } from '#core/rows/index.pg.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks, shardSettings } from './job-works.ts';
 import type { Replication } from './replication.ts';
-import { runControlMember, controlSettings } from '#core/cluster/control/index.pg.ts';
-import { runNodeReconciler, serveSchemaAsks } from '#core/schema/index.pg.ts';
+import { controlSettings, runControlMember } from '#core/topology/index.pg.ts';
+import { runNodeReconciler, serveSchemaAsks } from '#core/ddl/index.pg.ts';
 
 type ProcessLoop = (r: Replication) => (schedule: Schedule) => Promise<void>;
 type NodeLoop = (r: Replication) => (schedule: Schedule, node: ClusterNode) => Promise<void>;

@@ -1,5 +1,5 @@
 /** The shared dependencies of all loops, and the symbol under which they are injected. */
-import type { ControlMember, WantedSource } from '#core/cluster/control/index.pg.ts';
+import type { ControlMember, WantedSource } from '#core/topology/index.pg.ts';
 import type { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
@@ -8,10 +8,10 @@ import type { ClusterNode, WaitingNode } from '#core/postgres/cluster-node.ts';
 import type { InitOptions } from '#core/membership/index.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
 import type { RaftMemory } from '#core/raft/storage.pg.ts';
-import type { NodeTopology } from '#core/cluster/topology/index.ts';
+import type { NodeTopology } from '#core/topology/index.ts';
 import type { ClusterView } from './cluster-view.ts';
 import type { ReplicationMetrics } from './metrics.ts';
-import type { Embedders } from '#core/data/index.ts';
+import type { Embedders } from '#features/embedding/embedders/embedders.ts';
 
 export const REPLICATION = Symbol('replication');
 

@@ -9,9 +9,9 @@ import {
 } from '@nestjs/common';
 import { HealthMetrics } from '#core/health/index.ts';
 import { isDatabaseError } from '#core/postgres/classify.ts';
-import { isOpenWriter, requestWriter } from '#core/shards/index.pg.ts';
+import { isOpenWriter, requestWriter } from '#core/writer/index.pg.ts';
 import { servedOf } from './loops.ts';
-import { witnessesOf } from '#core/cluster/topology/index.ts';
+import { witnessesOf } from '#core/topology/index.ts';
 import { REPLICATION, type Replication } from './replication.ts';
 
 @Injectable()

@@ -12,7 +12,7 @@ import { backoffMs } from '#core/platform/backoff.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
 import { monotonicMs, pause, setTimer } from '#core/platform/runtime.ts';
-import { ProcessReporter } from '#core/cluster/versions/processes.pg.ts';
+import { ProcessReporter } from '#core/nodes/index.pg.ts';
 
 const againMs = 1000;
 

@@ -4,7 +4,7 @@ import { limitsOf, newest } from '#core/platform/bandwidth/limits.ts';
 import type { EdgeLimiter } from '#core/platform/bandwidth/limiter.ts';
 import { BandwidthWatch } from '#core/platform/bandwidth/watch.pg.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
-import type { Node } from '#core/cluster/nodes/index.pg.ts';
+import type { Node } from '#core/nodes/index.pg.ts';
 import type { ClusterStatus } from '#core/health/index.pg.ts';
 import { isNodeFailure } from '#core/postgres/classify.ts';
 import type { Replication } from './replication.ts';

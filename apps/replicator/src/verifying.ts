@@ -8,7 +8,7 @@ import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
 import { anyDueSql, verifyDue, type PurgeBlocker } from '#core/replication/index.pg.ts';
 import type { Replication } from './replication.ts';
-import { TopologyStore } from '#core/cluster/control/index.pg.ts';
+import { TopologyStore } from '#core/topology/index.pg.ts';
 
 export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNode) => Promise<void> {
   const { nodes, settings, limiters, logger, metrics } = r;

@@ -1,4 +1,4 @@
--- `npm run generate` makes this file from libs/core/src/collections/trigger.ts, which explains what a version is.
+-- `npm run generate` makes this file from libs/core/src/tables/trigger.ts, which explains what a version is.
 --
 -- The trigger functions for insert, update, delete and truncate of this attached table, with 64 shards:
 --

@@ -1,6 +1,6 @@
 /** Aliases: other names for collections. */
 import { z } from 'zod';
-import type { AliasView } from '#core/data/index.pg.ts';
+import type { AliasView } from '#core/ddl/index.pg.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
 import { operations } from '../operation.ts';
 import { answer, filters, nothing, shortPage, shortPageQuery, shows, time } from '../schemas.ts';

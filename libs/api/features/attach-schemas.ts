@@ -1,6 +1,6 @@
 /** Operations that attach all tables of one or more Postgres schemas as collections. */
 import { z } from 'zod';
-import { schemaRequest, tableActions, type SchemaPlan } from '#core/schema/index.ts';
+import { schemaRequest, tableActions, type SchemaPlan } from '#features/attach/schema/request.ts';
 import { operations } from '../operation.ts';
 import { accepted, answer, nothing, shows } from '../schemas.ts';
 

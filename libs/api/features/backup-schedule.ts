@@ -1,6 +1,6 @@
 /** The schedule of backups. */
 import { z } from 'zod';
-import { backupSteps, backupVerifications } from '#core/cluster/topology/index.ts';
+import { backupSteps, backupVerifications } from '#features/backup/format/schedule.ts';
 import { operations } from '../operation.ts';
 import { answer, nothing, seesCluster, time } from '../schemas.ts';
 import { backupTarget } from './backups.ts';

@@ -1,6 +1,6 @@
 /** Backups and restores. */
 import { z } from 'zod';
-import { backupIdPattern, type BackupView } from '#core/backup/index.ts';
+import { backupIdPattern, type BackupView } from '#features/backup/format/manifest.ts';
 import { operations } from '../operation.ts';
 import {
   accepted,

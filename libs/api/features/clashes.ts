@@ -1,6 +1,6 @@
 /** Clashes: two rows that different nodes accepted, and that have the same value in a unique column. */
 import { z } from 'zod';
-import type { ClashList, InspectedClash, ResolvedClash } from '#core/data/index.pg.ts';
+import type { ClashList, InspectedClash, ResolvedClash } from '#core/conflicts/index.pg.ts';
 import type { Clash } from '#core/replication/index.ts';
 import { operations } from '../operation.ts';
 import { answer, filters, shows, time } from '../schemas.ts';

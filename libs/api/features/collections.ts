@@ -1,15 +1,14 @@
 /** Collections and their tables. */
 import { z } from 'zod';
-import { attachRequest, detachRequest } from '#core/schema/index.ts';
-import type { AttachPreview } from '#core/schema/index.pg.ts';
-import { crdtFieldsSchema, strategies, conflictRulesSchema } from '#core/collections/conflict-rules.ts';
+import { attachRequest, changeRequest, definitionRequest, detachRequest } from '#core/ddl/index.ts';
+import type { AttachPreview } from '#features/attach/table/attach.pg.ts';
+import { crdtFieldsSchema, strategies, conflictRulesSchema } from '#core/tables/conflict-rules.ts';
 import {
   metricSchema,
   quantizationSchema,
   vectorTypeSchema,
   type CollectionDefinition,
-} from '#core/collections/definition.ts';
-import { changeRequest, definitionRequest } from '#core/data/index.ts';
+} from '#core/tables/definition.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { operations } from '../operation.ts';
 import {
@@ -24,7 +23,7 @@ import {
   time,
 } from '../schemas.ts';
 import { httpOnly, wire } from '../wire.ts';
-import { embedderFields } from '#core/collections/embedder.ts';
+import { embedderFields } from '#core/tables/embedder.ts';
 
 const embedder = z
   .object({

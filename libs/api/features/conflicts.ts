@@ -1,7 +1,7 @@
 /** Conflict records. */
 import { z } from 'zod';
-import type { ConflictCount, ResolveResult, RestoreResult } from '#core/data/index.pg.ts';
-import { kinds, states, type ConflictView } from '#core/data/index.ts';
+import type { ConflictCount, ResolveResult, RestoreResult } from '#core/conflicts/index.pg.ts';
+import { kinds, states, type ConflictView } from '#core/conflicts/index.ts';
 import { choice } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';
 import { operations } from '../operation.ts';

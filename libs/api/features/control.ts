@@ -1,7 +1,7 @@
 /** The control plane: its leader, its topology and history, learners and witnesses. */
 import { z } from 'zod';
 import type { DecisionView, LeaderView, TopologyView } from '#core/health/index.ts';
-import { addRequest } from '#core/cluster/topology/index.ts';
+import { addRequest } from '#core/topology/index.ts';
 import { nodeAddress } from '#core/platform/config/settings.ts';
 import { operations } from '../operation.ts';
 import {

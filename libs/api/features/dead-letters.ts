@@ -1,6 +1,6 @@
 /** Changes that a node could not apply. */
 import { z } from 'zod';
-import type { DeadLetterPage, InspectedDeadLetter, ReplayResult } from '#core/data/index.pg.ts';
+import type { DeadLetterPage, InspectedDeadLetter, ReplayResult } from '#core/conflicts/index.pg.ts';
 import type { DeadLetterView } from '#core/replication/index.ts';
 import { operations } from '../operation.ts';
 import { answer, emptyBody, filters, nothing, page, pageQuery, shows, time } from '../schemas.ts';

@@ -1,7 +1,8 @@
 /** Documents: texts that the gateway splits into passages. */
 import { z } from 'zod';
-import type { ListedDocument, WrittenDocument } from '#core/data/index.pg.ts';
-import { passageTokensDefault, passageTokensMin, sourceBytesMax } from '#core/data/index.ts';
+import type { ListedDocument, WrittenDocument } from '#features/embedding/documents/documents.pg.ts';
+import { passageTokensDefault, passageTokensMin } from '#features/embedding/documents/split.ts';
+import { sourceBytesMax } from '#features/embedding/documents/passage-id.ts';
 import { checkedByCollection } from '../input.ts';
 import { operations } from '../operation.ts';
 import { answer, inCollection, integer, leaseHeader, metadata, page, pageQuery, shows } from '../schemas.ts';

@@ -3,7 +3,7 @@
  */
 import { z } from 'zod';
 import { roundTripMsMax } from '#core/platform/config/round-trips.ts';
-import type { EmbeddedNodeView, LinkView } from '#embedded/channel.ts';
+import type { EmbeddedNodeView, LinkView } from '#local-cluster/channel.ts';
 import { operations } from '../operation.ts';
 import { answer, emptyBody, filters, metadata, nodeName, shows } from '../schemas.ts';
 

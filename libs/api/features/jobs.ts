@@ -1,6 +1,6 @@
 /** Jobs: work that continues after the request is answered. */
 import { z } from 'zod';
-import type { JobList } from '#core/data/index.pg.ts';
+import type { JobList } from '#core/health/index.pg.ts';
 import { operations } from '../operation.ts';
 import { accepted, answer, job, jobState, page, pageQuery, seesCluster, shows, uuid } from '../schemas.ts';
 

@@ -1,6 +1,6 @@
 /** Leases, the writer, and the writers of leased collections. */
 import { z } from 'zod';
-import { epochPattern, resourcePattern, ttlMsRange, type LeaseInfo } from '#core/cluster/topology/index.ts';
+import { epochPattern, resourcePattern, ttlMsRange, type LeaseInfo } from '#core/topology/index.ts';
 import type {
   ClusterWriterView,
   InspectedLateTransaction,
@@ -8,7 +8,7 @@ import type {
   LateRow,
   LateTransaction,
   WriterView,
-} from '#core/shards/index.pg.ts';
+} from '#core/writer/index.pg.ts';
 import { nodeAddress } from '#core/platform/config/settings.ts';
 import { operations } from '../operation.ts';
 import {

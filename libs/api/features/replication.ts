@@ -1,6 +1,6 @@
 /** Replication: its state, its limits, its replicas, and checks. */
 import { z } from 'zod';
-import { addRequest, resizeRequest } from '#core/cluster/topology/index.ts';
+import { addRequest, resizeRequest } from '#core/topology/index.ts';
 import type { Edge, ReplicaView } from '#core/health/index.ts';
 import type { LimitsView } from '#core/platform/bandwidth/limits.ts';
 import { choice } from '#core/platform/requests/fields.ts';

@@ -1,6 +1,7 @@
 /** Rows by filter. A delete by filter shares its route with the delete by ids, so it is declared in vectors.ts. */
 import { z } from 'zod';
-import type { EmbeddingView, ListedVector } from '#core/data/index.ts';
+import type { EmbeddingView } from '#core/quorum/index.ts';
+import type { ListedVector } from '#core/rows/index.ts';
 import type { JsonText } from '#core/platform/requests/json-text.ts';
 import { operations } from '../operation.ts';
 import { showEmbedding } from '../own-messages.ts';
@@ -29,7 +30,7 @@ import {
   writeHeaders,
   writeQuery,
 } from './vectors.ts';
-import type { Facet } from '#core/data/index.pg.ts';
+import type { Facet } from '#core/rows/index.pg.ts';
 
 const listedVector = shows<ListedVector>()(
   z

@@ -1,6 +1,6 @@
 /** Schema changes: in which schemas they are replicated, and on which node they are made. */
 import { z } from 'zod';
-import type { SchemaChangesView } from '#core/schema/index.pg.ts';
+import type { SchemaChangesView } from '#core/ddl/index.pg.ts';
 import { operations } from '../operation.ts';
 import { answer, nodeName, nothing, seesCluster, shows } from '../schemas.ts';
 

@@ -1,6 +1,6 @@
 /** Where shards are, moving them, and rebalancing. */
 import { z } from 'zod';
-import { measures, type RebalancePlan } from '#core/shards/index.ts';
+import { measures, type RebalancePlan } from '#core/rebalancing/index.ts';
 import { rebalanceModes } from '#core/platform/config/settings.ts';
 import { operations } from '../operation.ts';
 import {

@@ -2,12 +2,12 @@
 import { z } from 'zod';
 import { causes, problemCodes, requestKinds, type Health } from '#core/health/index.ts';
 import { levels } from '#core/platform/config/choices.ts';
-import { breakerStates } from '#core/cluster/nodes/index.ts';
+import { breakerStates } from '#core/nodes/index.ts';
 import { operations } from '../operation.ts';
 import { answer, seesCluster, shortPage, shortPageQuery, shows, time } from '../schemas.ts';
 import { httpOnly } from '../wire.ts';
 import { embeddingStateFields, indexStateFields } from './collections.ts';
-import { localReasons } from '#core/schema/whole/local-reasons.ts';
+import { localReasons } from '#core/ddl/existing/local-reasons.ts';
 
 export const node = z
   .object({

@@ -4,14 +4,13 @@
  * collection.
  */
 import { z } from 'zod';
+import { operationNames, type TransactionVector } from '#features/transactions/coordinator/operations.ts';
 import {
-  operationNames,
   operationsMax,
   transactionMsMax,
   type Begun,
-  type CommitAnswer,
-  type TransactionVector,
-} from '#core/data/index.ts';
+} from '#features/transactions/coordinator/coordinator.ts';
+import type { CommitAnswer } from '#features/transactions/coordinator/outcome.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';

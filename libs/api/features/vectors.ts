@@ -1,20 +1,17 @@
 /** Writes, reads and searches of vectors. These are the hot paths, so their methods parse the requests themselves. */
 import { z } from 'zod';
-import { listsMax } from '#core/collections/indexes.ts';
+import { listsMax } from '#core/tables/indexes.ts';
 import {
   candidatesMax,
   efSearchMax,
-  fieldsMax,
-  keyBytesMax,
   kMax,
   recallMin,
   rerankedMax,
-  searchesMax,
-  type ItemResult,
-  type Match,
-  type SearchResult,
-  type StoredVector,
-} from '#core/data/index.ts';
+} from '#features/search/queries/request.ts';
+import { fieldsMax } from '#core/rows/index.ts';
+import { keyBytesMax, type ItemResult, type StoredVector } from '#core/quorum/index.ts';
+import { searchesMax } from '#features/search/queries/batch.ts';
+import type { Match, SearchResult } from '#features/search/queries/result.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { choice } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';

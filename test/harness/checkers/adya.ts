@@ -2,7 +2,7 @@
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { run } from '#embedded/process.ts';
+import { run } from '#local-cluster/process.ts';
 import { skipped } from '#testing/variables.ts';
 
 export type Step = readonly ['append', number, number] | readonly ['r', number, readonly number[] | null];

@@ -1,8 +1,8 @@
 /** Checks for any cluster after a run, whatever the workloads were. */
 import { readFileSync } from 'node:fs';
 import { expect } from '@jest/globals';
-import { edgeBetween } from '#core/cluster/topology/edges.ts';
-import { presentNodes, type Topology } from '#core/cluster/topology/topology.ts';
+import { edgeBetween } from '#core/topology/edges.ts';
+import { presentNodes, type Topology } from '#core/topology/topology.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { edgeSlot, logSlot } from '#core/model/names.ts';
 import { eventually, longWait } from '#testing/wait.ts';

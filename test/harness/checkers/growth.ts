@@ -6,7 +6,7 @@ import { appendFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from '@jest/globals';
 import { testPages } from '#core/changelog/wal/heartbeat.pg.ts';
-import { historyMax } from '#core/cluster/topology/decide.ts';
+import { historyMax } from '#core/topology/decide.ts';
 import { samplePeriodMs } from '#core/health/traffic/samples.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';

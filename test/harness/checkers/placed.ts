@@ -4,7 +4,7 @@
  */
 import type pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { readMap } from '#core/collections/shard-map.pg.ts';
+import { readMap } from '#core/tables/shard-map.pg.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
 import { readOn } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';

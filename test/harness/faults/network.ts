@@ -1,6 +1,6 @@
 /** Faults of the links between programs and nodes. */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Choice } from '../choice.ts';
 import type { Cluster } from '../cluster.ts';

@@ -4,9 +4,9 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
-import type { RestoreRequest } from '#core/backup/restore/restore-job.ts';
-import { restore } from '#core/backup/restore/restore.pg.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
+import type { RestoreRequest } from '#features/backup/restore/restore-job.ts';
+import { restore } from '#features/backup/restore/restore.pg.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { awaitAll } from '#core/postgres/await-all.ts';
 import { query } from '#testing/query.pg.ts';

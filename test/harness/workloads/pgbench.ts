@@ -5,7 +5,7 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from '@jest/globals';
-import { run as runProgram } from '#embedded/process.ts';
+import { run as runProgram } from '#local-cluster/process.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { longWait } from '#testing/wait.ts';

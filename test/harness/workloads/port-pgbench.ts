@@ -6,8 +6,8 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from '@jest/globals';
-import type { FailoverMode } from '#core/shards/writers/terms.ts';
-import { run as runProgram } from '#embedded/process.ts';
+import type { FailoverMode } from '#core/writer/rules/terms.ts';
+import { run as runProgram } from '#local-cluster/process.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { attachSchema } from '../../writer/writer.ts';

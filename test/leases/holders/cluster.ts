@@ -1,6 +1,6 @@
 /** The cluster for tests that take leases away: each node has its own server, and a replicator that can be killed. */
 import { expect } from '@jest/globals';
-import { readMemberStatus } from '#core/cluster/control/tables.pg.ts';
+import { readMemberStatus } from '#core/topology/control/tables.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../../harness/cluster.ts';

@@ -5,8 +5,8 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { LeaseStore } from '#core/cluster/leases/store.ts';
+import { PostgresLeaseNetwork } from '#core/leases/network.pg.ts';
+import { LeaseStore } from '#core/leases/store.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';

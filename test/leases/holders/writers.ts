@@ -1,13 +1,13 @@
 /** What an operator does with the writers of a leased collection. */
 import { expect } from '@jest/globals';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { PostgresLeaseNetwork } from '#core/leases/network.pg.ts';
+import { RenewedLeases } from '#core/leases/renewals.ts';
 import {
   moveWriter,
   readWriters,
   transferWriter,
   type WriterRequest,
-} from '#core/shards/writers/requests.pg.ts';
+} from '#core/writer/lease/requests.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../../harness/cluster.ts';
 

@@ -8,7 +8,7 @@
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { quoteText } from '#core/postgres/identifier.ts';
 import { originTrials } from '#core/postgres/rights.pg.ts';
-import { withClient, withDatabase } from '#embedded/database.pg.ts';
+import { withClient, withDatabase } from '#local-cluster/database.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { psql } from '../../cli/administrator.ts';
 

@@ -8,7 +8,7 @@
  * - `large`: the log omits `text` and `embedding` if they are unchanged.
  */
 import { numericBytes, numericText } from '#core/changelog/encoding/json-value.ts';
-import { mergeRulesOf } from '#core/collections/conflict-rules.ts';
+import { mergeRulesOf } from '#core/tables/conflict-rules.ts';
 import type { DataChange, RowDelta, TableImage, WriteChange } from '#core/model/changes/change.ts';
 import type { ConflictRecord } from '#core/model/changes/change.ts';
 import { advances, conflictChange, droppedTryRecord, lossId } from '#core/model/changes/conflict-record.ts';

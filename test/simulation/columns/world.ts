@@ -3,7 +3,7 @@
  * gateway is modelled only by its effects: its writes have request ids, it sends states directly, and it may repeat a
  * request on another node. requests/ runs the real code of gateways.
  */
-import { ContendedRows } from '#core/data/embedding/contended.ts';
+import { ContendedRows } from '#features/embedding/embedders/contended.ts';
 import type { ConflictRecord, DataChange } from '#core/model/changes/change.ts';
 import { covers } from '#core/model/clocks/clock.ts';
 import { dotText, type NodeNumber } from '#core/model/clocks/dot.ts';

@@ -3,11 +3,11 @@
  * tables, the advisory locks of sessions, and the advisory lock that orders fenced commits and changes of holder. The
  * code calls that last lock the "turn".
  */
-import { lastNodeChange, noTopology, presentNodes, type Topology } from '#core/cluster/topology/topology.ts';
+import { lastNodeChange, noTopology, presentNodes, type Topology } from '#core/topology/topology.ts';
 import { blank, Disk } from '#core/raft/core/simulation/disk.testing.ts';
-import type { Fence } from '#core/cluster/topology/lease-names.ts';
-import type { LeaseQuery, Report } from '#core/cluster/leases/port.ts';
-import { noLeases, type LeaseState, type SessionState } from '#core/cluster/topology/lease-state.ts';
+import type { Fence } from '#core/topology/lease-names.ts';
+import type { LeaseQuery, Report } from '#core/leases/port.ts';
+import { noLeases, type LeaseState, type SessionState } from '#core/topology/lease-state.ts';
 import type { Member } from './member.ts';
 import type { World } from './world.ts';
 

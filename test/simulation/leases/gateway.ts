@@ -1,7 +1,7 @@
-/** A gateway: it holds leases for clients, and writes at QUORUM as data/writes/quorum-replicator.ts does. */
-import type { Fence } from '#core/cluster/topology/lease-names.ts';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { Fencing } from '#core/data/writes/fencing.ts';
+/** A gateway: it holds leases for clients, and writes at QUORUM as quorum/writes/quorum-replicator.ts does. */
+import type { Fence } from '#core/topology/lease-names.ts';
+import { RenewedLeases } from '#core/leases/renewals.ts';
+import { Fencing } from '#core/quorum/writes/fencing.ts';
 import { isMet } from '#core/model/consistency.ts';
 import type { Write } from './laws.ts';
 import { unlessUnavailable } from './network.ts';

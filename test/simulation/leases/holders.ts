@@ -2,8 +2,8 @@
  * Simulated programs that acquire leases. Some have their own session, and some renew through gateways. They misbehave
  * on purpose: they keep writing with the epochs of leases that they have lost.
  */
-import type { Fence } from '#core/cluster/topology/lease-names.ts';
-import { LeaseStore } from '#core/cluster/leases/store.ts';
+import type { Fence } from '#core/topology/lease-names.ts';
+import { LeaseStore } from '#core/leases/store.ts';
 import { sessionTtlMsMax } from './laws.ts';
 import { unlessUnavailable } from './network.ts';
 import type { Process } from './time.ts';

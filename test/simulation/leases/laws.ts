@@ -1,9 +1,9 @@
 /** What must be true of leases in every history. The message of a failure begins with the name of the law. */
 import { isDeepStrictEqual } from 'node:util';
-import { leaseVoters, noTopology, type Topology } from '#core/cluster/topology/topology.ts';
-import type { Fence } from '#core/cluster/topology/lease-names.ts';
-import { noLeases, type Lease, type LeaseState } from '#core/cluster/topology/lease-state.ts';
-import type { WriterLease } from '#core/cluster/leases/store.ts';
+import { leaseVoters, noTopology, type Topology } from '#core/topology/topology.ts';
+import type { Fence } from '#core/topology/lease-names.ts';
+import { noLeases, type Lease, type LeaseState } from '#core/topology/lease-state.ts';
+import type { WriterLease } from '#core/leases/store.ts';
 import type { Database } from './database.ts';
 import { answerWithinMs } from './network.ts';
 import type { Process } from './time.ts';

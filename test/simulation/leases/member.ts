@@ -7,12 +7,12 @@ import { eraOf, placeOf, type Entry, type Snapshot } from '#core/raft/core/messa
 import { Raft } from '#core/raft/core/raft.ts';
 import { Recovery, type Envelope } from '#core/raft/core/recovery.ts';
 import { raftDefaults } from '#core/raft/core/settings.ts';
-import { inNewEra, nextMachineState, type Proposal } from '#core/cluster/topology/machine-state.ts';
-import { fromSnapshot, snapshotOf } from '#core/cluster/topology/snapshot.ts';
-import { isKnownWidely, leaseVoters, noTopology } from '#core/cluster/topology/topology.ts';
-import { nextVoteNote, nextVoterStep } from '#core/cluster/topology/voters.ts';
-import { noLeases } from '#core/cluster/topology/lease-state.ts';
-import { LeaseStore } from '#core/cluster/leases/store.ts';
+import { inNewEra, nextMachineState, type Proposal } from '#core/topology/machine-state.ts';
+import { fromSnapshot, snapshotOf } from '#core/topology/snapshot.ts';
+import { isKnownWidely, leaseVoters, noTopology } from '#core/topology/topology.ts';
+import { nextVoteNote, nextVoterStep } from '#core/topology/voters.ts';
+import { noLeases } from '#core/topology/lease-state.ts';
+import { LeaseStore } from '#core/leases/store.ts';
 import type { Database } from './database.ts';
 import { unlessUnavailable } from './network.ts';
 import type { Process } from './time.ts';

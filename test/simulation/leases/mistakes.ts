@@ -1,9 +1,9 @@
 /** Mistakes that the laws must catch. They are planted around the production code, which knows nothing of them. */
-import { Links } from '#core/cluster/leases/links.ts';
-import type { LeaseNetwork, Report } from '#core/cluster/leases/port.ts';
-import { LeaseReader } from '#core/cluster/leases/reader.ts';
-import type { SessionState } from '#core/cluster/topology/lease-state.ts';
-import { Fencing, type FencedWrite } from '#core/data/writes/fencing.ts';
+import { Links } from '#core/leases/links.ts';
+import type { LeaseNetwork, Report } from '#core/leases/port.ts';
+import { LeaseReader } from '#core/leases/reader.ts';
+import type { SessionState } from '#core/topology/lease-state.ts';
+import { Fencing, type FencedWrite } from '#core/quorum/writes/fencing.ts';
 import type { Database } from './database.ts';
 import type { Law } from './laws.ts';
 import { withLinks } from './network.ts';

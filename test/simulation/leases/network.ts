@@ -1,6 +1,6 @@
 /** An in-memory implementation of leases/port.ts. A connection behaves like a TCP connection to Postgres. */
-import type { LeaseLink, LeaseNetwork, LeaseQuery, Report } from '#core/cluster/leases/port.ts';
-import type { LeaseCommand, SessionState } from '#core/cluster/topology/lease-state.ts';
+import type { LeaseLink, LeaseNetwork, LeaseQuery, Report } from '#core/leases/port.ts';
+import type { LeaseCommand, SessionState } from '#core/topology/lease-state.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import type { Backend, Database } from './database.ts';
 import type { Prng } from '../prng.ts';

@@ -1,6 +1,6 @@
 /** Adds and removes nodes, with the commands and checks of control/store.pg.ts. */
-import type { Command } from '#core/cluster/topology/decide.ts';
-import { nodeNamed, type Topology } from '#core/cluster/topology/topology.ts';
+import type { Command } from '#core/topology/decide.ts';
+import { nodeNamed, type Topology } from '#core/topology/topology.ts';
 import type { Database } from './database.ts';
 import type { Process } from './time.ts';
 import type { World } from './world.ts';

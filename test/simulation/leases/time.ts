@@ -1,6 +1,6 @@
 /** Virtual time, and processes that live in it. Nothing here depends on the real clock, so a seed repeats a history. */
 import { setImmediate as promisesSettled } from 'node:timers/promises';
-import { orAfter, pauseOn, type LeaseTimers } from '#core/cluster/leases/port.ts';
+import { orAfter, pauseOn, type LeaseTimers } from '#core/leases/port.ts';
 
 interface Due {
   readonly atMs: number;

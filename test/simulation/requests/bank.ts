@@ -6,15 +6,15 @@
  *   **audit** locks all, and reads them.
  * - A **count** takes no lock, and adds one to two counters. It is sent as a whole, or step by step.
  */
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import { parseTransactionId, type Coordinator } from '#core/data/transactions/coordinator.ts';
-import type { OperationResult } from '#core/data/transactions/operations.ts';
-import type { CommitAnswer } from '#core/data/transactions/outcome.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import { parseTransactionId, type Coordinator } from '#features/transactions/coordinator/coordinator.ts';
+import type { OperationResult } from '#features/transactions/coordinator/operations.ts';
+import type { CommitAnswer } from '#features/transactions/coordinator/outcome.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
 import { retry, until } from '#core/platform/loops.ts';
 import { sleep } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { decodeToken } from '#core/replica/token.ts';
+import { decodeToken } from '#core/quorum/replica/token.ts';
 import { itemOf, type History, type Workload } from './history.ts';
 
 const stepsOfClient = 3;

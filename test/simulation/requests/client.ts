@@ -1,11 +1,11 @@
 /** The writes of a client, and the way in which it repeats them. */
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import { identify, type WriteContext, type ItemResult } from '#core/data/writes/request.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import { identify, type WriteContext, type ItemResult } from '#core/quorum/writes/request.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
 import { monotonicMs, sleep } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { decodeToken, type Token } from '#core/replica/token.ts';
+import { decodeToken, type Token } from '#core/quorum/replica/token.ts';
 import type { Gateway } from './cluster.ts';
 import { itemOf, type History } from './history.ts';
 

@@ -1,31 +1,31 @@
 /**
  * A model of the control plane, for transactions. It stands for Raft, for the leader's failure detector, and for the
- * loop that opens and hands over transaction leases (shards/writers). consensus.test.ts and leases.test.ts
+ * loop that opens and hands over transaction leases (writer/lease/). consensus.test.ts and leases.test.ts
  * simulate the real code of the first two.
  *
  * There is one Raft log. A node can use it only while it reaches a majority, so a node that is cut off keeps outdated
  * leases and decisions. The product's own state machine decides about transactions.
  */
-import { withEdges } from '#core/cluster/topology/edges.ts';
-import { noLeases, type Lease } from '#core/cluster/topology/lease-state.ts';
+import { withEdges } from '#core/topology/edges.ts';
+import { noLeases, type Lease } from '#core/topology/lease-state.ts';
 import {
   livenessNamed,
   noTopology,
   withEntry,
   type Topology,
   type TopologyNode,
-} from '#core/cluster/topology/topology.ts';
-import { TransactionDecisions, type TransactionCommand } from '#core/cluster/topology/transaction-state.ts';
-import { sharesOf } from '#core/cluster/transactions/part-progress.ts';
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import { groupText, neededGroupsSetting, shardLease, transactionGroup } from '#core/collections/writers.ts';
-import { MemoryNode, type LogState } from '#core/data/transactions/memory-node.testing.ts';
+} from '#core/topology/topology.ts';
+import { TransactionDecisions, type TransactionCommand } from '#core/topology/transaction-state.ts';
+import { sharesOf } from '#core/two-phase/part-progress.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import { groupText, neededGroupsSetting, shardLease, transactionGroup } from '#core/tables/writers.ts';
+import { MemoryNode, type LogState } from '#features/transactions/coordinator/memory-node.testing.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
 import { monotonicMs, random, setTimer, sleep } from '#core/platform/runtime.ts';
 import { hasCondition } from '#core/postgres/sqlstate.ts';
-import type { MemoryStore } from '#core/replica/memory-store.testing.ts';
-import { holderOrder, leaseGroups } from '#core/shards/writers/desired.ts';
+import type { MemoryStore } from '#core/quorum/replica/memory-store.testing.ts';
+import { holderOrder, leaseGroups } from '#core/writer/rules/desired.ts';
 
 export interface Network {
   readonly latencyMs: number;
@@ -217,7 +217,7 @@ export class MemoryControl {
     this.#log = { ...this.#log, index: epoch, leases: withEntry(leases, resource, lease) };
   }
 
-  /** Models `openShards` of shards/writers/handover.pg.ts. */
+  /** Models `openShards` of writer/failover/handover.pg.ts. */
   async #open(node: MemoryNode, { resource, epoch }: Lease): Promise<void> {
     node.follow(this.#log);
     try {
@@ -232,7 +232,7 @@ export class MemoryControl {
     }
   }
 
-  /** Models `handOver` of shards/writers/handover.pg.ts. */
+  /** Models `handOver` of writer/failover/handover.pg.ts. */
   async #handOver(holder: MemoryNode, { resource, generation }: Lease, target: MemoryNode): Promise<void> {
     const patience = { everyMs: tickMs, withinMs: handOverMs };
     holder.closedGates.add(resource);

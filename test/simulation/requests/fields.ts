@@ -6,15 +6,15 @@
  * Nodes in memory take two features from the last table: `counters`, as CRDT fields, and `factor`. Transactions
  * patch `patched` too.
  */
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { covers } from '#core/model/clocks/clock.ts';
 import { sameDot } from '#core/model/clocks/dot.ts';
 import { valuesOf } from '#core/model/crdt/values.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
 import { randomId, sleep } from '#core/platform/runtime.ts';
-import type { MemoryStore } from '#core/replica/memory-store.testing.ts';
-import { patchedRow } from '#core/replica/memory.testing.ts';
+import type { MemoryStore } from '#core/quorum/replica/memory-store.testing.ts';
+import { patchedRow } from '#core/quorum/replica/memory.testing.ts';
 import type { WriterName } from '../../harness/draw.ts';
 import { metadataOf, patch, remove, request, upsert, type Send } from './client.ts';
 import { itemOf, type History, type Workload } from './history.ts';

@@ -1,5 +1,5 @@
 /** One history: clients use the gateways of a cluster in memory while faults come and go, and then the checks run. */
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { covers } from '#core/model/clocks/clock.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
 import { hlcMs } from '#core/model/clocks/hlc.ts';
@@ -7,8 +7,8 @@ import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
 import { until } from '#core/platform/loops.ts';
 import { monotonicMs, sleep } from '#core/platform/runtime.ts';
-import type { Token } from '#core/replica/token.ts';
-import type { KeyItem } from '#core/replica/writes.ts';
+import type { Token } from '#core/quorum/replica/token.ts';
+import type { KeyItem } from '#core/quorum/replica/writes.ts';
 import type { Configuration, FaultName } from '../../harness/draw.ts';
 import { Prng } from '../prng.ts';
 import { onVirtualClock } from './clock.ts';

@@ -1,11 +1,11 @@
 /** The workload of requests: upserts, deletes, patches, increments and reads of a few keys. */
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import type { StoredVector } from '#core/data/reads/stored-vector.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import type { StoredVector } from '#core/quorum/reads/stored-vector.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
 import { monotonicMs, sleep } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import type { Token } from '#core/replica/token.ts';
+import type { Token } from '#core/quorum/replica/token.ts';
 import { anomaliesOf, type Step, type Write } from '../../harness/checkers/order.ts';
 import { metadataOf, patch, remove, request, upsert, type Send } from './client.ts';
 import { itemOf, type History, type Workload } from './history.ts';

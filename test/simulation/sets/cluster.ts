@@ -2,17 +2,17 @@
  * Nodes in memory behind the ports of edges and moves, and the loops of their replicators. There is one log of
  * decisions, with the product's state machine. A node that is down or cut off learns nothing from it.
  */
-import { closeEdges } from '#core/cluster/edges/edges.ts';
-import { entryOf } from '#core/cluster/topology/collection-commands.ts';
-import type { Command } from '#core/cluster/topology/decide.ts';
-import { guardiansOf, surplusEdges } from '#core/cluster/topology/edges.ts';
-import { afterCommands, topologyIn, zonesOf } from '#core/cluster/topology/topology.testing.ts';
-import { downNodes, presentNodes, shardMaps, type Topology } from '#core/cluster/topology/topology.ts';
+import { closeEdges } from '#core/nodes/edges/edges.ts';
+import { entryOf } from '#core/topology/collection-commands.ts';
+import type { Command } from '#core/topology/decide.ts';
+import { guardiansOf, surplusEdges } from '#core/topology/edges.ts';
+import { afterCommands, topologyIn, zonesOf } from '#core/topology/topology.testing.ts';
+import { downNodes, presentNodes, shardMaps, type Topology } from '#core/topology/topology.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { random, sleep, wallClockMs } from '#core/platform/runtime.ts';
-import { changeEntry } from '#core/shards/moves/change.ts';
-import { reconcileHolder } from '#core/shards/moves/holders.ts';
-import type { ShardCluster, ShardCopier, ShardReplica } from '#core/shards/moves/port.ts';
+import { changeEntry } from '#core/rebalancing/moves/change.ts';
+import { reconcileHolder } from '#core/rebalancing/moves/holders.ts';
+import type { ShardCluster, ShardCopier, ShardReplica } from '#core/rebalancing/moves/port.ts';
 import { SetNode, type Call } from './node.ts';
 
 /** The name under which the leader and the jobs run. They are on no node here, so no node does the leader's work. */

@@ -2,14 +2,14 @@
  * One node in memory. A write is a unique number in a shard, so a write that is missing anywhere is noticed. Production
  * code prepares the node's edges and releases the node from shards. Lanes, the copier and the cleaner are models.
  */
-import { covers } from '#core/cluster/topology/edges.ts';
-import { noTopology, type Topology } from '#core/cluster/topology/topology.ts';
+import { covers } from '#core/topology/edges.ts';
+import { noTopology, type Topology } from '#core/topology/topology.ts';
 import type { EdgeKind } from '#core/model/names.ts';
 import { holdersOf, roleAfter, shardText, type ShardEntry } from '#core/model/shards/entry.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Barrier } from '#core/replication/drain/drain.ts';
 import { prepareEdge, type EdgeEnds, type HeldShards } from '#core/replication/resync/prepare-edge.ts';
-import type { ShardPlace, ShardState } from '#core/shards/moves/port.ts';
+import type { ShardPlace, ShardState } from '#core/rebalancing/moves/port.ts';
 
 export interface Write extends ShardPlace {
   readonly id: number;

@@ -1,8 +1,8 @@
-/** One process of a replicator. It models the effects of shards/writers/cluster-writer.pg.ts and failover.pg.ts. */
-import type { Lease, LeaseStep } from '#core/cluster/topology/lease-state.ts';
-import { writerLease } from '#core/collections/writers.ts';
-import { floorOf, reviewed, reviewerOf } from '#core/shards/writers/cuts.ts';
-import { isHandedOver } from '#core/shards/writers/desired.ts';
+/** One process of a replicator. It models the effects of writer/lease/cluster-writer.pg.ts and failover.pg.ts. */
+import type { Lease, LeaseStep } from '#core/topology/lease-state.ts';
+import { writerLease } from '#core/tables/writers.ts';
+import { floorOf, reviewed, reviewerOf } from '#core/writer/rules/cuts.ts';
+import { isHandedOver } from '#core/writer/rules/desired.ts';
 import {
   formerWriters,
   headwayOf,
@@ -11,8 +11,8 @@ import {
   rankOf,
   withoutFailover,
   type Patience,
-} from '#core/shards/writers/failover.ts';
-import { positionsIn } from '#core/shards/writers/positions.pg.ts';
+} from '#core/writer/failover/failover.ts';
+import { positionsIn } from '#core/writer/failover/positions.pg.ts';
 import {
   hasClaim,
   isHolding,
@@ -21,9 +21,9 @@ import {
   proposalOf,
   standby,
   waitingOf,
-} from '#core/shards/writers/states.ts';
-import type { Claim, Outcome, Sight } from '#core/shards/writers/states.ts';
-import { setWriter, writerSettingOf, type PositionReport } from '#core/shards/writers/terms.ts';
+} from '#core/writer/failover/states.ts';
+import type { Claim, Outcome, Sight } from '#core/writer/failover/states.ts';
+import { setWriter, writerSettingOf, type PositionReport } from '#core/writer/rules/terms.ts';
 import type { Node, World } from './world.ts';
 
 export const ttlMs = 3000;

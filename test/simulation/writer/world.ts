@@ -3,10 +3,10 @@
  * states of the writer, the steps of a failover, and the life of a cut. This file models the rest: the Raft log, the
  * change logs, the triggers of the SQL port, and the waits for a majority. Any message may be lost or come late.
  */
-import { noLeases } from '#core/cluster/topology/lease-state.ts';
-import { nextMachineState, type MachineState, type Proposal } from '#core/cluster/topology/machine-state.ts';
-import { afterCommands, topologyIn, zonesOf } from '#core/cluster/topology/topology.testing.ts';
-import { writerLease } from '#core/collections/writers.ts';
+import { noLeases } from '#core/topology/lease-state.ts';
+import { nextMachineState, type MachineState, type Proposal } from '#core/topology/machine-state.ts';
+import { afterCommands, topologyIn, zonesOf } from '#core/topology/topology.testing.ts';
+import { writerLease } from '#core/tables/writers.ts';
 import {
   noWriter,
   setWriter,
@@ -14,7 +14,7 @@ import {
   type Cut,
   type FailoverMode,
   type PositionReport,
-} from '#core/shards/writers/terms.ts';
+} from '#core/writer/rules/terms.ts';
 import { Prng } from '../prng.ts';
 import { Replicator, ttlMs } from './replicator.ts';
 
@@ -147,7 +147,7 @@ export class World {
     return new Date(this.nowMs).toISOString();
   }
 
-  /** Models readPositions of shards/writers/positions.pg.ts. */
+  /** Models readPositions of writer/failover/positions.pg.ts. */
   reportOf(node: Node, fence: number | undefined): PositionReport {
     if (fence !== undefined && this.setting.mistake !== 'no fence') node.fence = Math.max(node.fence, fence);
     const originOf = (origin: Node) => {

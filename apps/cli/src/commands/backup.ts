@@ -1,6 +1,8 @@
 /** `pgquorum backup` and its subcommands. */
-import { idsText } from '#core/backup/format/ids-text.ts';
-import type { BackupResult, BackupVerified, BackupView } from '#core/backup/index.ts';
+import { idsText } from '#features/backup/format/ids-text.ts';
+import type { BackupResult } from '#features/backup/take/backup-job.ts';
+import type { BackupVerified } from '#features/backup/verify/verify-job.ts';
+import type { BackupView } from '#features/backup/format/manifest.ts';
 import type { BackupScheduleRequest, BackupScheduleStatus } from '../../../../libs/client/index.ts';
 import { command } from '../command.ts';
 import { CommandError, usageError } from '../exit.ts';

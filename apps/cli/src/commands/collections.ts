@@ -1,5 +1,6 @@
 /** The commands that create, change and remove collections. */
-import type { AttachJob, Refusal } from '#core/schema/index.ts';
+import type { AttachJob } from '#features/attach/table/attach-progress.ts';
+import type { Refusal } from '#core/ddl/index.ts';
 import type {
   AttachPreview,
   AttachRequest,

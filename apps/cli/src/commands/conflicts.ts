@@ -1,7 +1,7 @@
 /** The commands for writes that have lost a conflict, and for changes that a node could not apply. */
 import { wallClockMs } from '#core/platform/runtime.ts';
-import type { BulkDecisionJob } from '#core/data/index.pg.ts';
-import { pairsOf, type Row } from '#core/data/conflicts/differences.ts';
+import type { BulkDecisionJob } from '#core/conflicts/index.pg.ts';
+import { pairsOf, type Row } from '#core/conflicts/records/differences.ts';
 import type { Conflict, ConflictSelection } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
 import { command, group } from '../command.ts';

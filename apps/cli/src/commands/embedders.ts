@@ -1,5 +1,5 @@
 /** The commands for the embedder of a collection. */
-import type { ReembedJob } from '#core/data/index.ts';
+import type { ReembedJob } from '#features/embedding/embedders/reembed.ts';
 import type { EmbedderRequest, EmbeddingState } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';

@@ -1,6 +1,6 @@
 /** `pgquorum restore`. Before it overwrites rows, it shows a dry run and asks for confirmation. */
 import { wallClockMs } from '#core/platform/runtime.ts';
-import type { RestoreResult } from '#core/backup/index.ts';
+import type { RestoreResult } from '#features/backup/restore/restore-job.ts';
 import type { PgquorumClient, RestoreRequest } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';
@@ -67,7 +67,7 @@ export const restore = command({
 
 /** Reads a time, or words such as `10 minutes ago`. */
 export async function timeOf(input: string): Promise<string> {
-  const { parseMoment } = await import('#core/backup/restore/moment.ts');
+  const { parseMoment } = await import('#features/backup/restore/moment.ts');
   try {
     return parseMoment(input, {
       nowMs: wallClockMs(),

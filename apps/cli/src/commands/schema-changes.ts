@@ -41,7 +41,7 @@ const script = command({
   },
   examples: ['pgquorum schema-changes script --role app'],
   run: async ({ role, ownRole = 'pgquorum' }, cli) => {
-    const { schemaChangeScript } = await import('#core/schema/changes/script.ts');
+    const { schemaChangeScript } = await import('#core/ddl/changes/script.ts');
     const sql = schemaChangeScript({ ownRole, migrationRole: role });
     cli.print({ sql }, sql);
   },

@@ -1,5 +1,5 @@
 /** The commands with which an operator monitors and finishes an upgrade of pgquorum, or moves to Kafka. */
-import { upgradeOf } from '#core/cluster/versions/versions.ts';
+import { upgradeOf } from '#core/nodes/versions/versions.ts';
 import { command } from '../command.ts';
 import { agoText, upgradeText } from '../text.ts';
 

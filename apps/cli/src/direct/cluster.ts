@@ -1,13 +1,13 @@
 /** Finds the cluster that a command works on. */
-import { PostgresLeaseNetwork, processHolder } from '#core/cluster/leases/index.pg.ts';
-import { LeaseStore } from '#core/cluster/leases/index.ts';
+import { PostgresLeaseNetwork, processHolder } from '#core/leases/index.pg.ts';
+import { LeaseStore } from '#core/leases/index.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
-import { dataFolderPaths } from '#embedded/data-folder.ts';
+import { dataFolderPaths } from '#local-cluster/data-folder.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { readSettings } from '../settings.ts';
 import { readClusterFile } from '../supervisor/cluster-file.ts';
-import { requireVersionOn } from '#core/cluster/versions/raise.pg.ts';
+import { requireVersionOn } from '#core/nodes/index.pg.ts';
 
 /** Returns the nodes from the settings. If there are none, returns those of the embedded cluster that is running. */
 export async function nodesOf(settings: Settings): Promise<readonly NodeAddress[]> {

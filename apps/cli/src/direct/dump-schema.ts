@@ -1,12 +1,12 @@
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { serverAccount } from '#embedded/account.ts';
-import { findPostgres, machineCacheDir } from '#embedded/find-postgres.ts';
-import { serverEnvironment } from '#embedded/installation.ts';
-import { EmbeddedNode } from '#embedded/node.pg.ts';
-import { run } from '#embedded/process.ts';
-import { testServerSettings } from '#embedded/server-settings.ts';
+import { serverAccount } from '#local-cluster/account.ts';
+import { findPostgres, machineCacheDir } from '#local-cluster/find-postgres.ts';
+import { serverEnvironment } from '#local-cluster/installation.ts';
+import { EmbeddedNode } from '#local-cluster/node.pg.ts';
+import { run } from '#local-cluster/process.ts';
+import { testServerSettings } from '#local-cluster/server-settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';

@@ -2,7 +2,7 @@
  * The lease commands that connect to the databases directly. They need no API key, and a lease ends when the process
  * that holds it ends.
  */
-import { checkHolder, checkResource, ttlMsRange, type LeaseInfo } from '#core/cluster/topology/index.ts';
+import { checkHolder, checkResource, ttlMsRange, type LeaseInfo } from '#core/topology/index.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
 import type { Cli } from '../cli.ts';

@@ -1,7 +1,7 @@
 import { actions } from '#core/platform/errors/actions.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
-import { whileQuiesced, type QuiesceOptions } from '#core/schema/index.pg.ts';
+import { whileQuiesced, type QuiesceOptions } from '#core/ddl/index.pg.ts';
 import type { Cli } from '../cli.ts';
 import { runGuarded } from '../guarded-command.ts';
 import { environmentWith } from '../settings.ts';

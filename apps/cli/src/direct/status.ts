@@ -1,10 +1,10 @@
 /**
  * Reads the health directly from the databases, as a gateway does. Needs no gateway or API key, and changes nothing.
  */
-import { newestTopology } from '#core/cluster/control/index.pg.ts';
-import { nodeAddresses, nodeNamed, witnessesOf } from '#core/cluster/topology/index.ts';
+import { newestTopology } from '#core/topology/index.pg.ts';
+import { nodeAddresses, nodeNamed, witnessesOf } from '#core/topology/index.ts';
 import type { FoundNode } from '#core/model/node-numbers.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
 import { StatusBoard } from '#core/health/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Status } from '../status-text.ts';

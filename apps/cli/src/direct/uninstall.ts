@@ -1,4 +1,4 @@
-import { cancelUninstall, uninstall, type UninstallReport } from '#core/membership/index.pg.ts';
+import { cancelUninstall, uninstall, type UninstallReport } from '#features/attach/uninstall/uninstall.pg.ts';
 import { topicName } from '#core/model/names.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';

@@ -7,16 +7,16 @@ import { connect } from 'node:net';
 import { join } from 'node:path';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
-import type { DataFolder } from '#embedded/data-folder.ts';
+import type { DataFolder } from '#local-cluster/data-folder.ts';
 import {
   brokerArguments,
   javaProblem,
   kafkaJars,
   prepareBroker,
   type BrokerConfig,
-} from '#embedded/kafka.ts';
-import type { ZoneListener } from '#embedded/links.ts';
-import { freePorts, portOr } from '#embedded/ports.ts';
+} from '#local-cluster/kafka.ts';
+import type { ZoneListener } from '#local-cluster/links.ts';
+import { freePorts, portOr } from '#local-cluster/ports.ts';
 import { CommandError } from '../exit.ts';
 import { SupervisedChild } from './child.ts';
 import type { LogEntry } from './log.ts';

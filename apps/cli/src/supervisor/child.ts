@@ -8,7 +8,7 @@ import { spawn, type ChildProcess } from 'node:child_process';
 import { createInterface } from 'node:readline';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { clearTimer, monotonicMs, setTimer, type Timer } from '#core/platform/runtime.ts';
-import { replyTo, supervisedFlag, type AskSupervisor } from '#embedded/channel.ts';
+import { replyTo, supervisedFlag, type AskSupervisor } from '#local-cluster/channel.ts';
 import { LogFile, readLogLine, type LogEntry } from './log.ts';
 
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };

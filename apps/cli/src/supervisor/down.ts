@@ -4,11 +4,11 @@
  * working directory is the data directory of a node.
  */
 import { existsSync } from 'node:fs';
-import { serverAccount } from '#embedded/account.ts';
-import { endLeftoverNodes } from '#embedded/choice.pg.ts';
-import { dataFolderPaths, openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
-import { isHeld, tryLock } from '#embedded/lock.ts';
-import { signal, waitForExit } from '#embedded/process.ts';
+import { serverAccount } from '#local-cluster/account.ts';
+import { endLeftoverNodes } from '#local-cluster/choice.pg.ts';
+import { dataFolderPaths, openDataFolder, type DataFolder } from '#local-cluster/data-folder.ts';
+import { isHeld, tryLock } from '#local-cluster/lock.ts';
+import { signal, waitForExit } from '#local-cluster/process.ts';
 import type { Cli } from '../cli.ts';
 import { removeClusterFile } from './cluster-file.ts';
 import { ProcessRecord } from './leftovers.ts';

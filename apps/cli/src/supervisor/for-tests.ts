@@ -7,9 +7,9 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { randomId } from '#core/platform/runtime.ts';
-import type { DataFolder } from '#embedded/data-folder.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
-import type { ZoneListener } from '#embedded/links.ts';
+import type { DataFolder } from '#local-cluster/data-folder.ts';
+import { FaultProxy } from '#local-cluster/fault-proxy.ts';
+import type { ZoneListener } from '#local-cluster/links.ts';
 import type { ClusterFile } from './cluster-file.ts';
 
 export interface TestOptions {

@@ -5,7 +5,7 @@
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
-import { identify, isRunning, signal, waitForExit, type ProcessIdentity } from '#embedded/process.ts';
+import { identify, isRunning, signal, waitForExit, type ProcessIdentity } from '#local-cluster/process.ts';
 
 const drainMs = 15_000;
 

@@ -5,14 +5,14 @@
  */
 import { roundTripsOf } from '#core/platform/config/round-trips.ts';
 import { settingsTable, type NodeAddress, type Settings } from '#core/platform/config/settings.ts';
-import { serverAccount } from '#embedded/account.ts';
-import { EmbeddedCluster, zones } from '#embedded/cluster.pg.ts';
-import { openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
-import { runtimeRole } from '#embedded/database.pg.ts';
-import { isHeld, tryLock } from '#embedded/lock.ts';
-import type { AskSupervisor } from '#embedded/channel.ts';
-import { Links, type ZoneListener } from '#embedded/links.ts';
-import { testServerSettings } from '#embedded/server-settings.ts';
+import { serverAccount } from '#local-cluster/account.ts';
+import { EmbeddedCluster, zones } from '#local-cluster/cluster.pg.ts';
+import { openDataFolder, type DataFolder } from '#local-cluster/data-folder.ts';
+import { runtimeRole } from '#local-cluster/database.pg.ts';
+import { isHeld, tryLock } from '#local-cluster/lock.ts';
+import type { AskSupervisor } from '#local-cluster/channel.ts';
+import { Links, type ZoneListener } from '#local-cluster/links.ts';
+import { testServerSettings } from '#local-cluster/server-settings.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
@@ -24,8 +24,8 @@ import {
   schemaChangesRevision,
   witnessesOf,
   type Topology,
-} from '#core/cluster/topology/index.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+} from '#core/topology/index.ts';
+import { adoptOwnVersion, Nodes } from '#core/nodes/index.pg.ts';
 import {
   decideMoveToKafka,
   openCluster,
@@ -33,7 +33,7 @@ import {
   type GrownCluster,
   type InitOptions,
 } from '#core/membership/index.pg.ts';
-import { replicatePublic } from '#core/schema/index.pg.ts';
+import { replicatePublic } from '#core/ddl/index.pg.ts';
 import { CommandError, usageError } from '../exit.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from './applications.ts';
@@ -48,9 +48,8 @@ import {
 } from './for-tests.ts';
 import { ProcessRecord } from './leftovers.ts';
 import { StatusBoard } from '#core/health/index.pg.ts';
-import { adoptOwnVersion } from '#core/cluster/versions/raise.pg.ts';
 import { programVersions } from '#core/platform/config/versions.ts';
-import { prepareLocalModel, type LocalModel } from '#embedded/local-model.ts';
+import { prepareLocalModel, type LocalModel } from '#local-cluster/local-model.ts';
 
 export interface UpOptions {
   /** The number of embedded nodes. */

@@ -22,7 +22,7 @@ import {
 import { secretsOf } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
-import { isOfTenant } from '#core/collections/tenants.ts';
+import { isOfTenant } from '#core/tables/tenants.ts';
 import type { Identity } from './identity.ts';
 import { looksLikeJwt, acceptsJwts, JwtVerifier } from './jwt.ts';
 import type { KeySet } from './key-set.ts';

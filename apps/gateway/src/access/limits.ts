@@ -1,6 +1,6 @@
 /** Limits from the settings: how often each caller may call, and how many requests may run at once. */
 import type { Operation } from '#api/operation.ts';
-import { CallRates } from '#core/data/index.ts';
+import { CallRates } from '#core/platform/access/call-rates.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Slot } from '../serving/caller.ts';

@@ -7,7 +7,7 @@
 import { nodeFields } from '#api/schemas.ts';
 import { offered, type Action } from '#core/platform/errors/actions.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import type { RowReport } from '#core/schema/index.ts';
+import type { RowReport } from '#features/attach/table/row-report.ts';
 import type { Identity } from './identity.ts';
 
 const seesNodes = ({ rights }: Identity): boolean => rights.has('topology:read');

@@ -1,8 +1,8 @@
 /** Serves the operations on aliases. In other calls, rights.guard.ts replaces an alias by its collection. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Aliases } from '#core/data/index.pg.ts';
-import { defaultTimeoutMs } from '#core/data/index.ts';
+import { Aliases } from '#core/ddl/index.pg.ts';
+import { defaultTimeoutMs } from '#core/quorum/index.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';

@@ -1,11 +1,12 @@
 /** Serves the operations that attach whole schemas. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { JobBoard } from '#core/data/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { JobBoard } from '#core/health/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { declareLocal, previewSchemas } from '#core/schema/index.pg.ts';
-import { attachSchemaJob, type CollectionDefaults } from '#core/schema/index.ts';
+import { declareLocal } from '#core/ddl/index.pg.ts';
+import { previewSchemas } from '#features/attach/schema/plan.pg.ts';
+import { attachSchemaJob, type CollectionDefaults } from '#features/attach/schema/request.ts';
 import { SETTINGS } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';

@@ -1,9 +1,9 @@
 /** Serves the backup schedule, which the cluster stores through Raft. The replicator of the leader runs it. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { openTarget } from '#core/backup/index.pg.ts';
-import { newestTopology, TopologyStore } from '#core/cluster/control/index.pg.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
+import { newestTopology, TopologyStore } from '#core/topology/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
 import {
   backupRunsOf,
   backupScheduleOf,
@@ -11,8 +11,8 @@ import {
   nextRunAtMs,
   noBackupRuns,
   type BackupSchedule,
-  type Topology,
-} from '#core/cluster/topology/index.ts';
+} from '#features/backup/format/schedule.ts';
+import type { Topology } from '#core/topology/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { wallClockText } from '#core/platform/runtime.ts';
 import { SETTINGS } from '../core.module.ts';

@@ -1,10 +1,14 @@
 /** Serves the operations on backups. Replicators do the work; a gateway only reads manifests. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { listBackups, openTarget } from '#core/backup/index.pg.ts';
-import { backupJob, backupView, restoreJob, verifyBackupJob } from '#core/backup/index.ts';
-import { parseTo } from '#core/backup/restore/moment.ts';
-import { JobBoard } from '#core/data/index.pg.ts';
+import { listBackups } from '#features/backup/format/backups.ts';
+import { openTarget } from '#features/backup/targets/open.ts';
+import { backupJob } from '#features/backup/take/backup-job.ts';
+import { backupView } from '#features/backup/format/manifest.ts';
+import { restoreJob } from '#features/backup/restore/restore-job.ts';
+import { verifyBackupJob } from '#features/backup/verify/verify-job.ts';
+import { parseTo } from '#features/backup/restore/moment.ts';
+import { JobBoard } from '#core/health/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { wallClockMs } from '#core/platform/runtime.ts';

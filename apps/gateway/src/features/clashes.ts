@@ -1,8 +1,8 @@
 /** Serves the operations on clashes of unique values. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { Clashes } from '#core/data/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { Clashes } from '#core/conflicts/index.pg.ts';
 import { provide, SETTINGS } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';
 

@@ -2,42 +2,34 @@
 import { isDeepStrictEqual } from 'node:util';
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { newReplicas, ShardPlacement } from '#core/cluster/topology/index.ts';
+import { newReplicas, ShardPlacement } from '#core/topology/index.ts';
 import { shardsFrom } from '#core/model/placement/partitioning.ts';
-import { attachJob, parseAttach, parseDetach } from '#core/schema/index.ts';
+import { attachJob } from '#features/attach/table/attach-progress.ts';
 import {
-  attachCollection,
-  detachCollection,
-  indexJob,
-  previewAttach,
-  type IndexArguments,
-} from '#core/schema/index.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/index.ts';
-import { changeFactorJob } from '#core/shards/index.ts';
-import { readWriters } from '#core/shards/index.pg.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import type { CollectionDefinition } from '#core/collections/definition.ts';
-import {
-  defaultTimeoutMs,
-  Embedders,
-  Rerankers,
   indexesToBuild,
+  parseAttach,
   parseChange,
   parseDefinition,
-  parseRowFilter,
-  planReembed,
-  reembedJob,
+  parseDetach,
   type DefinitionDefaults,
-} from '#core/data/index.ts';
-import {
-  CollectionDirectory,
-  JobBoard,
-  ReplicaRouter,
-  RowScanner,
-  sizesOf,
-  statesOf,
-} from '#core/data/index.pg.ts';
+} from '#core/ddl/index.ts';
+import { attachCollection, previewAttach } from '#features/attach/table/attach.pg.ts';
+import { detachCollection } from '#features/attach/table/detach.pg.ts';
+import { CollectionDirectory, indexJob, sizesOf, statesOf, type IndexArguments } from '#core/ddl/index.pg.ts';
+import { RenewedLeases } from '#core/leases/index.ts';
+import { changeFactorJob } from '#core/rebalancing/index.ts';
+import { readWriters } from '#core/writer/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import type { CollectionDefinition } from '#core/tables/definition.ts';
+import { defaultTimeoutMs } from '#core/quorum/index.ts';
+import { Embedders } from '#features/embedding/embedders/embedders.ts';
+import { Rerankers } from '#features/search/reranking/rerankers.ts';
+import { parseRowFilter } from '#core/rows/index.ts';
+import { planReembed, reembedJob } from '#features/embedding/embedders/reembed.ts';
+import { JobBoard } from '#core/health/index.pg.ts';
+import { ReplicaRouter } from '#core/quorum/index.pg.ts';
+import { RowScanner } from '#core/rows/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
@@ -46,7 +38,7 @@ import { deadlineIn } from '#core/postgres/deadline.ts';
 import { SETTINGS } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
-import { parseEmbedder, type EmbedderRequest } from '#core/collections/embedder.ts';
+import { parseEmbedder, type EmbedderRequest } from '#core/tables/embedder.ts';
 
 const openWithinMs = 5000;
 /**

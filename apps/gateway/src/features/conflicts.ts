@@ -1,30 +1,28 @@
 /** Serves the operations on conflict records. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { parseFence } from '#core/cluster/topology/index.ts';
-import { checkTenant, plainId, prefixOf, storedId } from '#core/collections/tenants.ts';
+import { parseFence } from '#core/topology/index.ts';
+import { checkTenant, plainId, prefixOf, storedId } from '#core/tables/tenants.ts';
+import { Aliases, CollectionDirectory } from '#core/ddl/index.pg.ts';
 import {
-  Aliases,
   bulkDecisionJob,
-  CollectionDirectory,
   ConflictRestorer,
   ConflictStore,
-  JobBoard,
   RecordTransactions,
-  ReplicaRouter,
   ResolveCalls,
-} from '#core/data/index.pg.ts';
+} from '#core/conflicts/index.pg.ts';
+import { JobBoard } from '#core/health/index.pg.ts';
+import { ReplicaRouter } from '#core/quorum/index.pg.ts';
 import {
   conflictFilter,
   conflictQuery,
-  defaultTimeoutMs,
   plainConflict,
-  throwPlain,
-  Writer,
   type BulkDecision,
   type BulkDecisionArguments,
   type ConflictFilter,
-} from '#core/data/index.ts';
+} from '#core/conflicts/index.ts';
+import { defaultTimeoutMs, Writer } from '#core/quorum/index.ts';
+import { throwPlain } from '#core/rows/index.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';

@@ -3,8 +3,8 @@ import { Controller, Inject, Module, type OnApplicationShutdown, type OnModuleDe
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { parseInput } from '#api/input.ts';
 import { ControlBoard, type ControlReading } from '#core/health/index.pg.ts';
-import { TopologyStore } from '#core/cluster/control/index.pg.ts';
-import { nodeNamed, presentNodes, type TopologyNode } from '#core/cluster/topology/index.ts';
+import { TopologyStore } from '#core/topology/index.pg.ts';
+import { nodeNamed, presentNodes, type TopologyNode } from '#core/topology/index.ts';
 import {
   historyView,
   leaderView,
@@ -14,7 +14,7 @@ import {
   votersOf,
 } from '#core/health/index.ts';
 import { addWitness, removeWitness, type WitnessOptions } from '#core/membership/index.pg.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';

@@ -1,9 +1,9 @@
 /** Serves the operations on dead letters. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { DeadLetterReplay, DeadLetterStore } from '#core/data/index.pg.ts';
-import { defaultTimeoutMs } from '#core/data/index.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { DeadLetterReplay, DeadLetterStore } from '#core/conflicts/index.pg.ts';
+import { defaultTimeoutMs } from '#core/quorum/index.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { deadLetterQuery } from '#core/replication/index.ts';
 import { LOGGER, provide } from '../core.module.ts';

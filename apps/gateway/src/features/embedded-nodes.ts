@@ -1,14 +1,16 @@
 /** Serves the operations on the embedded nodes. `pgquorum up` stops and starts them, when this gateway asks it to. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { CollectionDirectory, provokeConflict, ReplicaRouter } from '#core/data/index.pg.ts';
-import { defaultTimeoutMs } from '#core/data/index.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { CollectionDirectory } from '#core/ddl/index.pg.ts';
+import { provokeConflict } from '#core/conflicts/index.pg.ts';
+import { ReplicaRouter } from '#core/quorum/index.pg.ts';
+import { defaultTimeoutMs } from '#core/quorum/index.ts';
 import { ControlBoard } from '#core/health/index.pg.ts';
 import { whyNeeded } from '#core/health/index.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import type { AskSupervisor, EmbeddedNodeView, EmbeddedView } from '#embedded/channel.ts';
+import type { AskSupervisor, EmbeddedNodeView, EmbeddedView } from '#local-cluster/channel.ts';
 import { SUPERVISOR } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';
 import { ControlModule } from './control.ts';

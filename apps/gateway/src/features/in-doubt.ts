@@ -1,9 +1,9 @@
 /** Serves the operations with which an operator sees and resolves transactions. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { resolveTransaction } from '#core/cluster/transactions/index.pg.ts';
-import { Coordinator } from '#core/data/index.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { resolveTransaction } from '#core/two-phase/index.pg.ts';
+import { Coordinator } from '#features/transactions/coordinator/coordinator.ts';
 import { listInDoubt, StatusBoard } from '#core/health/index.pg.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';

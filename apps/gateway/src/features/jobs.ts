@@ -1,7 +1,7 @@
 /** Serves the operations on jobs. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { JobBoard } from '#core/data/index.pg.ts';
+import { JobBoard } from '#core/health/index.pg.ts';
 import { jobQuery } from '#core/jobs/job.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { isObject } from '#core/platform/requests/fields.ts';

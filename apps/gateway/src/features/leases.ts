@@ -10,8 +10,8 @@ import {
   parseEpoch,
   resourcePattern,
   ttlMsRange,
-} from '#core/cluster/topology/index.ts';
-import { RenewedLeases, type Lost } from '#core/cluster/leases/index.ts';
+} from '#core/topology/index.ts';
+import { RenewedLeases, type Lost } from '#core/leases/index.ts';
 import type { Rights } from '#core/platform/access/rights.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
@@ -21,7 +21,7 @@ import { GatewayMetrics } from '../metrics.ts';
 import { waitMsOf, type Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 import { OpenStreams } from '../serving/open-streams.ts';
-import { checkIdempotencyKey } from '#core/data/index.ts';
+import { checkIdempotencyKey } from '#core/quorum/index.ts';
 import { WritersController } from './writers.ts';
 
 const pollEveryMs = 200;

@@ -2,8 +2,8 @@
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { rangeMsDefault } from '#api/features/overview.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { nodeNamed } from '#core/cluster/topology/index.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { nodeNamed } from '#core/topology/index.ts';
 import { ControlBoard, readTraffic, StatusBoard } from '#core/health/index.pg.ts';
 import {
   Flows,

@@ -14,14 +14,15 @@ import {
   type AddedBy,
   type RemoveOptions,
   type ResizeRequest,
-} from '#core/cluster/topology/index.ts';
+} from '#core/topology/index.ts';
 import { preflightJob, refuseAnswering } from '#core/membership/index.pg.ts';
-import { storedAddress } from '#core/cluster/topology/index.ts';
+import { storedAddress } from '#core/topology/index.ts';
 import { hasKnownPassword } from '#core/postgres/passwords.ts';
-import { ThrottleStore } from '#core/cluster/throttle/throttle-store.pg.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { CollectionDirectory, JobBoard } from '#core/data/index.pg.ts';
-import { defaultTimeoutMs } from '#core/data/index.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { ThrottleStore } from '#core/nodes/throttle-store.pg.ts';
+import { CollectionDirectory } from '#core/ddl/index.pg.ts';
+import { JobBoard } from '#core/health/index.pg.ts';
+import { defaultTimeoutMs } from '#core/quorum/index.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { syncJob, verifyJob } from '#core/replication/index.pg.ts';
 import { isFinished, jobQuery, type JobView } from '#core/jobs/job.ts';

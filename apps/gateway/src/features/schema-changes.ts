@@ -1,8 +1,8 @@
 /** Serves the operations that turn the replication of schema changes on and off. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { readSchemaChanges, replicateSchema, stopSchemaChanges } from '#core/schema/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { readSchemaChanges, replicateSchema, stopSchemaChanges } from '#core/ddl/index.pg.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 

@@ -1,14 +1,15 @@
 /** Reports where the shards of a collection are and what they hold, moves them, and rebalances. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { newestTopology, TopologyStore } from '#core/cluster/control/index.pg.ts';
-import { ShardPlacement, type Topology } from '#core/cluster/topology/index.ts';
-import { hotShards, modeOf, moveJob, ReadRates, requestsOf, stored } from '#core/shards/index.ts';
-import { measureShards, RebalanceSurvey, type ShardMeasure } from '#core/shards/index.pg.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import { CollectionDirectory, JobBoard } from '#core/data/index.pg.ts';
-import { checkKey, defaultTimeoutMs, storedIds } from '#core/data/index.ts';
+import { newestTopology, TopologyStore } from '#core/topology/index.pg.ts';
+import { ShardPlacement, type Topology } from '#core/topology/index.ts';
+import { hotShards, modeOf, moveJob, ReadRates, requestsOf, stored } from '#core/rebalancing/index.ts';
+import { measureShards, RebalanceSurvey, type ShardMeasure } from '#core/rebalancing/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import { CollectionDirectory } from '#core/ddl/index.pg.ts';
+import { JobBoard } from '#core/health/index.pg.ts';
+import { checkKey, defaultTimeoutMs, storedIds } from '#core/quorum/index.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Settings } from '#core/platform/config/settings.ts';

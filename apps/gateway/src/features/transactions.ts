@@ -2,16 +2,16 @@
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { deletesByFilter } from '#api/features/transactions.ts';
-import { Aliases, Relay } from '#core/data/index.pg.ts';
+import { Aliases } from '#core/ddl/index.pg.ts';
+import { Relay } from '#features/transactions/coordinator/relay.ts';
+import { checkOperations, type CommitCall } from '#features/transactions/coordinator/coordinator.ts';
 import {
-  checkOperations,
   headOf,
   inOperation,
   plainOperation,
-  throwPlain,
-  type CommitCall,
   type OperationResult,
-} from '#core/data/index.ts';
+} from '#features/transactions/coordinator/operations.ts';
+import { throwPlain } from '#core/rows/index.ts';
 import type { Capability, Rights } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';

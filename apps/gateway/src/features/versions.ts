@@ -1,7 +1,7 @@
 /** Serves the operations with which an operator monitors and finishes an upgrade, or moves to Kafka. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
 import { raiseVersion, readVersions } from '#core/health/index.pg.ts';
 import { decideMoveToKafka } from '#core/membership/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';

@@ -1,7 +1,7 @@
 /** Serves the operations on the writer, and on the writers of leased collections. */
 import { Controller, Inject, type OnModuleDestroy } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { RenewedLeases } from '#core/cluster/leases/index.ts';
+import { RenewedLeases } from '#core/leases/index.ts';
 import {
   LateTransactions,
   moveWriter,
@@ -10,8 +10,8 @@ import {
   readWriters,
   setFailover,
   transferWriter,
-} from '#core/shards/index.pg.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+} from '#core/writer/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
 import { waitMsOf, type Call } from '../serving/caller.ts';

@@ -3,7 +3,7 @@
  * are strings, and absent fields are missing.
  */
 import { showEmbedding, showVersion, type FenceMessage } from '#api/own-messages.ts';
-import type { Receipt, Sibling, StoredVector } from '#core/data/index.ts';
+import type { Receipt, Sibling, StoredVector } from '#core/quorum/index.ts';
 import { type PgquorumError } from '#core/platform/errors/error.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
 import { problemOf } from '../http/problem.ts';

@@ -6,7 +6,7 @@ import { Metadata, status as grpcStatus, type ServiceError } from '@grpc/grpc-js
 import protobuf from 'protobufjs';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
-import type { Receipt } from '#core/data/index.ts';
+import type { Receipt } from '#core/quorum/index.ts';
 import { retryAfterMsOf } from '../access/limits.ts';
 import { messageType } from './message-types.ts';
 import { receiptOf, showReceipt } from './messages.ts';

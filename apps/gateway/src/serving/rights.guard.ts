@@ -9,7 +9,7 @@
 import type { CanActivate, ExecutionContext } from '@nestjs/common';
 import type { FastifyRequest } from 'fastify';
 import { refusesLease, type Operation } from '#api/operation.ts';
-import type { Aliases } from '#core/data/index.pg.ts';
+import type { Aliases } from '#core/ddl/index.pg.ts';
 import { notSupported } from '#core/platform/requests/fields.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { type Guard, type Asked } from '../access/guard.ts';

@@ -26,10 +26,6 @@ export {
 } from './resync-state.pg.ts';
 
 export { runFeed, type FeedOptions } from './kafka/feed.pg.ts';
-export { runRepublish } from './kafka/republish.pg.ts';
-
-export { limitAnchor } from './streams/anchor.pg.ts';
-export { WalSource } from './streams/source.pg.ts';
 
 export { binarySql, isReadOutdated, OriginCatalog, type PublishedCollection } from './wal/catalog.pg.ts';
 export {
@@ -54,10 +50,10 @@ export {
   publicationOptions,
   publicationsIdSql,
   publishedFingerprintSql,
-  skipFingerprintSql,
   publishMissing,
   readPublicationsId,
   reconcilePublication,
+  skipFingerprintSql,
 } from './wal/publication.pg.ts';
 export type { ReplicaFallbackOptions } from './wal/replica-fallback.pg.ts';
 export {

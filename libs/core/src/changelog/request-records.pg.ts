@@ -1,6 +1,6 @@
 /**
  * The table pgquorum.request_record on one node. Its rows never change, and every node gets all of them. So storing a
- * row again, in any order, is safe. data/writes/records.ts says what they are for. Reservations of patches
+ * row again, in any order, is safe. quorum/writes/records.ts says what they are for. Reservations of patches
  * are copied along with them.
  */
 import type { RequestRecord } from '../model/changes/change.ts';
@@ -101,7 +101,7 @@ const insertBoundsSql = `insert into pgquorum.patch_reservation
     and r.generation >= u.generation and (u.is_locking or not r.is_locking) offset 0)`;
 
 /**
- * Tells a new replica which timestamps the writers of patches have reserved (data/writes/patch-reservations.ts). The
+ * Tells a new replica which timestamps the writers of patches have reserved (quorum/writes/patch-reservations.ts). The
  * next majority may include none of the nodes that have granted them. `conditionSql` selects the reservations `r`.
  */
 export async function copyReservations(

@@ -1,8 +1,8 @@
 /**
  * Lists the transactions in doubt for an operator. Unlike status, it lists up to 200 per node, with their collections.
  */
-import { askUp } from '../cluster/transactions/index.pg.ts';
-import type { Nodes } from '../cluster/nodes/index.pg.ts';
+import { askUp } from '../two-phase/index.pg.ts';
+import type { Nodes } from '../nodes/index.pg.ts';
 import { whyInDoubt } from './problems/transaction-problems.ts';
 import type { StatusBoard } from './status.pg.ts';
 import { transactionsInDoubt, type InDoubtFacts } from './status/in-doubt.ts';

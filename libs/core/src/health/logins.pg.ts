@@ -4,7 +4,7 @@
  *
  * Logins are tried only when somebody asks for health or readiness, because traffic to far nodes costs money.
  */
-import type { Node } from '../cluster/nodes/index.pg.ts';
+import type { Node } from '../nodes/index.pg.ts';
 import { monotonicMs, setTimer } from '../platform/runtime.ts';
 import { isDatabaseError, isLoginFailure } from '../postgres/classify.ts';
 import { connectionProblem, withConnection } from '../postgres/connect.pg.ts';

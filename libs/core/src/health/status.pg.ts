@@ -2,8 +2,8 @@
  * Reads the state of the cluster from its databases, with one statement per node. The result is kept for a moment, so
  * that polling is cheap.
  */
-import type { BreakerState } from '../cluster/nodes/index.ts';
-import type { SearchMemoryState } from '../collections/index-state.ts';
+import type { BreakerState } from '../nodes/index.ts';
+import type { SearchMemoryState } from '../tables/index-state.ts';
 import type { KeySetOutage, SqlPortState } from './problems/evidence.ts';
 import { secretsOf } from '../platform/secrets/secrets.ts';
 import type { Settings } from '../platform/config/settings.ts';
@@ -27,8 +27,8 @@ import {
   type NodeStatus,
 } from './status/status.ts';
 import { FactsReader } from './status/report.pg.ts';
-import type { Node, Nodes } from '../cluster/nodes/index.pg.ts';
-import { livenessNamed } from '../cluster/topology/index.ts';
+import type { Node, Nodes } from '../nodes/index.pg.ts';
+import { livenessNamed } from '../topology/index.ts';
 
 const keptDefaultMs = 250;
 /**

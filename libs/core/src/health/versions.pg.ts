@@ -1,8 +1,6 @@
 /** Reads the versions of the cluster and its processes, and finishes an upgrade if all processes are new enough. */
-import type { Nodes } from '../cluster/nodes/index.pg.ts';
-import { goneAfterS } from '../cluster/versions/processes.pg.ts';
-import { adoptOwnVersion } from '../cluster/versions/raise.pg.ts';
-import { joinVersions, upgradeOf, type Versions } from '../cluster/versions/versions.ts';
+import { adoptOwnVersion, goneAfterS, type Nodes } from '../nodes/index.pg.ts';
+import { joinVersions, upgradeOf, type Versions } from '../nodes/versions/versions.ts';
 import { programVersions } from '../platform/config/versions.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { isDriverTimeout, isUnreachable } from '../postgres/classify.ts';

@@ -1,5 +1,5 @@
 /** Other folders import membership/ through this file. These parts talk to servers. */
-export { closeLateNode } from './identity/close.pg.ts';
+export { closeLateNode, closeNode, isClosedBecause, openNode } from './identity/close.pg.ts';
 export { watchIdentity } from './identity/identity.pg.ts';
 export { startRenumbering } from './identity/renumber.pg.ts';
 export { watchReturned } from './identity/returned.pg.ts';
@@ -8,6 +8,7 @@ export { addReplicaWork } from './joining/add-work.pg.ts';
 export { runFinishJoin } from './joining/finish-join.pg.ts';
 export { openGrown, type GrownCluster } from './joining/grow-stopped.pg.ts';
 
+export { dropOwnSchema } from './leaving/left.pg.ts';
 export { refuseAnswering } from './leaving/removable.pg.ts';
 export { removeReplicaWork, type RemoveWorkOptions } from './leaving/remove-work.pg.ts';
 
@@ -23,10 +24,8 @@ export { runSetup, servesApplication } from './preflight/setup.pg.ts';
 
 export { resizeWork } from './resize/resize-work.pg.ts';
 
-export { initCluster, type InitOptions } from './startup/initialize.pg.ts';
+export { initCluster, withMembershipLocks, type InitOptions } from './startup/initialize.pg.ts';
 export { admitWaiting, openCluster, type OpenedCluster } from './startup/open-cluster.pg.ts';
-export { catchUpSchema } from './startup/survey.pg.ts';
-
-export { cancelUninstall, uninstall, type UninstallReport } from './uninstall/uninstall.pg.ts';
+export { catchUpSchema, readIdentity } from './startup/survey.pg.ts';
 
 export { addWitness, openWitness, removeWitness, type WitnessOptions } from './witness/witness.pg.ts';

@@ -5,7 +5,7 @@
  * Two successive sets differ by one node (a move, or a node that joins, leaves or is lost;
  * membership/leaving/remove-work.pg.ts). So a majority of the old set always overlaps with a majority of the new set.
  * Every node that counts towards a quorum has checked, in its own transaction, that it knows the same replica sets as
- * the caller (replica/expected-topology.ts). Pure.
+ * the caller (quorum/replica/expected-topology.ts). Pure.
  */
 import { levels, type Consistency } from '../platform/config/choices.ts';
 

@@ -10,7 +10,7 @@ export const thinPublicationName = 'pgquorum_thin';
 export const publicationNames = [publicationName, thinPublicationName];
 /**
  * An edge is the replication from one node to another. A `thin` edge reads the thin publication
- * (cluster/topology/edges.ts).
+ * (topology/edges.ts).
  */
 export type EdgeKind = 'full' | 'thin';
 /** The tables of the schema pgquorum that are in the publication, apart from the version tables. */
@@ -36,7 +36,10 @@ export const edgeSlot = (cluster: string, origin: NodeNumber, target: NodeNumber
 /** The slot on `origin` from which its Kafka topic is fed. */
 export const logSlot = (cluster: string, origin: NodeNumber): string => `${slotPrefix(cluster)}${origin}_log`;
 
-/** The slot on `origin` that keeps changes for the consumers of change streams (changelog/streams/anchor.pg.ts). */
+/**
+ * The slot on `origin` that keeps changes for the consumers of change streams
+ * (features/change-streams/streams/anchor.pg.ts).
+ */
 export const anchorSlot = (cluster: string, origin: NodeNumber): string =>
   `${slotPrefix(cluster)}${origin}_changes`;
 

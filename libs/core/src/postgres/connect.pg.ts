@@ -92,7 +92,7 @@ const sessionSettings = {
 };
 
 const optionOf = (name: string, value: string): string => `-c ${name}=${value.replaceAll(/[\s\\]/g, '\\$&')}`;
-/** The event triggers do not replicate the statements of a session with this mark (schema/changes/script.ts). */
+/** The event triggers do not replicate the statements of a session with this mark (ddl/changes/script.ts). */
 const ownSessionOption = optionOf('pgquorum.own_session', 'on');
 const sessionOptions = [
   ...Object.entries(sessionSettings).map(([name, value]) => optionOf(name, value)),

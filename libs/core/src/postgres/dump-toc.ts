@@ -1,8 +1,8 @@
 /**
  * Reads and writes the table of contents of a pg_dump archive. pg_dump cannot leave out triggers, and its dump of a
  * table lacks the types that the table uses. So a backup takes the table of contents of the database, and keeps the
- * entries that one table needs (backup/format/table-dump.ts). The format has a version, and unknown versions are
- * refused. Pure.
+ * entries that one table needs (features/backup/format/table-dump.ts). The format has a version, and unknown versions
+ * are refused. Pure.
  */
 import { PgquorumError } from '../platform/errors/error.ts';
 

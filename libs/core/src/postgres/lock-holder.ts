@@ -27,7 +27,7 @@ export const preparedHolderSql = (relation: string): string => `(select x.gid fr
   limit 1)`;
 
 /**
- * The transaction id in the name of a prepared transaction, if pgquorum made it (cluster/transactions/prepared.pg.ts).
+ * The transaction id in the name of a prepared transaction, if pgquorum made it (two-phase/prepared.pg.ts).
  */
 const ownIdOf = (name: string): string | undefined => /^pgquorum:([0-9a-f-]{36}):/.exec(name)?.[1];
 

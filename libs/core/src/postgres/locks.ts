@@ -4,7 +4,7 @@
  * Any role that may connect can take these locks. So a lock only decides who goes first. If an action must never happen
  * twice, the transaction that writes must check that again.
  *
- * A lock guards work on one node. What must run once in the whole cluster needs a lease (cluster/leases/). A process
+ * A lock guards work on one node. What must run once in the whole cluster needs a lease (leases/). A process
  * that has leases holds one further lock on every node, with a random key, and waits for nothing on that connection.
  *
  * Take several locks in the order of this file, and the same lock on several nodes in the order of the nodes' names

@@ -1,6 +1,6 @@
 /**
  * The interface through which other work uses the session that a process keeps on each node for probes and status
- * (cluster/nodes/node.pg.ts).
+ * (nodes/node.pg.ts).
  */
 import type { Prepared, Querying } from './driver/statements.pg.ts';
 

@@ -8,7 +8,7 @@ import {
   pairsOf,
   type FieldPair,
   type Row,
-} from '#core/data/conflicts/differences.ts';
+} from '#core/conflicts/records/differences.ts';
 
 type Side = 'loser' | 'winner';
 

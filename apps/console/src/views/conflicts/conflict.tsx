@@ -13,7 +13,7 @@ import { useLoad } from '../../state/load.ts';
 import { href, useRoute } from '../../state/route.ts';
 import { client, may } from '../../state/session.ts';
 import { columnOf, Comparison, rowsOf, winnerStands, type Compared } from './comparison.tsx';
-import { objectOf } from '#core/data/conflicts/differences.ts';
+import { objectOf } from '#core/conflicts/records/differences.ts';
 
 export const kindTexts: Readonly<Record<string, string>> = {
   'update-update': 'Two updates',

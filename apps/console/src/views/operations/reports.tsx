@@ -1,8 +1,9 @@
 /** Describes jobs to the user: the title, subject, progress and result of each job. */
 import type { ComponentChildren } from 'preact';
 import type { Backup, Job } from '#client/index.ts';
-import { idsText } from '#core/backup/format/ids-text.ts';
-import type { BackupVerified, RestoreResult } from '#core/backup/index.ts';
+import { idsText } from '#features/backup/format/ids-text.ts';
+import type { BackupVerified } from '#features/backup/verify/verify-job.ts';
+import type { RestoreResult } from '#features/backup/restore/restore-job.ts';
 import type { PreflightReport } from '#core/membership/index.ts';
 import type { Difference, Report, ReportedView } from '#core/replication/index.ts';
 import { Command, Json } from '../../parts/code.tsx';

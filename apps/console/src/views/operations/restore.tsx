@@ -1,7 +1,7 @@
 /** The dialog of a restore. It offers the real restore only after a dry run of the very same request. */
 import { useState } from 'preact/hooks';
 import type { Backup, Job, RestoreRequest } from '#client/index.ts';
-import type { RestoreResult } from '#core/backup/index.ts';
+import type { RestoreResult } from '#features/backup/restore/restore-job.ts';
 import { Field, Select } from '../../parts/controls.tsx';
 import { confirm, Dialog } from '../../parts/dialog.tsx';
 import { Loaded } from '../../parts/feedback.tsx';

@@ -1,15 +1,11 @@
 /** Exports of collections. A gateway serves a limited number at once. When it stops, they end with an error. */
 import type { OnModuleDestroy } from '@nestjs/common';
-import type { CollectionDirectory, Exporter, PageRow } from '#core/data/index.pg.ts';
-import {
-  defaultTimeoutMs,
-  parseExportOptions,
-  parseRowFilter,
-  plainRow,
-  storedIds,
-  type ExportOptions,
-} from '#core/data/index.ts';
-import { checkTokenOf, checkTokenTenant } from '#core/replica/token.ts';
+import type { CollectionDirectory } from '#core/ddl/index.pg.ts';
+import type { Exporter } from '#features/import-export/exports/exporter.pg.ts';
+import type { PageRow } from '#core/rows/index.pg.ts';
+import { checkTokenOf, checkTokenTenant, defaultTimeoutMs, storedIds } from '#core/quorum/index.ts';
+import { parseExportOptions, type ExportOptions } from '#features/import-export/exports/line.ts';
+import { parseRowFilter, plainRow } from '#core/rows/index.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { endOf, OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';
 

@@ -10,9 +10,11 @@ import {
   type ItemMessage,
 } from '#api/own-messages.ts';
 import { readJson, type SentJson } from '#api/wire.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { embeddingOfText, floatBytes, parseItem, type ParseLine } from '#core/data/index.ts';
-import type { PageRow } from '#core/data/index.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { embeddingOfText, parseItem } from '#core/quorum/index.ts';
+import { floatBytes } from '#features/import-export/exports/line.ts';
+import type { ParseLine } from '#features/import-export/imports/line.ts';
+import type { PageRow } from '#core/rows/index.pg.ts';
 import { versionView, type NameOfNode } from '#core/model/versioning/version-view.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { ValueBudget } from '#core/platform/event-loop/bounded-json.ts';

@@ -2,8 +2,9 @@
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { exportLine, lastLine, parseLine } from '#core/data/index.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { exportLine, lastLine } from '#features/import-export/exports/line.ts';
+import { parseLine } from '#features/import-export/imports/line.ts';
 import { whileKnown } from '../../access/identity.ts';
 import { identityOf, readCall, writeCall } from '../../http/call.ts';
 import { beginLines, type LineAnswer } from '../../http/line-answer.ts';

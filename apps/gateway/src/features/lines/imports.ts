@@ -3,28 +3,22 @@
  * with an error.
  */
 import type { OnModuleDestroy } from '@nestjs/common';
+import { readyBlock, type BlockOptions } from '#features/import-export/imports/write-block.pg.ts';
+import type { CollectionDirectory } from '#core/ddl/index.pg.ts';
+import type { ReplicaRouter } from '#core/quorum/index.pg.ts';
+import { blockDigest, type Block, type BodyPart } from '#features/import-export/imports/blocks.ts';
 import {
-  readyBlock,
-  type BlockOptions,
-  type CollectionDirectory,
-  type ReplicaRouter,
-} from '#core/data/index.pg.ts';
-import {
-  blockDigest,
   checkIdempotencyKey,
   defaultTimeoutMs,
-  importBody,
   positionsOf,
-  type Block,
-  type BlockOutcome,
-  type BodyPart,
-  type Embedders,
-  type ImportProgress,
-  type ParseLine,
-  type ReadyBlock,
+  tokenText,
   type WriteContext,
   type Writer,
-} from '#core/data/index.ts';
+} from '#core/quorum/index.ts';
+import { importBody, type ReadyBlock } from '#features/import-export/imports/import.ts';
+import type { BlockOutcome, ImportProgress } from '#features/import-export/imports/progress.ts';
+import type { Embedders } from '#features/embedding/embedders/embedders.ts';
+import type { ParseLine } from '#features/import-export/imports/line.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { retry, until } from '#core/platform/loops.ts';
@@ -33,7 +27,6 @@ import { monotonicMs, randomId, setTimer } from '#core/platform/runtime.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
 import { deadlineIn, within } from '#core/postgres/deadline.ts';
 import { patiently } from '#core/postgres/session.pg.ts';
-import { tokenText } from '#core/replica/token.ts';
 import type { GatewayMetrics } from '../../metrics.ts';
 import type { WriteCall } from '../../serving/caller.ts';
 import { endOf, OpenStreams } from '../../serving/open-streams.ts';

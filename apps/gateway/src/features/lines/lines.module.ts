@@ -1,6 +1,9 @@
 import { Module } from '@nestjs/common';
-import { CollectionDirectory, Exporter, ReplicaRouter } from '#core/data/index.pg.ts';
-import { Embedders, Writer } from '#core/data/index.ts';
+import { CollectionDirectory } from '#core/ddl/index.pg.ts';
+import { Exporter } from '#features/import-export/exports/exporter.pg.ts';
+import { ReplicaRouter } from '#core/quorum/index.pg.ts';
+import { Embedders } from '#features/embedding/embedders/embedders.ts';
+import { Writer } from '#core/quorum/index.ts';
 import { provide, SETTINGS } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { ExportOperations } from './exports.ts';

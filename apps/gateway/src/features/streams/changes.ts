@@ -1,19 +1,15 @@
 /** Streams of the changes of a collection. A gateway serves a limited number at once, and ends them when it stops. */
 import type { OnApplicationShutdown, OnModuleDestroy } from '@nestjs/common';
-import {
-  positionText,
-  TransactionPlaces,
-  type ChangeStep,
-  type ChangeStreams,
-  type PlacedChange,
-  type StreamPosition,
-} from '#core/changelog/index.ts';
-import type { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import { checkTenant, isOfTenant } from '#core/collections/tenants.ts';
-import { collectionEpochOf } from '#core/collections/epoch.ts';
-import { defaultTimeoutMs, plainChange } from '#core/data/index.ts';
-import type { Aliases, CollectionDirectory } from '#core/data/index.pg.ts';
+import { positionText, type StreamPosition } from '#features/change-streams/streams/position.ts';
+import { TransactionPlaces, type PlacedChange } from '#core/changelog/index.ts';
+import type { ChangeStep, ChangeStreams } from '#features/change-streams/streams/streams.ts';
+import type { Nodes } from '#core/nodes/index.pg.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import { checkTenant, isOfTenant } from '#core/tables/tenants.ts';
+import { collectionEpochOf } from '#core/tables/epoch.ts';
+import { defaultTimeoutMs } from '#core/quorum/index.ts';
+import { plainChange } from '#core/rows/index.ts';
+import type { Aliases, CollectionDirectory } from '#core/ddl/index.pg.ts';
 import { isDataChange, keyText, type DataChange } from '#core/model/changes/change.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { oneOf } from '#core/platform/requests/fields.ts';

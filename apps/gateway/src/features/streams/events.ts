@@ -1,6 +1,6 @@
 /** Streams of events. A gateway serves a limited number at once, and ends them when it stops. */
 import type { OnModuleDestroy } from '@nestjs/common';
-import type { EventStreams } from '#core/data/index.pg.ts';
+import type { EventStreams } from '#core/health/index.pg.ts';
 import { parseEventId, parseEventTypes, type ClusterEvent } from '#core/jobs/events/event.ts';
 import type { Rights } from '#core/platform/access/rights.ts';
 import { OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';

@@ -1,11 +1,13 @@
 import { Module } from '@nestjs/common';
-import { ChangeChannel, ChangeStreams } from '#core/changelog/index.ts';
+import { ChangeChannel } from '#features/change-streams/streams/channel.ts';
+import { ChangeStreams } from '#features/change-streams/streams/streams.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.ts';
-import { KafkaSource } from '#core/changelog/index.kafka.ts';
-import { WalSource } from '#core/changelog/index.pg.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
-import { Aliases, CollectionDirectory, EventStreams } from '#core/data/index.pg.ts';
+import { KafkaSource } from '#features/change-streams/streams/source.kafka.ts';
+import { WalSource } from '#features/change-streams/streams/source.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { Aliases, CollectionDirectory } from '#core/ddl/index.pg.ts';
+import { EventStreams } from '#core/health/index.pg.ts';
 import { topicName } from '#core/model/names.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { provide, SETTINGS } from '../../core.module.ts';

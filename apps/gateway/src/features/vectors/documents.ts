@@ -3,12 +3,19 @@ import { Controller, Inject } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { documentTimeoutMs } from '#api/features/documents.ts';
 import { given } from '#api/own-messages.ts';
-import { CollectionDirectory, Documents, type WrittenDocument } from '#core/data/index.pg.ts';
-import { defaultTimeoutMs, parseToken, throwPlain, type WriteContext } from '#core/data/index.ts';
+import { CollectionDirectory } from '#core/ddl/index.pg.ts';
+import { Documents, type WrittenDocument } from '#features/embedding/documents/documents.pg.ts';
+import {
+  checkTokenOf,
+  checkTokenTenant,
+  defaultTimeoutMs,
+  parseToken,
+  type WriteContext,
+} from '#core/quorum/index.ts';
+import { throwPlain } from '#core/rows/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { limitDefault } from '#core/platform/requests/list-query.ts';
-import { checkTokenOf, checkTokenTenant } from '#core/replica/token.ts';
 import { SETTINGS } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { deadlineOf, type Call } from '../../serving/caller.ts';

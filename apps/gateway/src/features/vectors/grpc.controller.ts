@@ -16,7 +16,7 @@ import {
 } from '#api/own-messages.ts';
 import { job } from '#api/schemas.ts';
 import { readJson, writeValue, type SentJson } from '#api/wire.ts';
-import type { SearchResult } from '#core/data/index.ts';
+import type { SearchResult } from '#features/search/queries/result.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';

@@ -2,7 +2,8 @@
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
-import type { ItemResult, ReadResult, SearchOutcome } from '#core/data/index.ts';
+import type { ItemResult, ReadResult } from '#core/quorum/index.ts';
+import type { SearchOutcome } from '#features/search/queries/result.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { bodyOf, patchCall, readCall, writeCall } from '../../http/call.ts';
 import { problemOf } from '../../http/problem.ts';

@@ -2,9 +2,10 @@
 import { Controller, Inject } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { given } from '#api/own-messages.ts';
-import { countFacets, ReplicaRouter, RowScanner, type Scan } from '#core/data/index.pg.ts';
-import { defaultTimeoutMs, listRows, parseFields, parseRowFilter, parseToken } from '#core/data/index.ts';
-import { checkTokenOf, checkTokenTenant } from '#core/replica/token.ts';
+import { countFacets, RowScanner, type Scan } from '#core/rows/index.pg.ts';
+import { ReplicaRouter } from '#core/quorum/index.pg.ts';
+import { checkTokenOf, checkTokenTenant, defaultTimeoutMs, parseToken } from '#core/quorum/index.ts';
+import { listRows, parseFields, parseRowFilter } from '#core/rows/index.ts';
 import { limitDefault } from '#core/platform/requests/list-query.ts';
 import { deadlineOf, type Call } from '../../serving/caller.ts';
 import { Serves } from '../../serving/decorators.ts';

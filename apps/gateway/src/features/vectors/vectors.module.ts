@@ -1,17 +1,15 @@
 import { Module } from '@nestjs/common';
-import { ReadRates } from '#core/shards/index.ts';
-import {
-  ChangeCalls,
-  CollectionDirectory,
-  Documents,
-  JobBoard,
-  ReplicaRouter,
-  RowChanger,
-  RowScanner,
-  Searcher,
-  SearchMemory,
-} from '#core/data/index.pg.ts';
-import { Embedders, LevelReader, QuorumReplicator, Reader, Rerankers, Writer } from '#core/data/index.ts';
+import { ReadRates } from '#core/rebalancing/index.ts';
+import { ChangeCalls, RowChanger, RowScanner } from '#core/rows/index.pg.ts';
+import { CollectionDirectory } from '#core/ddl/index.pg.ts';
+import { Documents } from '#features/embedding/documents/documents.pg.ts';
+import { JobBoard } from '#core/health/index.pg.ts';
+import { ReplicaRouter } from '#core/quorum/index.pg.ts';
+import { Searcher } from '#features/search/queries/searcher.pg.ts';
+import { SearchMemory } from '#features/search/codes/memory.pg.ts';
+import { Embedders } from '#features/embedding/embedders/embedders.ts';
+import { LevelReader, QuorumReplicator, Reader, Writer } from '#core/quorum/index.ts';
+import { Rerankers } from '#features/search/reranking/rerankers.ts';
 import { provide, SETTINGS } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { DocumentsController } from './documents.ts';

@@ -1,53 +1,53 @@
 /**
  * The operations on vectors. Each checks the options and the body, and returns the results. Callers use "plain" ids,
- * without the tenant. libs/core uses "stored" ids, which include the tenant (collections/tenants.ts).
+ * without the tenant. libs/core uses "stored" ids, which include the tenant (tables/tenants.ts).
  */
-import type { ReadRates } from '#core/shards/index.ts';
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import { checkTenant } from '#core/collections/tenants.ts';
-import type { ChangeCalls, CollectionDirectory, Searcher } from '#core/data/index.pg.ts';
-import { parseIfMatch } from '#core/replica/if-match.ts';
+import type { ReadRates } from '#core/rebalancing/index.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import { checkTenant } from '#core/tables/tenants.ts';
+import type { ChangeCalls } from '#core/rows/index.pg.ts';
+import type { CollectionDirectory } from '#core/ddl/index.pg.ts';
+import type { Searcher } from '#features/search/queries/searcher.pg.ts';
 import {
-  attempt,
   checkKey,
   checkPatched,
+  checkTokenTenant,
   checkVerb,
   embedItems,
-  embedSearches,
   parseIds,
+  parseIfMatch,
   parseItems,
   parsePatch,
   parseReadOptions,
-  parseRowChange,
-  parseSearch,
-  parseSearches,
   parseTimeout,
-  plainOutcome,
-  plainResults,
-  plainRow,
-  searchAndRerank,
   shapeOf,
   storedIds,
-  tenantFilter,
-  throwPlain,
-  type ChangeRequest,
-  type Embedders,
+  tokenText,
   type ItemResult,
+  type KeyItem,
   type ParsedItem,
-  type ReadResult,
   type Reader,
-  type Rerankers,
-  type SearchOutcome,
-  type SearchRequest,
-  type SearchResult,
+  type ReadResult,
   type StoredVector,
   type TableVerb,
   type WriteContext,
-  type WriteResults,
   type Writer,
-} from '#core/data/index.ts';
-import type { KeyItem } from '#core/replica/writes.ts';
-import { checkTokenTenant, tokenText } from '#core/replica/token.ts';
+  type WriteResults,
+} from '#core/quorum/index.ts';
+import { attempt, embedSearches, parseSearches } from '#features/search/queries/batch.ts';
+import {
+  parseRowChange,
+  plainResults,
+  plainRow,
+  tenantFilter,
+  throwPlain,
+  type ChangeRequest,
+} from '#core/rows/index.ts';
+import { parseSearch, type SearchRequest } from '#features/search/queries/request.ts';
+import { plainOutcome, type SearchOutcome, type SearchResult } from '#features/search/queries/result.ts';
+import { searchAndRerank } from '#features/search/reranking/reranking.ts';
+import type { Embedders } from '#features/embedding/embedders/embedders.ts';
+import type { Rerankers } from '#features/search/reranking/rerankers.ts';
 import { weakest } from '#core/model/consistency.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';

@@ -1,14 +1,14 @@
 /** Makes the context of a write from the options of the request, the collection and the settings. */
-import { parseFence } from '#core/cluster/topology/index.ts';
-import { checkTenant } from '#core/collections/tenants.ts';
-import type { CollectionDirectory } from '#core/data/index.pg.ts';
+import { parseFence } from '#core/topology/index.ts';
+import { checkTenant } from '#core/tables/tenants.ts';
+import type { CollectionDirectory } from '#core/ddl/index.pg.ts';
 import {
   checkIdempotencyKey,
   checkVerb,
   parseWriteOptions,
   usualReplica,
   type WriteContext,
-} from '#core/data/index.ts';
+} from '#core/quorum/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { ownerOf } from '#core/platform/requests/shares.ts';
 import { deadlineOf, type WriteCall } from '../../serving/caller.ts';

@@ -5,8 +5,8 @@
 import type pg from 'pg';
 import type { TableImage } from '../../model/changes/change.ts';
 import { columnsFingerprintSql } from '../../postgres/expressions.ts';
-import { versionKeyName } from '../../collections/key-sql.ts';
-import { widestType } from '../../collections/key-types.ts';
+import { versionKeyName } from '../../tables/key-sql.ts';
+import { widestType } from '../../tables/key-types.ts';
 import { describeTableSql, namesObjectsSql, type Column } from '../../postgres/columns.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { retry, until } from '../../platform/loops.ts';

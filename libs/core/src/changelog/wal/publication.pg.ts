@@ -8,8 +8,8 @@
  * table and added it again, at any time, its membership has another oid.
  */
 import type pg from 'pg';
-import { lockCollections } from '../../collections/catalog.pg.ts';
-import { publishedTablesSql } from '../../collections/install.ts';
+import { lockCollections } from '../../tables/catalog.pg.ts';
+import { publishedTablesSql } from '../../tables/install.ts';
 import { ownPublishedTables, publicationName, publicationNames } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';

@@ -12,9 +12,9 @@
  */
 import type pg from 'pg';
 import { columnsFingerprintSql } from '../../postgres/expressions.ts';
-import { collectionEpochOf, epochSql } from '../../collections/epoch.ts';
-import { hasGivenKeySql, inVersions, keyedBy } from '../../collections/key-sql.ts';
-import { isKeyedSql } from '../../collections/trigger.ts';
+import { collectionEpochOf, epochSql } from '../../tables/epoch.ts';
+import { hasGivenKeySql, inVersions, keyedBy } from '../../tables/key-sql.ts';
+import { isKeyedSql } from '../../tables/trigger.ts';
 import {
   keyText,
   type ConflictChange,

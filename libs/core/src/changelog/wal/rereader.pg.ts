@@ -10,7 +10,7 @@
  * memory.
  */
 import type pg from 'pg';
-import { noteUnversionedSql } from '../../collections/unversioned-writes.ts';
+import { noteUnversionedSql } from '../../tables/unversioned-writes.ts';
 import {
   keyText,
   type Change,
@@ -123,7 +123,7 @@ export class Rereader {
 
   /**
    * Rows without versions cannot be sent. This records their collections on the origin, and the health check reports
-   * them (collections/unversioned-writes.ts).
+   * them (tables/unversioned-writes.ts).
    */
   async #noteUnversioned(held: readonly JoinedTransaction[]): Promise<void> {
     const latest = new Map<string, JoinedTransaction>();

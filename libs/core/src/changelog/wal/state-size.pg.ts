@@ -1,7 +1,7 @@
 /** Calculates how many bytes states need, so that no statement reads more than fits into memory. */
 import type pg from 'pg';
-import { hasGivenKeySql, inVersions, isVersionOfSql, keyedBy } from '../../collections/key-sql.ts';
-import { keyTextSql } from '../../collections/trigger.ts';
+import { hasGivenKeySql, inVersions, isVersionOfSql, keyedBy } from '../../tables/key-sql.ts';
+import { keyTextSql } from '../../tables/trigger.ts';
 import type { KeyTexts } from '../../model/changes/change.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { binarySql, type PublishedCollection } from './catalog.pg.ts';

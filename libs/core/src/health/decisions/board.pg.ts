@@ -6,15 +6,15 @@
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import type { Nodes } from '../../cluster/nodes/index.pg.ts';
-import { ControlConnections, readTopology } from '../../cluster/control/index.pg.ts';
+import type { Nodes } from '../../nodes/index.pg.ts';
+import { ControlConnections, readTopology } from '../../topology/index.pg.ts';
 import {
   nodeNamed,
   noTopology,
   witnessesOf,
   type MemberStatus,
   type TopologyNode,
-} from '../../cluster/topology/index.ts';
+} from '../../topology/index.ts';
 import { readReport } from '../status/report.pg.ts';
 import type { ControlState, MemberReport } from './views.ts';
 

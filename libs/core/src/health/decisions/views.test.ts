@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
-import { newNode } from '../../cluster/topology/node-commands.ts';
-import { noTopology, type TopologyNode } from '../../cluster/topology/topology.ts';
+import { newNode } from '../../topology/node-commands.ts';
+import { noTopology, type TopologyNode } from '../../topology/topology.ts';
 import { leaderView, unstableReasons, type ControlState, type MemberReport } from './views.ts';
 
 const since = '2026-01-31T12:00:00.000Z';

@@ -14,7 +14,7 @@ import {
   type MemberStatus,
   type Topology,
   type TopologyNode,
-} from '../../cluster/topology/index.ts';
+} from '../../topology/index.ts';
 import type { EdgeKind } from '../../model/names.ts';
 import type { ReplicaView } from '../status/replica-status.ts';
 import type { Report } from '../status/report.ts';

@@ -1,14 +1,12 @@
 /** Finds out up to which time changes are archived, and whether archiving still runs. Pure. */
+import { backupArchives, type BackupArchive, type NodeArchive } from '#features/backup/archive/state.ts';
 import {
-  backupArchives,
   limitsOf,
   obstacleText,
   writesText,
-  type BackupArchive,
   type Coverage,
   type Limit,
-  type NodeArchive,
-} from '../../backup/index.ts';
+} from '#features/backup/archive/received.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import { newestMember, type Evidence } from './evidence.ts';

@@ -5,7 +5,7 @@ import {
   regularAtMs,
   type BackupFailure,
   type BackupRuns,
-} from '../../cluster/topology/index.ts';
+} from '#features/backup/format/schedule.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import { whyNoDecisions } from './control-problems.ts';

@@ -1,7 +1,7 @@
 /**
  * Finds rows of different nodes that break a constraint together: duplicate unique values, and missing parents. Pure.
  */
-import { refersSql } from '../../collections/foreign-keys.ts';
+import { refersSql } from '../../tables/foreign-keys.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { clashesOf } from '../../replication/index.ts';

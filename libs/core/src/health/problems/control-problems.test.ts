@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
-import { newNode } from '../../cluster/topology/node-commands.ts';
-import type { MemberStatus } from '../../cluster/topology/member-status.ts';
-import { noTopology } from '../../cluster/topology/topology.ts';
+import { newNode } from '../../topology/node-commands.ts';
+import type { MemberStatus } from '../../topology/member-status.ts';
+import { noTopology } from '../../topology/topology.ts';
 import type { NodeDetails, NodeFacts } from '../status/report.ts';
 import { controlFindings, needsWitnesses } from './control-problems.ts';
 import type { Evidence, ExaminedNode } from './evidence.ts';

@@ -10,7 +10,7 @@ import {
   steadyNeededMs,
   witnessesOf,
   type MemberStatus,
-} from '../../cluster/topology/index.ts';
+} from '../../topology/index.ts';
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
 import { isSilent, reportedTopology } from '../status/status.ts';
 import { catchingUp, ifLost, otherwise } from './causes.ts';

@@ -1,8 +1,8 @@
 /**
  * The input from which the health check finds problems. Times are in ms since 1970, by the clock of the database. Pure.
  */
-import type { MemberStatus } from '../../cluster/topology/index.ts';
-import type { SearchMemoryState } from '../../collections/index-state.ts';
+import type { MemberStatus } from '../../topology/index.ts';
+import type { SearchMemoryState } from '../../tables/index-state.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { NodeDetails, PlacedFacts } from '../status/report.ts';
 import type { Edge, NodeReport, StatusLimits } from '../status/status.ts';

@@ -20,8 +20,8 @@ import { secretFindings } from './secret-problems.ts';
 import { transactionFindings } from './transaction-problems.ts';
 import { findUnavailable } from './unavailable.ts';
 import { writerFindings, writerOf } from './writer-problems.ts';
-import { localTablesOf } from '../../schema/whole/local-tables.ts';
-import { joinVersions, upgradeOf } from '../../cluster/versions/versions.ts';
+import { localTablesOf } from '../../ddl/existing/local-tables.ts';
+import { joinVersions, upgradeOf } from '../../nodes/versions/versions.ts';
 import { embeddingFindings, embeddingOf } from './embedding-problems.ts';
 
 /** Problems that may cause others come first. */

@@ -1,12 +1,12 @@
 /** Invalid indexes, and the problems of the index `async` on the nodes and in this gateway. A build is none. Pure. */
-import { indexDimensionMax } from '../../collections/definition.ts';
+import { indexDimensionMax } from '../../tables/definition.ts';
 import type {
   CodesInMemory,
   IndexState,
   PlainSearches,
   SearchMemoryState,
-} from '../../collections/index-state.ts';
-import { opclassOf } from '../../collections/indexes.ts';
+} from '../../tables/index-state.ts';
+import { opclassOf } from '../../tables/indexes.ts';
 import { searchMemoryLimitBytes } from '../../platform/config/settings.ts';
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
 import { isSilent } from '../status/status.ts';

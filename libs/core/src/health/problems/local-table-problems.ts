@@ -1,7 +1,7 @@
 /** Finds rows that only one node has, and materialized views that a new writer has not refreshed. Pure. */
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
-import { recordsMigrations } from '../../schema/index.ts';
-import type { LocalTableFacts } from '../../schema/whole/local-tables.ts';
+import { recordsMigrations } from '../../ddl/index.ts';
+import type { LocalTableFacts } from '../../ddl/existing/local-tables.ts';
 import type { Evidence } from './evidence.ts';
 import type { Finding } from './problem.ts';
 import { writerOf } from './writer-problems.ts';

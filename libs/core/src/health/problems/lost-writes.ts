@@ -6,7 +6,7 @@ import { actions, shellWord } from '../../platform/errors/actions.ts';
 import { lostWritesWindowMs } from '../status/report.ts';
 import type { Evidence } from './evidence.ts';
 import type { Finding, LostWrites } from './problem.ts';
-import { columnsAdvice, counterAdvice } from '../../collections/conflict-rules.ts';
+import { columnsAdvice, counterAdvice } from '../../tables/conflict-rules.ts';
 
 /**
  * Every replica of a shard finds the same conflicts, though not always all of them. So for each shard and each origin

@@ -1,11 +1,11 @@
 /** The problems of single nodes, and of the collections on them. Pure. */
-import { changeAdvice } from '../../collections/changed-table.ts';
+import { changeAdvice } from '../../tables/changed-table.ts';
 import { drifts } from '../../model/clock-drift.ts';
-import { indexAdvice } from '../../collections/index-state.ts';
-import { childAdvice, unversionedAdvice } from '../../collections/unversioned-writes.ts';
+import { indexAdvice } from '../../tables/index-state.ts';
+import { childAdvice, unversionedAdvice } from '../../tables/unversioned-writes.ts';
 import { actions, advise, shellWord } from '../../platform/errors/actions.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
-import { livenessNamed } from '../../cluster/topology/index.ts';
+import { livenessNamed } from '../../topology/index.ts';
 import { reportedTopology, isSilent, noWritableNode } from '../status/status.ts';
 import type { NodeFacts } from '../status/report.ts';
 import {

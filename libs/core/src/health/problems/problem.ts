@@ -4,11 +4,11 @@ import {
   type NodeIndexState,
   type EmbeddingState,
   type SearchMemoryState,
-} from '../../collections/index-state.ts';
+} from '../../tables/index-state.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { InDoubtSummary } from '../status/in-doubt.ts';
-import type { LocalTable } from '../../schema/whole/local-tables.ts';
-import type { Upgrade } from '../../cluster/versions/versions.ts';
+import type { LocalTable } from '../../ddl/existing/local-tables.ts';
+import type { Upgrade } from '../../nodes/versions/versions.ts';
 
 /** Each code names a kind of problem. The codes are stable, and docs/operating/health.md explains each one. */
 export const problemCodes = [

@@ -1,5 +1,5 @@
 /** The problems of the node that takes schema changes, and of nodes that it has closed to writes. Pure. */
-import { lastSchemaNode } from '../../cluster/topology/index.ts';
+import { lastSchemaNode } from '../../topology/index.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import type { Evidence, ExaminedNode } from './evidence.ts';

@@ -4,12 +4,12 @@
  * locked.
  */
 import type pg from 'pg';
-import { schemaChangesSetting } from '../../cluster/topology/index.ts';
+import { schemaChangesSetting } from '../../topology/index.ts';
 import { columnsFrom, declaredFacts } from '../../postgres/columns.pg.ts';
 import { comparableSql, migrationRoleSql } from '../../postgres/expressions.ts';
 import { schemaNumberSql } from '../../replication/index.pg.ts';
 import type { NodeSchema } from './schema-problems.ts';
-import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
+import { isUsersTriggerSql } from '../../tables/guard-trigger.ts';
 
 const notOfExtension = (catalog: string, oid: string): string =>
   `not exists (select from pg_depend d where d.classid = '${catalog}'::regclass and d.objid = ${oid}

@@ -1,6 +1,6 @@
 /**
  * Finds what callers cannot do now. The problems name causes, and this file names their effects. It counts replicas by
- * the same rules that a gateway uses to refuse a request (data/writes/quorum-replicator.ts, model/shards/cover.ts).
+ * the same rules that a gateway uses to refuse a request (quorum/writes/quorum-replicator.ts, model/shards/cover.ts).
  * Pure.
  */
 import { isMet } from '../../model/consistency.ts';

@@ -4,38 +4,42 @@
  * sections are read on demand: a caller names those that it needs, and gets them in one statement.
  */
 import type pg from 'pg';
-import { archiveFactsSql } from '../../backup/index.ts';
-import { memberStatusSql } from '../../cluster/control/index.pg.ts';
-import { isKnownSql, nodeStateSql, repeatedQuerySql, RepeatedQuery } from '../../cluster/nodes/index.pg.ts';
-import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
+import { archiveFactsSql } from '#features/backup/archive/state.ts';
+import { memberStatusSql } from '../../topology/index.pg.ts';
+import {
+  isKnownSql,
+  nodeStateSql,
+  RepeatedQuery,
+  repeatedQuerySql,
+  versionsSql,
+} from '../../nodes/index.pg.ts';
+import { limitsSql } from '../../nodes/throttle-store.pg.ts';
 import {
   addReplicaJob,
-  backupRunsSql,
-  backupScheduleSql,
   removeReplicaJob,
   resizeJob,
   schemaChangesSetting,
   settingSql,
-} from '../../cluster/topology/index.ts';
-import { lastFailureSql } from '../../cluster/transactions/index.pg.ts';
-import { brokenIndexesSql, embeddingStateColumns, indexStateColumns } from '../../collections/index-state.ts';
-import { changedTablesSql } from '../../collections/changed-table.ts';
-import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
-import { indexedRowsMin } from '../../collections/vector-index.ts';
-import { shardLeasesSql, writerLease, writerSetting } from '../../collections/writers.ts';
+} from '../../topology/index.ts';
+import { backupRunsSql, backupScheduleSql } from '#features/backup/format/schedule.ts';
+import { lastFailureSql } from '../../two-phase/index.pg.ts';
+import { brokenIndexesSql, embeddingStateColumns, indexStateColumns } from '../../tables/index-state.ts';
+import { changedTablesSql } from '../../tables/changed-table.ts';
+import { childTablesSql, unversionedWritesSql } from '../../tables/unversioned-writes.ts';
+import { indexedRowsMin } from '../../tables/vector-index.ts';
+import { shardLeasesSql, writerLease, writerSetting } from '../../tables/writers.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { absentStandbysSql, migrationRoleSql, msSql } from '../../postgres/expressions.ts';
 import { unconfirmed } from '../../membership/index.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
-import { foreignKeyColumns, foreignKeysFrom } from '../../collections/foreign-keys.ts';
+import { foreignKeyColumns, foreignKeysFrom } from '../../tables/foreign-keys.ts';
 import { clashColumns, needsDecisionSql } from '../../replication/index.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { plainSearchesSql } from '../../schema/index.pg.ts';
-import { localTablesSql } from '../../schema/whole/local-tables.ts';
-import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../shards/index.ts';
+import { plainSearchesSql } from '#features/search/indexer/plain-searches.pg.ts';
+import { localTablesSql } from '../../ddl/existing/local-tables.ts';
+import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../rebalancing/index.ts';
 import { incidentWindowMs, lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
-import { versionsSql } from '../../cluster/versions/processes.pg.ts';
 
 const countedMax = 10_000;
 

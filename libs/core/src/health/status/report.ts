@@ -2,31 +2,22 @@
  * The report of a node: all that status and health know about it. report.pg.ts reads it. Times are in ms since 1970 by
  * the clock of the database. WAL positions are in bytes. Pure.
  */
-import type { ForeignKey } from '../../collections/foreign-keys.ts';
+import type { ForeignKey } from '../../tables/foreign-keys.ts';
 import type { NotedClash } from '../../replication/index.ts';
-import type { ArchiveFacts } from '../../backup/index.ts';
-import type {
-  BackupRuns,
-  BackupSchedule,
-  MemberStatus,
-  SchemaChanges,
-} from '../../cluster/topology/index.ts';
-import type { NodeState } from '../../cluster/nodes/index.pg.ts';
-import type {
-  BrokenIndex,
-  EmbeddingState,
-  IndexState,
-  PlainSearches,
-} from '../../collections/index-state.ts';
-import type { ChangedTable } from '../../collections/changed-table.ts';
-import type { ChildTable } from '../../collections/unversioned-writes.ts';
+import type { ArchiveFacts } from '#features/backup/archive/state.ts';
+import type { BackupRuns, BackupSchedule } from '#features/backup/format/schedule.ts';
+import type { MemberStatus, SchemaChanges } from '../../topology/index.ts';
+import type { NodeState } from '../../nodes/index.pg.ts';
+import type { BrokenIndex, EmbeddingState, IndexState, PlainSearches } from '../../tables/index-state.ts';
+import type { ChangedTable } from '../../tables/changed-table.ts';
+import type { ChildTable } from '../../tables/unversioned-writes.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { ShardEntry } from '../../model/shards/entry.ts';
 import type { InDoubtFacts } from './in-doubt.ts';
-import type { LocalTableFacts } from '../../schema/whole/local-tables.ts';
-import type { Versions } from '../../cluster/versions/versions.ts';
-import type { ConflictRules, PossibleCounter } from '../../collections/conflict-rules.ts';
+import type { LocalTableFacts } from '../../ddl/existing/local-tables.ts';
+import type { Versions } from '../../nodes/versions/versions.ts';
+import type { ConflictRules, PossibleCounter } from '../../tables/conflict-rules.ts';
 
 /** The sections of the report besides `NodeFacts`. A witness has only `member`. */
 export interface Report {

@@ -1,11 +1,11 @@
 import { describe, expect, test } from '@jest/globals';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { edgeSlot } from '../../model/names.ts';
-import type { ChangedTable } from '../../collections/changed-table.ts';
+import type { ChangedTable } from '../../tables/changed-table.ts';
 import type { ExaminedNode } from '../problems/evidence.ts';
 import { findProblems, healthOf } from '../problems/findings.ts';
 import { FirstSeen } from '../problems/problem.ts';
-import { noTopology } from '../../cluster/topology/topology.ts';
+import { noTopology } from '../../topology/topology.ts';
 import type { NodeFacts } from './report.ts';
 import { replicaStatuses } from './replica-status.ts';
 import {

@@ -1,11 +1,5 @@
 /** Computes the states of nodes and edges, and whether replication works, from what the databases report. Pure. */
-import {
-  edgeBetween,
-  newestOf,
-  noTopology,
-  type Liveness,
-  type NodeTopology,
-} from '../../cluster/topology/index.ts';
+import { edgeBetween, newestOf, noTopology, type Liveness, type NodeTopology } from '../../topology/index.ts';
 import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
 import { unconfirmed } from '../../membership/index.ts';
 import type { NodeFacts } from './report.ts';

@@ -1,6 +1,6 @@
 /** Stores the samples of samples.ts on one node, and reads those of all nodes as series for a chart. */
 import type pg from 'pg';
-import { askEach, type Nodes } from '../../cluster/nodes/index.pg.ts';
+import { askEach, type Nodes } from '../../nodes/index.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';

@@ -6,8 +6,8 @@
  * one. The status readings are also used for the samples of throughput and lag.
  */
 import type pg from 'pg';
-import { guardiansOf } from '../../cluster/topology/index.ts';
-import { emitTransactionEvents } from '../../cluster/transactions/index.pg.ts';
+import { guardiansOf } from '../../topology/index.ts';
+import { emitTransactionEvents } from '../../two-phase/index.pg.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { isOutOfService } from '../../postgres/classify.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';

@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
-import { newNode } from '../../cluster/topology/node-commands.ts';
-import { noTopology, type Topology, type TopologyNode } from '../../cluster/topology/topology.ts';
+import { newNode } from '../../topology/node-commands.ts';
+import { noTopology, type Topology, type TopologyNode } from '../../topology/topology.ts';
 import { type Database, namedNodes } from './named-nodes.ts';
 
 function blank(place: string): Database {

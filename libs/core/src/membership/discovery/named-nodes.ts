@@ -8,7 +8,7 @@
  */
 import { type NodeAddress, nodeNamePattern } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { isRemovedNumber, nodeNamed, type Topology } from '../../cluster/topology/index.ts';
+import { isRemovedNumber, nodeNamed, type Topology } from '../../topology/index.ts';
 
 export interface DnsRecord {
   /** The target of an SRV record, or the address of an A or AAAA record. */

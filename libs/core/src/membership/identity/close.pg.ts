@@ -7,8 +7,8 @@
  * node is already in the WAL.
  */
 import type pg from 'pg';
-import { listCollections } from '../../collections/catalog.pg.ts';
-import { versionTable } from '../../collections/trigger.ts';
+import { listCollections } from '../../tables/catalog.pg.ts';
+import { versionTable } from '../../tables/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';

@@ -4,7 +4,7 @@
  * as confirmed until its server restarts, and sends a new nonce to the peers. A nonce is a random value that the node
  * stores too, so a restored database lacks the latest one. If it is not the same database, the node takes a new node
  * number (renumber.pg.ts). In a large cluster, a confirmed node asks only its guardians, the few nodes that get its
- * nonces (cluster/topology/edges.ts). A node that is prepared for pg_upgrade stays unconfirmed until it is opened again
+ * nonces (topology/edges.ts). A node that is prepared for pg_upgrade stays unconfirmed until it is opened again
  * (upgraded.pg.ts).
  *
  * If a peer is distant and the rounds have found nothing new, cheaper short rounds follow. They send the nonce along
@@ -22,8 +22,8 @@ import {
   readTopology,
   TopologyStore,
   type PeerIdentity,
-} from '../../cluster/control/index.pg.ts';
-import { guardiansOf, newestOf, nextNumber, noTopology } from '../../cluster/topology/index.ts';
+} from '../../topology/index.pg.ts';
+import { guardiansOf, newestOf, nextNumber, noTopology } from '../../topology/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether, type Schedule } from '../../platform/loops.ts';
@@ -35,7 +35,7 @@ import { Sessions } from '../../postgres/sessions.pg.ts';
 import type { StatusSession } from '../../postgres/status-session.ts';
 import { dropPurged } from '../../replication/index.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { reconcileNode, recoverEmbedders } from '../../schema/index.pg.ts';
+import { reconcileNode, recoverEmbedders } from '../../ddl/index.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { judge, type LocalIdentity, type Memory, unconfirmed, type Verdict } from './identity.ts';
 import { continueAfterPromotion, forgetAwaited, mirroredSql } from './promoted.pg.ts';

@@ -15,7 +15,7 @@
  * - a peer knows its number as retired.
  *
  * The check cannot notice a loss that no answering peer knows of. So nonces are sent often, to the guardians of the
- * node (cluster/topology/edges.ts), and a guardian that has a nonce must answer. After a start, all nodes are asked.
+ * node (topology/edges.ts), and a guardian that has a nonce must answer. After a start, all nodes are asked.
  */
 
 export interface LocalIdentity {

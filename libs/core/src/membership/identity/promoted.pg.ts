@@ -14,7 +14,7 @@
  */
 import type pg from 'pg';
 import { lsnFromText } from '../../changelog/index.ts';
-import { adoptNumber, type PeerIdentity } from '../../cluster/control/index.pg.ts';
+import { adoptNumber, type PeerIdentity } from '../../topology/index.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { standbysSql } from '../../postgres/expressions.ts';

@@ -4,10 +4,10 @@
  * in the transaction that changes it, so the work may be repeated.
  */
 import type pg from 'pg';
-import type { CollectionTable } from '../../collections/definition.ts';
-import { inVersions } from '../../collections/key-sql.ts';
-import { hasIdSql } from '../../collections/row-address.ts';
-import { versionTable } from '../../collections/trigger.ts';
+import type { CollectionTable } from '../../tables/definition.ts';
+import { inVersions } from '../../tables/key-sql.ts';
+import { hasIdSql } from '../../tables/row-address.ts';
+import { versionTable } from '../../tables/trigger.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
 import { renumberDots, renumberFields } from '../../model/crdt/renumber.ts';

@@ -20,15 +20,15 @@
  */
 import type pg from 'pg';
 import { beginResyncWithin, confirmedSql } from '../../changelog/index.pg.ts';
-import { listCollections } from '../../collections/catalog.pg.ts';
-import type { CollectionTable } from '../../collections/definition.ts';
-import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
-import { versionTable } from '../../collections/trigger.ts';
+import { listCollections } from '../../tables/catalog.pg.ts';
+import type { CollectionTable } from '../../tables/definition.ts';
+import { inVersions, keyColumnsSql, sameKeySql } from '../../tables/key-sql.ts';
+import { versionTable } from '../../tables/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { waitForRunningTransactions, withWaitSql } from '../../replication/index.pg.ts';
-import { recordNumbers, type PeerIdentity } from '../../cluster/control/index.pg.ts';
+import { recordNumbers, type PeerIdentity } from '../../topology/index.pg.ts';
 import { renumberOperations } from './renumber-fields.pg.ts';
 import { identifierSql, timelineSql } from './upgraded.pg.ts';
 import { wallClockText } from '../../platform/runtime.ts';

@@ -17,9 +17,9 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { decideOn } from '../../cluster/control/index.pg.ts';
+import { decideOn } from '../../topology/index.pg.ts';
 import { closeNode } from './close.pg.ts';
-import { isLost, isRemovedNumber, openAddress, type NodeTopology } from '../../cluster/topology/index.ts';
+import { isLost, isRemovedNumber, openAddress, type NodeTopology } from '../../topology/index.ts';
 
 const connection = { application: 'pgquorum membership', patience: 'brief', answerWithinMs: 10_000 } as const;
 const problem =

@@ -18,8 +18,8 @@ import { readJob } from '../../jobs/job-store.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { PreflightNeeds } from '../preflight/facts.ts';
 import { initCluster } from '../startup/initialize.pg.ts';
-import { isSameAddress, nodeNamed, openAddress, type AddReplicaJob } from '../../cluster/topology/index.ts';
-import { newestTopology, TopologyStore } from '../../cluster/control/index.pg.ts';
+import { isSameAddress, nodeNamed, openAddress, type AddReplicaJob } from '../../topology/index.ts';
+import { newestTopology, TopologyStore } from '../../topology/index.pg.ts';
 import { checkJoinable } from './joinable.pg.ts';
 import { schemaChangesResumed, withoutSchemaChanges } from './schema-pause.pg.ts';
 

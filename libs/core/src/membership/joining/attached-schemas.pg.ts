@@ -1,9 +1,9 @@
 /** Copies the objects of the attached schemas from an active node to a database that is about to join. */
 import type pg from 'pg';
-import { readTopology } from '../../cluster/control/index.pg.ts';
-import { schemaChangesOf } from '../../cluster/topology/index.ts';
-import { listCollections } from '../../collections/catalog.pg.ts';
-import { tableNameOf } from '../../collections/definition.ts';
+import { readTopology } from '../../topology/index.pg.ts';
+import { schemaChangesOf } from '../../topology/index.ts';
+import { listCollections } from '../../tables/catalog.pg.ts';
+import { tableNameOf } from '../../tables/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import {
@@ -13,7 +13,7 @@ import {
   readDatabases,
   separateSequences,
   sessionsOn,
-} from '../../schema/index.pg.ts';
+} from '../../ddl/index.pg.ts';
 
 export interface SchemasOptions {
   readonly joiner: NodeAddress;

@@ -12,9 +12,9 @@
  */
 import type pg from 'pg';
 import { copyRecords } from '../../changelog/index.pg.ts';
-import { nodeNamed, shardMaps } from '../../cluster/topology/index.ts';
-import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
-import { tableNameOf } from '../../collections/definition.ts';
+import { nodeNamed, shardMaps } from '../../topology/index.ts';
+import { listCollections, type CollectionRow } from '../../tables/catalog.pg.ts';
+import { tableNameOf } from '../../tables/definition.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import {
   additionsOf,
@@ -24,9 +24,9 @@ import {
   reconcileIndexes,
   vectorIndexesOf,
   type Addition,
-} from '../../schema/index.pg.ts';
+} from '../../ddl/index.pg.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { wantedIndexes } from '../../schema/index.ts';
+import { wantedIndexes } from '../../ddl/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -38,9 +38,9 @@ import { quoteTable } from '../../postgres/identifier.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { takeShardsJob } from '../../shards/index.ts';
+import { takeShardsJob } from '../../rebalancing/index.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { newestTopology, readTopology, storeTopology } from '../../cluster/control/index.pg.ts';
+import { newestTopology, readTopology, storeTopology } from '../../topology/index.pg.ts';
 import { hasApplied } from '../../replication/index.pg.ts';
 
 export interface FinishJoinOptions {

@@ -2,7 +2,7 @@
  * Opens a cluster whose list of nodes has grown while it was stopped, as by `pgquorum up --nodes`. Each new database
  * gets the objects of the replicated schemas before it joins. No replicator may be running, so no schema can change.
  */
-import { followedNumber, nodesEverNamed } from '../../cluster/topology/index.ts';
+import { followedNumber, nodesEverNamed } from '../../topology/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';

@@ -5,17 +5,17 @@
  */
 import type pg from 'pg';
 import { dryRun } from '../../postgres/transaction.pg.ts';
-import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
-import { tableNameOf } from '../../collections/definition.ts';
-import { readTopology } from '../../cluster/control/index.pg.ts';
-import { schemaChangesOf } from '../../cluster/topology/index.ts';
+import { listCollections, type CollectionRow } from '../../tables/catalog.pg.ts';
+import { tableNameOf } from '../../tables/definition.ts';
+import { readTopology } from '../../topology/index.pg.ts';
+import { schemaChangesOf } from '../../topology/index.ts';
 import {
   inspectTable,
   migrationRoleIn,
   missingHere,
   tryTables,
   whyNoSchemaChanges,
-} from '../../schema/index.pg.ts';
+} from '../../ddl/index.pg.ts';
 import {
   createLikeStatements,
   keySequences,
@@ -25,7 +25,7 @@ import {
   type ExistingTable,
   type KeySequences,
   type NodeTable,
-} from '../../schema/index.ts';
+} from '../../ddl/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';

@@ -5,15 +5,15 @@
  * same effect.
  */
 import type pg from 'pg';
-import { newestTopology, readTopology } from '../../cluster/control/index.pg.ts';
-import { followedNumber, nodeNamed, schemaChangesOf } from '../../cluster/topology/index.ts';
+import { newestTopology, readTopology } from '../../topology/index.pg.ts';
+import { followedNumber, nodeNamed, schemaChangesOf } from '../../topology/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { locks } from '../../postgres/locks.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { readSchemaNumber } from '../../replication/index.pg.ts';
-import { settleSchemaNode } from '../../schema/index.pg.ts';
+import { settleSchemaNode } from '../../ddl/index.pg.ts';
 
 export interface SchemaPauseOptions {
   readonly joiner: string;

@@ -9,7 +9,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { publicationNames, slotPrefix } from '../../model/names.ts';
-import { dropSlots } from '../../cluster/control/index.pg.ts';
+import { dropSlots } from '../../topology/index.pg.ts';
 
 const lockMs = 3000;
 

@@ -6,7 +6,7 @@
  * ever written there, and the replicas of each shard have all that the node had of it. The steps are:
  * - Its shards move to other nodes.
  * - Its removal is decided. Gateways stop using it, and it gives up its vote.
- * - It hands over the leases of its shards, when the transactions on them have ended (shards/writers).
+ * - It hands over the leases of its shards, when the transactions on them have ended (writer/).
  * - The others apply its log while it still accepts writes.
  * - It is closed to writes, and every other node applies its log to the end.
  * - Its remaining rows of shards that other nodes hold are deleted from it. A key is deleted only when all replicas
@@ -35,11 +35,11 @@
  * address of a lost node stays until that node was notified of its removal.
  */
 import type pg from 'pg';
-import { cutover, lastingFence } from '../../cluster/edges/index.ts';
+import { cutover, lastingFence } from '../../nodes/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
-import { shardLeasePrefix, writerLease } from '../../collections/writers.ts';
+import { shardLeasePrefix, writerLease } from '../../tables/writers.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { endsJob, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
@@ -55,7 +55,7 @@ import {
   waitForNoParkedChanges,
   type HandOverOptions,
 } from '../../replication/index.pg.ts';
-import { emptyNode, Mover, type MoverSettings } from '../../shards/index.pg.ts';
+import { emptyNode, Mover, type MoverSettings } from '../../rebalancing/index.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import {
   copyAnew,
@@ -66,8 +66,8 @@ import {
   reconcilePlacement,
   storeTopology,
   TopologyStore,
-} from '../../cluster/control/index.pg.ts';
-import { proposeOwnState } from '../../schema/index.pg.ts';
+} from '../../topology/index.pg.ts';
+import { proposeOwnState } from '../../ddl/index.pg.ts';
 import { decideOrRegroup } from '../startup/initialize.pg.ts';
 import {
   checkRemovedBy,
@@ -89,11 +89,11 @@ import {
   type RemoveReplicaJob,
   type Topology,
   type TopologyNode,
-} from '../../cluster/topology/index.ts';
+} from '../../topology/index.ts';
 import { closeNode, openNode } from '../identity/close.pg.ts';
 import { leaveTables } from './left.pg.ts';
 import { refuseAnswering } from './removable.pg.ts';
-import { settleTransactions } from '../../cluster/transactions/index.pg.ts';
+import { settleTransactions } from '../../two-phase/index.pg.ts';
 
 export interface RemoveWorkOptions extends MoverSettings {
   /**

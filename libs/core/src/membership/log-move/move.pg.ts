@@ -15,8 +15,8 @@
  * whose origin is down, or has no working feed, stays on the WAL meanwhile.
  */
 import { requireConfirmedOn, storePosition, type PinnedPosition } from '../../changelog/index.pg.ts';
-import { dropSlotsReadBy, TopologyStore } from '../../cluster/control/index.pg.ts';
-import { logMoveSetting, movesToKafka } from '../../cluster/topology/index.ts';
+import { dropSlotsReadBy, TopologyStore } from '../../topology/index.pg.ts';
+import { logMoveSetting, movesToKafka } from '../../topology/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';

@@ -12,9 +12,9 @@
  */
 import type pg from 'pg';
 import { reconcilePublication } from '../../changelog/index.pg.ts';
-import { dropSlots, newestTopology } from '../../cluster/control/index.pg.ts';
-import { cutover } from '../../cluster/edges/index.ts';
-import { nodeAddresses } from '../../cluster/topology/index.ts';
+import { dropSlots, newestTopology } from '../../topology/index.pg.ts';
+import { cutover } from '../../nodes/index.ts';
+import { nodeAddresses } from '../../topology/index.ts';
 import { slotPrefix } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

@@ -3,7 +3,7 @@ import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { tryReplication } from '../../postgres/rights.pg.ts';
-import { vectorShelter } from '../../schema/changes/script.ts';
+import { vectorShelter } from '../../ddl/changes/script.ts';
 import type { ManagerId, ProviderId } from './facts.ts';
 import { managers, managerSql } from './managers.ts';
 import { isPgvectorTooOld, vectorIntoPublic } from './preflight.ts';

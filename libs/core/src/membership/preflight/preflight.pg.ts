@@ -2,8 +2,8 @@
  * Reads the facts that preflight.ts judges from each database, as the role of pgquorum. Changes nothing: what it tries
  * is rolled back. The database may already be a node or not.
  */
-import { settingSql } from '../../cluster/topology/index.ts';
-import { groupText, neededGroupsSetting, sharedTransactions } from '../../collections/writers.ts';
+import { settingSql } from '../../topology/index.ts';
+import { groupText, neededGroupsSetting, sharedTransactions } from '../../tables/writers.ts';
 import { statfs } from 'node:fs/promises';
 import type pg from 'pg';
 import { publicationNames } from '../../model/names.ts';

@@ -13,7 +13,7 @@ import { reachesSuperuserSql } from '../../postgres/expressions.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { originTrials } from '../../postgres/rights.pg.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
-import { schemaChangeScript } from '../../schema/changes/script.ts';
+import { schemaChangeScript } from '../../ddl/changes/script.ts';
 import { settingChangedBy, type Finding, type Inspection } from './facts.ts';
 import { vectorTableSql } from './preflight.pg.ts';
 import { fixedInSetup } from './preflight.ts';

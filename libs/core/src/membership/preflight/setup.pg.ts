@@ -3,7 +3,7 @@ import type pg from 'pg';
 import { editNodeUrl } from '../../platform/config/node-url.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { hasScriptSql } from '../../schema/changes/script.ts';
+import { hasScriptSql } from '../../ddl/changes/script.ts';
 import type { Part } from './setup-script.ts';
 
 const application = 'pgquorum init';

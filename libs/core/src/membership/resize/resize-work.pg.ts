@@ -6,7 +6,7 @@
  * Each step is the work of another kind of job. A cancelled job rolls back the step that runs. Nodes that have joined
  * stay, and so do shards that have moved.
  */
-import { newestTopology } from '../../cluster/control/index.pg.ts';
+import { newestTopology } from '../../topology/index.pg.ts';
 import {
   isRemoved,
   nodeNamed,
@@ -15,9 +15,9 @@ import {
   type RemoveReplicaJob,
   type ResizeJob,
   type Topology,
-} from '../../cluster/topology/index.ts';
+} from '../../topology/index.ts';
 import { endsJob, jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
-import type { TakeShardsJob } from '../../shards/index.ts';
+import type { TakeShardsJob } from '../../rebalancing/index.ts';
 import { placeNodes } from '../leaving/remove-work.pg.ts';
 
 export interface ResizeWorks {

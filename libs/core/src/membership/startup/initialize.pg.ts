@@ -4,7 +4,7 @@
  * nodes. Any number of processes may run it at once, and it finishes what a killed process began.
  *
  * Invariant: the initial nodes have the slots of their first edges before a collection can exist. Later edges follow
- * the topology (cluster/control/sources.pg.ts). A source (the row of pgquorum.source for an incoming edge) is
+ * the topology (topology/control/sources.pg.ts). A source (the row of pgquorum.source for an incoming edge) is
  * `creating` until its slot exists and its first position is stored. If a slot exists while its source is still
  * `creating`, nobody knows who created it. Then the slot is dropped and created again.
  */
@@ -18,7 +18,7 @@ import {
   beginTopology,
   reconcileSources,
   TopologyStore,
-} from '../../cluster/control/index.pg.ts';
+} from '../../topology/index.pg.ts';
 import {
   newestOf,
   newNode,
@@ -34,10 +34,10 @@ import {
   type Command,
   type Topology,
   type WithoutShards,
-} from '../../cluster/topology/index.ts';
+} from '../../topology/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
-import { lockBriefly } from '../../collections/catalog.pg.ts';
+import { lockBriefly } from '../../tables/catalog.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -49,11 +49,11 @@ import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { proposeOwnState } from '../../schema/index.pg.ts';
+import { proposeOwnState } from '../../ddl/index.pg.ts';
 import { noteOwn } from '../identity/identity.pg.ts';
 import { edgeSlot, logSlot, publicationNames } from '../../model/names.ts';
 import { joinNode } from './join.pg.ts';
-import { storedAddress } from '../../cluster/topology/index.ts';
+import { storedAddress } from '../../topology/index.ts';
 import { assignNumbers, type FoundNode } from '../../model/node-numbers.ts';
 import {
   type SurveyOptions,

@@ -16,14 +16,14 @@
  * complete.
  */
 import type pg from 'pg';
-import { putSources, readTopology } from '../../cluster/control/index.pg.ts';
-import type { Topology } from '../../cluster/topology/index.ts';
+import { putSources, readTopology } from '../../topology/index.pg.ts';
+import type { Topology } from '../../topology/index.ts';
 import { dryRun, transaction } from '../../postgres/transaction.pg.ts';
-import { lockBriefly, lockCollections } from '../../collections/catalog.pg.ts';
+import { lockBriefly, lockCollections } from '../../tables/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
-import { reconcileCollection, takesCollections } from '../../schema/index.pg.ts';
+import { reconcileCollection, takesCollections } from '../../ddl/index.pg.ts';
 
 export interface JoinOptions {
   readonly topology: Topology;

@@ -14,7 +14,7 @@ import { monotonicMs, pause } from '../../platform/runtime.ts';
 import { isOutOfService, isUnreachable } from '../../postgres/classify.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import type { ClusterNode, UnreachableNode, WaitingNode } from '../../postgres/cluster-node.ts';
-import { type Topology, nodeNamed, nodesEverNamed, numbersOf } from '../../cluster/topology/index.ts';
+import { type Topology, nodeNamed, nodesEverNamed, numbersOf } from '../../topology/index.ts';
 import { type InitOptions, setUp } from './initialize.pg.ts';
 import { type FoundNode } from '../../model/node-numbers.ts';
 import { survey, type Survey, type SurveyEntry } from './survey.pg.ts';

@@ -12,8 +12,8 @@ import { withConnection, describeOther } from '../../postgres/connect.pg.ts';
 import { withWatchdog } from '../../postgres/watchdog.pg.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { migrate, missingMigrations } from '../../postgres/migrate.pg.ts';
-import { reconcileDumpRights } from '../../collections/dump-rights.pg.ts';
-import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
+import { reconcileDumpRights } from '../../tables/dump-rights.pg.ts';
+import { renewTriggers } from '../../tables/renew-triggers.pg.ts';
 import {
   isRemovedNumber,
   movesToKafka,
@@ -22,9 +22,9 @@ import {
   noTopology,
   requireUsable,
   type Topology,
-} from '../../cluster/topology/index.ts';
-import { hasTopologyTables, readTopology } from '../../cluster/control/index.pg.ts';
-import { takesCollections } from '../../schema/index.pg.ts';
+} from '../../topology/index.ts';
+import { hasTopologyTables, readTopology } from '../../topology/index.pg.ts';
+import { takesCollections } from '../../ddl/index.pg.ts';
 import { checkServer } from '../preflight/check-server.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 

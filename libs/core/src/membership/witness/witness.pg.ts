@@ -26,7 +26,7 @@ import {
   type MemberStatus,
   type Topology,
   type TopologyNode,
-} from '../../cluster/topology/index.ts';
+} from '../../topology/index.ts';
 import {
   beginTopology,
   decideOn,
@@ -34,7 +34,7 @@ import {
   newestTopology,
   readMemberStatus,
   TopologyStore,
-} from '../../cluster/control/index.pg.ts';
+} from '../../topology/index.pg.ts';
 
 export interface WitnessOptions {
   readonly cluster: string;

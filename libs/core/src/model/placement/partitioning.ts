@@ -1,5 +1,5 @@
 /**
- * The shard to which a key belongs, by hash or by range. SQL computes the same (collections/key-sql.ts), and
+ * The shard to which a key belongs, by hash or by range. SQL computes the same (tables/key-sql.ts), and
  * tests compare both with fixed values. Pure.
  *
  * By range, the shard is the number of split points that are not greater than the key's canonical text. Both are

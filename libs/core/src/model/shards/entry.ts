@@ -2,8 +2,8 @@
  * The shard map of a collection whose shards are not all on every node. For each shard, it names the replicas in order
  * of preference. Pure.
  *
- * The Raft log decides the entries (shards/moves/change.ts). The cleaner (replication/purging/cleaner.pg.ts) deletes
- * the states of keys (rows and versions) in shards that a node does not hold.
+ * The Raft log decides the entries (rebalancing/moves/change.ts). The cleaner (replication/purging/cleaner.pg.ts)
+ * deletes the states of keys (rows and versions) in shards that a node does not hold.
  *
  * Every node has a copy of the whole map (pgquorum.shard_map), and a row with its own role for each shard
  * (pgquorum.shard_role). A node's copy may lag behind the Raft log at any time. The following rules still hold:
@@ -36,7 +36,7 @@ export interface ShardEntry {
   readonly next: readonly string[] | null;
   /**
    * Only in the topology: nodes that have held the shard, and may have writes that the replicas lack. These nodes keep
-   * exchanging changes with the replicas until a Raft decision releases them (shards/moves/holders.ts).
+   * exchanging changes with the replicas until a Raft decision releases them (rebalancing/moves/holders.ts).
    */
   readonly former?: readonly string[];
   /** Set when a move ends: `node` has copied the shard under `epoch`, and the copy was verified. */

@@ -6,13 +6,13 @@
  * - The derived write comes right after its source in the version order. Every other write that has seen the source is
  *   greater, because that write adds `writeStep` to the hlc. But if a concurrent write has exactly the hlc of the
  *   source, the derived write breaks that tie in favor of the source. So a write beyond ONE first fetches the
- *   acknowledged writes of its key, and is not concurrent with them (data/writes/row-writes.ts).
+ *   acknowledged writes of its key, and is not concurrent with them (quorum/writes/row-writes.ts).
  * - The derived write has seen only what its source had seen, so the key's open conflicts stay open. But a clock always
  *   covers all earlier writes of its own node. So a node must not make a derived write while one of its own writes is
  *   the loser of an open conflict on the key, or the source of such a loser.
  * - A write that has seen the source replaces the derived write too (merge.ts).
  *
- * The request id of a derived write names its source. The update trigger has the same rule (collections/trigger.ts),
+ * The request id of a derived write names its source. The update trigger has the same rule (tables/trigger.ts),
  * and pgquorum.derived_request makes the same id. Pure.
  */
 import type { Dot, HlcValue, NodeNumber } from '../clocks/dot.ts';

@@ -1,6 +1,6 @@
 /**
  * Computes the state of a key after a local write. This file implements the rule of the triggers
- * (collections/trigger.ts) in TypeScript. The simulation and the property tests use it to make writes, and an
+ * (tables/trigger.ts) in TypeScript. The simulation and the property tests use it to make writes, and an
  * integration test compares it with the triggers. Pure.
  *
  * Invariant: the new version has seen everything that this node had seen of the key, and is greater than all of it in

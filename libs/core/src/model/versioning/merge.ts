@@ -3,7 +3,7 @@
  * with the state that a node has and the state that has arrived, and stores the result
  * (replication/apply/transaction/plan.ts). A restore merges the states in backups in the same way.
  *
- * Versions. A trigger gives every write a version (collections/trigger.ts). Its dot identifies the write: 2.7 is the
+ * Versions. A trigger gives every write a version (tables/trigger.ts). Its dot identifies the write: 2.7 is the
  * write with the counter 7 of node 2. Its clock says what the write had seen: for each node, the highest counter known
  * for this key. The clock {2: 7} covers the dot 2.7, and all earlier dots of node 2. A delete is a write too.
  *

@@ -18,7 +18,7 @@ export const hasReachedSql = (source: string, position: string): string =>
       from pgquorum.progress g where g.origin = ${source}.origin and g.log = ${source}.log), false))`;
 
 /**
- * SQL: the edges of this node in its topology (cluster/topology/edges.ts). Null if the node has never had a topology.
+ * SQL: the edges of this node in its topology (topology/edges.ts). Null if the node has never had a topology.
  */
 const ownEdgesSql = `(select e.value from pgquorum.topology o
   join pgquorum.topology_part e on e.kind = 'edges' and e.name = o.name)`;

@@ -5,9 +5,9 @@
  */
 import type pg from 'pg';
 import { OriginCatalog, type PublishedCollection } from '../../changelog/index.pg.ts';
-import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
-import { keyTextSql, versionTable } from '../../collections/trigger.ts';
-import { keyTextsSql } from '../../collections/unversioned-rows.ts';
+import { inVersions, keyColumnsSql } from '../../tables/key-sql.ts';
+import { keyTextSql, versionTable } from '../../tables/trigger.ts';
+import { keyTextsSql } from '../../tables/unversioned-rows.ts';
 import type { KeyTexts, StatePlace } from '../../model/changes/change.ts';
 import { BatchSize } from '../../platform/batch-size.ts';
 import { isStatementError } from '../../postgres/classify.ts';

@@ -4,14 +4,8 @@
  * already.
  */
 import type pg from 'pg';
-import {
-  hasGivenKeySql,
-  inVersions,
-  isVersionOfSql,
-  keyColumnsSql,
-  keyedBy,
-} from '../../collections/key-sql.ts';
-import { keyPartTextsSql, keyTextSql } from '../../collections/trigger.ts';
+import { hasGivenKeySql, inVersions, isVersionOfSql, keyColumnsSql, keyedBy } from '../../tables/key-sql.ts';
+import { keyPartTextsSql, keyTextSql } from '../../tables/trigger.ts';
 import { stateSizeSql, type PublishedCollection } from '../../changelog/index.pg.ts';
 import type { KeyTexts, StatePlace } from '../../model/changes/change.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';

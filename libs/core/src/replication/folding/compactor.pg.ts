@@ -10,10 +10,10 @@
  */
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/index.pg.ts';
-import { readCollection } from '../../collections/catalog.pg.ts';
-import type { CollectionTable } from '../../collections/definition.ts';
-import { hasGivenKeySql, inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
-import { versionTable } from '../../collections/trigger.ts';
+import { readCollection } from '../../tables/catalog.pg.ts';
+import type { CollectionTable } from '../../tables/definition.ts';
+import { hasGivenKeySql, inVersions, keyColumnsSql } from '../../tables/key-sql.ts';
+import { versionTable } from '../../tables/trigger.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { CrdtFields } from '../../model/crdt/field.ts';

@@ -11,14 +11,14 @@
  * restored. The next purge raises the horizons here (replication/verify/purge.pg.ts).
  */
 import type pg from 'pg';
-import { listCollections } from '../../collections/catalog.pg.ts';
-import type { CollectionTable } from '../../collections/definition.ts';
-import { hasGivenKeySql, inVersions } from '../../collections/key-sql.ts';
-import { versionTable } from '../../collections/trigger.ts';
+import { listCollections } from '../../tables/catalog.pg.ts';
+import type { CollectionTable } from '../../tables/definition.ts';
+import { hasGivenKeySql, inVersions } from '../../tables/key-sql.ts';
+import { versionTable } from '../../tables/trigger.ts';
 import { until } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { quoteText } from '../../postgres/identifier.ts';
-import { epochSql } from '../../collections/epoch.ts';
+import { epochSql } from '../../tables/epoch.ts';
 import {
   keyArrays,
   readPage,

@@ -8,7 +8,7 @@
  *    must commit with `synchronous_commit = on`.
  * 3. After all of them have committed, call `readCommittedCounter` on every holder again. It waits for transactions
  *    that may have read the old horizon in order to insert a key. Such a transaction would find neither the new horizon
- *    nor the deleted tombstone, and would not know what was seen of the key (collections/trigger.ts). This does not
+ *    nor the deleted tombstone, and would not know what was seen of the key (tables/trigger.ts). This does not
  *    cover a transaction at REPEATABLE READ that read before step 2 and writes only after this step.
  * 4. Only then call `deleteTombstones` on each holder with the same clock, in steps, until it deletes fewer than
  *    `limit`. If the purging process fails in between, or a holder does not answer, the next purge starts at step 2
@@ -22,9 +22,9 @@
  *   version.
  */
 import type pg from 'pg';
-import type { CollectionTable } from '../../collections/definition.ts';
-import { inVersions, isVersionOfSql, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
-import { keyTextSql, versionTable } from '../../collections/trigger.ts';
+import type { CollectionTable } from '../../tables/definition.ts';
+import { inVersions, isVersionOfSql, keyColumnsSql, sameKeySql } from '../../tables/key-sql.ts';
+import { keyTextSql, versionTable } from '../../tables/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { wallClockMs } from '../../platform/runtime.ts';

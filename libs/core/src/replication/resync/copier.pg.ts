@@ -29,10 +29,10 @@ import {
   type Resync,
   type SourceId,
 } from '../../changelog/index.pg.ts';
-import { listCollections, readCollection } from '../../collections/catalog.pg.ts';
-import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
-import { appliedShards, filledShards } from '../../collections/shard-map.pg.ts';
-import { versionTable } from '../../collections/trigger.ts';
+import { listCollections, readCollection } from '../../tables/catalog.pg.ts';
+import { inVersions, keyColumnsSql, sameKeySql } from '../../tables/key-sql.ts';
+import { appliedShards, filledShards } from '../../tables/shard-map.pg.ts';
+import { versionTable } from '../../tables/trigger.ts';
 import type { StatePlace } from '../../model/changes/change.ts';
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';

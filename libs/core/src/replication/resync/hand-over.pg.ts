@@ -7,7 +7,7 @@ import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { offsetOf } from '../../changelog/index.ts';
 import { beforeAll } from '../../model/changes/change.ts';
 import { copyRecords } from '../../changelog/index.pg.ts';
-import { listCollections } from '../../collections/catalog.pg.ts';
+import { listCollections } from '../../tables/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { until } from '../../platform/loops.ts';

@@ -17,7 +17,7 @@ import {
   type NewSlot,
   type SlotWait,
 } from '../../changelog/index.pg.ts';
-import { lockCollections } from '../../collections/catalog.pg.ts';
+import { lockCollections } from '../../tables/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';

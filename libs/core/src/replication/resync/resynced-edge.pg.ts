@@ -14,8 +14,8 @@ import {
   type SourceId,
   type SourceState,
 } from '../../changelog/index.pg.ts';
-import { listCollections, lockBriefly, lockCollections } from '../../collections/catalog.pg.ts';
-import { appliedShards, filledShards } from '../../collections/shard-map.pg.ts';
+import { listCollections, lockBriefly, lockCollections } from '../../tables/catalog.pg.ts';
+import { appliedShards, filledShards } from '../../tables/shard-map.pg.ts';
 import type { EdgeKind } from '../../model/names.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import type { EdgeSession } from '../apply/lanes/edge-session.pg.ts';

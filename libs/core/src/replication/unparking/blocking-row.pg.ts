@@ -1,7 +1,7 @@
 /** Finds the local row with which an incoming row violates a unique index, and records the clash. */
-import { keyPartTextsSql } from '../../collections/trigger.ts';
-import { operatorSql } from '../../collections/foreign-keys.ts';
-import type { RowTexts } from '../../collections/row-statements.ts';
+import { keyPartTextsSql } from '../../tables/trigger.ts';
+import { operatorSql } from '../../tables/foreign-keys.ts';
+import type { RowTexts } from '../../tables/row-statements.ts';
 import { keyText, type DataChange, type KeyTexts, type RowImage } from '../../model/changes/change.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';

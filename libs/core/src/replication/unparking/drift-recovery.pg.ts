@@ -5,7 +5,7 @@
  * replaced, its states may not have seen some of the changes. Those changes are applied without the dropped columns.
  */
 import { keyText, type TableImage } from '../../model/changes/change.ts';
-import { noteLostPartition } from '../../collections/partitions.pg.ts';
+import { noteLostPartition } from '../../tables/partitions.pg.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isUnreachable } from '../../postgres/classify.ts';

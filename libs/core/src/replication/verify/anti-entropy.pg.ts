@@ -7,11 +7,11 @@
  * In a sharded collection, each shard is compared by one of its replicas. The other nodes are asked only for purging.
  */
 import type pg from 'pg';
-import { versionTable } from '../../collections/trigger.ts';
+import { versionTable } from '../../tables/trigger.ts';
 import type { ShardMap } from '../../model/shards/entry.ts';
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
-import { listCollections, readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
-import type { CollectionTable } from '../../collections/definition.ts';
+import { listCollections, readCollection, type CollectionRow } from '../../tables/catalog.pg.ts';
+import type { CollectionTable } from '../../tables/definition.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs, sleep } from '../../platform/runtime.ts';

@@ -8,11 +8,11 @@
  * same horizon, which the caller passes ($1: shard -> clock). Hashes only show where to look: reported differences are
  * checked key by key (compare.ts). Pure.
  */
-import { hasGivenKeySql, hasJsonKeySql, inVersions, isVersionOfSql } from '../../collections/key-sql.ts';
-import { keyPartTextSql } from '../../collections/key-types.ts';
+import { hasGivenKeySql, hasJsonKeySql, inVersions, isVersionOfSql } from '../../tables/key-sql.ts';
+import { keyPartTextSql } from '../../tables/key-types.ts';
 import type { TargetTable } from '../apply/target/target-table.ts';
-import { keyPartTextsSql, keyTextSql, shardSql, versionTable } from '../../collections/trigger.ts';
-import type { CollectionTable } from '../../collections/definition.ts';
+import { keyPartTextsSql, keyTextSql, shardSql, versionTable } from '../../tables/trigger.ts';
+import type { CollectionTable } from '../../tables/definition.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 
 /** Number of buckets per shard. */

@@ -8,12 +8,7 @@
  */
 import { addAbortListener } from 'node:events';
 import type pg from 'pg';
-import {
-  foreignKeyColumns,
-  foreignKeysFrom,
-  refersSql,
-  type ForeignKey,
-} from '../../collections/foreign-keys.ts';
+import { foreignKeyColumns, foreignKeysFrom, refersSql, type ForeignKey } from '../../tables/foreign-keys.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';

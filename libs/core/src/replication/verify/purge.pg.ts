@@ -11,7 +11,7 @@ import type pg from 'pg';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
-import { readCollection } from '../../collections/catalog.pg.ts';
+import { readCollection } from '../../tables/catalog.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { drain, type Lag } from '../drain/drain.ts';
 import { logsOf } from '../drain/log-replica.pg.ts';

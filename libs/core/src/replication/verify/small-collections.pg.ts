@@ -4,7 +4,7 @@
  * collection is left to a full pass. Anti-entropy calls `compareSmall` first.
  */
 import type pg from 'pg';
-import type { CollectionTable } from '../../collections/definition.ts';
+import type { CollectionTable } from '../../tables/definition.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { isDatabaseError, isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';

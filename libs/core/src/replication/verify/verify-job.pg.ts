@@ -4,8 +4,8 @@
  * compared again; keys that were already repaired are equal then.
  */
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
-import { listCollections } from '../../collections/catalog.pg.ts';
-import { noteComparedSql } from '../../collections/unversioned-writes.ts';
+import { listCollections } from '../../tables/catalog.pg.ts';
+import { noteComparedSql } from '../../tables/unversioned-writes.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { defineJob, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.ts';

@@ -8,7 +8,7 @@
  * again from the stored progress, and records them then.
  */
 import { jsonValue } from '../../../changelog/index.ts';
-import { collectionEpochOf } from '../../../collections/epoch.ts';
+import { collectionEpochOf } from '../../../tables/epoch.ts';
 import { keyText, type LogBatch, type Position, type WriteChange } from '../../../model/changes/change.ts';
 import { int8Array, textArray } from '../../../postgres/binary-array.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';

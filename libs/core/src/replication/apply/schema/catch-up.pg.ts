@@ -24,7 +24,7 @@ import {
 } from './run.pg.ts';
 import { shareSigningKeys } from './signature.pg.ts';
 import { transaction } from '../../../postgres/transaction.pg.ts';
-import { lockCollections } from '../../../collections/catalog.pg.ts';
+import { lockCollections } from '../../../tables/catalog.pg.ts';
 
 export interface CatchUpOptions {
   readonly origin: ClusterNode;

@@ -3,7 +3,7 @@
  * change, so a second session runs them before that transaction commits. Each step may be repeated after a crash.
  *
  * A concurrent build is only begun here, which leaves an invalid index. So the name is taken, and later statements
- * rename or drop the index as they did at its origin. schema/indexes/builds.pg.ts makes it valid.
+ * rename or drop the index as they did at its origin. ddl/indexes/builds.pg.ts makes it valid.
  */
 import type pg from 'pg';
 import { withConnection, type Server } from '../../../postgres/connect.pg.ts';

@@ -10,7 +10,7 @@
  * so it continues when the obstacle is gone.
  */
 import type { EdgeStart } from '../../../changelog/index.pg.ts';
-import { versionTable } from '../../../collections/trigger.ts';
+import { versionTable } from '../../../tables/trigger.ts';
 import type { DataChange, LogBatch } from '../../../model/changes/change.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { clearTimer, monotonicMs, setTimer, type Timer } from '../../../platform/runtime.ts';

@@ -3,7 +3,7 @@
  * the statement as the migration role, and compares the fingerprint.
  */
 import type pg from 'pg';
-import { lockCollections } from '../../../collections/catalog.pg.ts';
+import { lockCollections } from '../../../tables/catalog.pg.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../../platform/errors/error.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 import { isConnectionError, isLockConflict } from '../../../postgres/classify.ts';
@@ -13,7 +13,7 @@ import { ApplySession, type SessionOptions } from '../target/session.pg.ts';
 import type { Server } from '../../../postgres/connect.pg.ts';
 import { requireBuilds, runConcurrentPart, unbuiltConditions, type IndexChange } from './indexes.pg.ts';
 import { findStatement, type Statement, type StatementPlace } from './statement.ts';
-import { replaceTriggerFunctions } from '../../../collections/renew-triggers.pg.ts';
+import { replaceTriggerFunctions } from '../../../tables/renew-triggers.pg.ts';
 
 /**
  * The columns of pgquorum.schema_change that this code reads. The object also carries the other columns, for

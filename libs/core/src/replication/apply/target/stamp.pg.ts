@@ -14,9 +14,9 @@ import {
   isVersionOfSql,
   keyColumnsSql,
   sameKeySql,
-} from '../../../collections/key-sql.ts';
-import { keyTextSql, versionTable } from '../../../collections/trigger.ts';
-import { stampCtes } from '../../../collections/unversioned-rows.ts';
+} from '../../../tables/key-sql.ts';
+import { keyTextSql, versionTable } from '../../../tables/trigger.ts';
+import { stampCtes } from '../../../tables/unversioned-rows.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { withConnection } from '../../../postgres/connect.pg.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';

@@ -1,6 +1,6 @@
 /** The description of a collection's table on the target node, for building statements. Pure. */
 import type { Column } from '../../../postgres/columns.pg.ts';
-import type { StampedTable } from '../../../collections/unversioned-rows.ts';
+import type { StampedTable } from '../../../tables/unversioned-rows.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import type { RowImage, TableImage } from '../../../model/changes/change.ts';
 import { receivedSql, type TypeShape } from './type-shape.ts';
@@ -46,7 +46,7 @@ export type Missing =
 
 export interface TargetTable extends StampedTable {
   readonly columns: readonly TargetColumn[];
-  /** The epoch of the collection that has these columns: see collections/epoch.ts. */
+  /** The epoch of the collection that has these columns: see tables/epoch.ts. */
   readonly epoch: number;
   /** A fingerprint of the table's columns, to detect that the table was altered. See columnsFingerprintSql. */
   readonly columnsFingerprint: string;

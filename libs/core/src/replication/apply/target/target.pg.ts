@@ -9,8 +9,8 @@ import { monotonicMs } from '../../../platform/runtime.ts';
 import type { RowImage, TableImage } from '../../../model/changes/change.ts';
 import type { RangePartitioning } from '../../../model/placement/partitioning.ts';
 import { columnsFingerprintSql } from '../../../postgres/expressions.ts';
-import { operatorSql } from '../../../collections/foreign-keys.ts';
-import { epochSql } from '../../../collections/epoch.ts';
+import { operatorSql } from '../../../tables/foreign-keys.ts';
+import { epochSql } from '../../../tables/epoch.ts';
 import { columnNameSql, describeTableSql, fromTextSql, type Column } from '../../../postgres/columns.pg.ts';
 import { whenAdded, whenMissing, type TargetColumn, type TargetTable } from './target-table.ts';
 import { firstOwnOid, hasQueries, receivable, type TypeShape } from './type-shape.ts';
@@ -84,7 +84,7 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
 
 /**
  * Describes a key column. A key may come from a node on which the column was already widened
- * (collections/key-types.ts). So the type used here has no length limit, and is never a domain.
+ * (tables/key-types.ts). So the type used here has no length limit, and is never a domain.
  */
 const keyColumn = ({
   name,

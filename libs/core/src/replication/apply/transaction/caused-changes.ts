@@ -4,7 +4,7 @@
  * rows would have none. Pure.
  *
  * This happens only if the role may not switch off triggers, or if a trigger is ENABLE ALWAYS. Then the triggers of
- * collections report, for this transaction only, which rows each statement touched (collections/trigger.ts):
+ * collections report, for this transaction only, which rows each statement touched (tables/trigger.ts):
  * - A user's trigger that writes to a collection is schema drift. The same trigger wrote the same rows on the origin,
  *   and those are replicated anyway.
  * - The action of a foreign key also ran on the origin. Its results arrive as changes of the referring rows, and the

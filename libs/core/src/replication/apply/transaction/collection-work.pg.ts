@@ -2,7 +2,7 @@
  * Everything that an apply transaction does for one collection: lock, read, plan, write. The order of the statements
  * matters: see transaction.pg.ts.
  */
-import { isOfDropped } from '../../../collections/epoch.ts';
+import { isOfDropped } from '../../../tables/epoch.ts';
 import {
   keyText,
   type ConflictChange,

@@ -12,9 +12,9 @@
  * The server prepares every part of a statement for each execution, even a part that gets no rows. So a statement has
  * only the parts that its batch needs. Its `shape` says which these are.
  */
-import { epochSql } from '../../../collections/epoch.ts';
-import { hasGivenKeySql, inVersions, keyColumnsSql, keyEqualsSql } from '../../../collections/key-sql.ts';
-import { versionTable } from '../../../collections/trigger.ts';
+import { epochSql } from '../../../tables/epoch.ts';
+import { hasGivenKeySql, inVersions, keyColumnsSql, keyEqualsSql } from '../../../tables/key-sql.ts';
+import { versionTable } from '../../../tables/trigger.ts';
 import { keyText } from '../../../model/changes/change.ts';
 import { int4Array, textArray, type ColumnArray } from '../../../postgres/binary-array.ts';
 import type { BulkValue } from '../../../postgres/bulk-statement.pg.ts';

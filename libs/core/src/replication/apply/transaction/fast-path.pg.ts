@@ -4,7 +4,7 @@
  * refuses the commit if a condition does not hold (fast-path-statements.ts). Then nothing is written, and the slow path
  * of transaction.pg.ts takes the batch. The locks and their order are the same on both paths.
  */
-import { collectionEpochOf } from '../../../collections/epoch.ts';
+import { collectionEpochOf } from '../../../tables/epoch.ts';
 import {
   keyText,
   type DataChange,

@@ -50,7 +50,7 @@ export function requestsOf(
 /**
  * Whether the node must store a request of a key in pgquorum.request now. This is usually not needed for the request of
  * the current version: the version contains that request, and a trigger stores it when the version is replaced
- * (collections/install.ts).
+ * (tables/install.ts).
  */
 export const isKeptApart = ({ request, dot, clock }: RememberedRequest, current: Dot | undefined): boolean =>
   isKeyedRequest(request) || clock !== undefined || current === undefined || !sameDot(dot, current);

@@ -2,7 +2,7 @@
  * Locks and reads the local rows and versions of the keys in a batch. They are locked in the same order as users'
  * statements lock them, and read after that. The order of the statements matters: see transaction.pg.ts.
  */
-import { epochSql } from '../../../collections/epoch.ts';
+import { epochSql } from '../../../tables/epoch.ts';
 import { keyText, type ConflictRecord } from '../../../model/changes/change.ts';
 import { recordFromJson, type ConflictJson } from '../../../model/changes/conflict-record.ts';
 import { covers, type Clock } from '../../../model/clocks/clock.ts';
@@ -22,7 +22,7 @@ import { ConcurrentLocalWrite, UnversionedRows } from '../target/outcomes.ts';
 import { type ApplySession } from '../target/session.pg.ts';
 import { requestsOf, type KeyWork, type LocalVersion } from './key-work.ts';
 import * as sql from './statements.ts';
-import { mergeRulesOf, type ConflictRules } from '../../../collections/conflict-rules.ts';
+import { mergeRulesOf, type ConflictRules } from '../../../tables/conflict-rules.ts';
 import type { TargetTable } from '../target/target-table.ts';
 import type { Merging } from './plan-merge.ts';
 
@@ -321,7 +321,7 @@ export function readVersion(row: unknown[]): LocalVersion {
 
 /**
  * Reads the epoch of a collection, which distinguishes the current collection from dropped collections of the same name
- * (collections/epoch.ts).
+ * (tables/epoch.ts).
  */
 export async function readEpoch(session: ApplySession, collection: string): Promise<bigint> {
   const { rows } = await session.run<{ epoch: string }>('epoch', `select ${epochSql('$1')}::text as epoch`, [

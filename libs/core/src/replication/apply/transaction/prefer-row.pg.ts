@@ -14,8 +14,8 @@ import {
   isVersionOfSql,
   keyColumnsSql,
   sameKeySql,
-} from '../../../collections/key-sql.ts';
-import { keyTextSql, versionTable } from '../../../collections/trigger.ts';
+} from '../../../tables/key-sql.ts';
+import { keyTextSql, versionTable } from '../../../tables/trigger.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
 import { transactionWith } from '../../../postgres/transaction.pg.ts';
 import { writeStep } from '../../../model/versioning/derived.ts';

@@ -9,11 +9,11 @@ import {
   isVersionOfSql,
   keyColumnsSql,
   keyEqualsSql,
-} from '../../../collections/key-sql.ts';
-import { keyPartTextSql } from '../../../collections/key-types.ts';
+} from '../../../tables/key-sql.ts';
+import { keyPartTextSql } from '../../../tables/key-types.ts';
 import { columnsFingerprintSql } from '../../../postgres/expressions.ts';
-import { isUsersTriggerSql } from '../../../collections/guard-trigger.ts';
-import { keyPartTextsSql, versionTable } from '../../../collections/trigger.ts';
+import { isUsersTriggerSql } from '../../../tables/guard-trigger.ts';
+import { keyPartTextsSql, versionTable } from '../../../tables/trigger.ts';
 import {
   advancesSql,
   conflictColumns,
@@ -24,7 +24,7 @@ import {
 } from '../../../model/changes/conflict-record.ts';
 import { quoteName, quoteTable, quoteText } from '../../../postgres/identifier.ts';
 import { refuseCommitSql } from '../../../postgres/refusal.ts';
-import { epochSql } from '../../../collections/epoch.ts';
+import { epochSql } from '../../../tables/epoch.ts';
 import { missingColumns, parameterSql, type TargetColumn, type TargetTable } from '../target/target-table.ts';
 
 const names = (count: number, prefix: string): string[] =>

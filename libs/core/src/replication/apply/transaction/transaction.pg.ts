@@ -15,7 +15,7 @@
  * without the record that the merge has planned for it. Applying a change again leaves its key as it is, so a caller
  * may repeat any request. The progress and the caller's own statements are then written again.
  */
-import { collectionEpochOf } from '../../../collections/epoch.ts';
+import { collectionEpochOf } from '../../../tables/epoch.ts';
 import { keyText, type DataChange, type KeyTexts } from '../../../model/changes/change.ts';
 import { hasCode, PgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
@@ -78,7 +78,7 @@ interface CopyRequest extends OwnTransaction {
 
 /**
  * Whole states of keys that do not wait for the change log. A gateway sends them to reach a consistency level
- * (replica/postgres/state-delivery.pg.ts), and recovery sends those of a decided transaction (redo.pg.ts).
+ * (quorum/replica/postgres/state-delivery.pg.ts), and recovery sends those of a decided transaction (redo.pg.ts).
  */
 interface DeliveryRequest extends OwnTransaction {
   readonly kind: 'delivery';

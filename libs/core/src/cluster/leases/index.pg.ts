@@ -1,3 +1,0 @@
-/** Other folders import cluster/leases/ through this file. These parts talk to servers. */
-export { PostgresLeaseNetwork, processHolder } from './network.pg.ts';
-export { ownLeases, runLeaseReaper } from './own.pg.ts';

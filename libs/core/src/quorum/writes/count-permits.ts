@@ -1,0 +1,78 @@
+/**
+ * Keeps users' triggers from counting twice for one request. Two tries of a request merge as one write of their row,
+ * but the increments of their triggers would add up. So a node rolls back a request's write that changes a counter, or
+ * whose triggers change CRDT fields, unless the write has a permit (pgquorum.may_count). coordination.ts gets it.
+ *
+ * Invariant: of all writes that a request makes of one key, at most one commits with a permit.
+ * - The first try has a permit without asking, which is valid on each node that has no fence for the key.
+ * - Any other try first sets a fence on all nodes, which ends the earlier permits there. Each node answers whether the
+ *   request has written the key. A majority is not enough, because the first try commits on a single node.
+ * - A try fences its own node before the others. So of two concurrent tries, one ends the permit of the other, or finds
+ *   its write.
+ * - A request that writes a key again, because its first write has lost, gets no permit.
+ *
+ * A node finds a try by the version that it has written. So a try stays unnoticed if a trigger has skipped its row, or
+ * if only a lost node had that row. Decisions about conflicts have no idempotency key, and need no permit.
+ */
+import type { RoutedNode } from '../../nodes/index.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { randomId } from '../../platform/runtime.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
+import type { KeyItem } from '../replica/writes.ts';
+import { cannotAnswer } from '../routing/router.ts';
+import type { Attempt } from './write-kind.ts';
+
+export const isFirstTry = ({ keyed, request }: Attempt): boolean =>
+  (keyed === null || keyed.isRetry === false) &&
+  request.mayBeCommitted !== true &&
+  request.mustNotCount !== true;
+
+/** The nodes can find the earlier tries only of a request with an idempotency key. */
+export const mayFence = ({ request }: Attempt): boolean =>
+  request.bodyHash !== null && request.lost === undefined;
+
+export interface Fenced {
+  /** Valid only on the node that was fenced first. */
+  readonly permit: string;
+  /** The keys that another try has written, by id. The permit must not be used for them. */
+  readonly written: ReadonlySet<string>;
+}
+
+export async function fenceOtherTries(
+  { router: { nodes, replicas }, request, collection, deadline }: Attempt,
+  writer: RoutedNode,
+  items: readonly KeyItem[],
+): Promise<Fenced> {
+  const others = nodes.counted.filter((node) => node !== writer);
+  const down = others.find(({ isUp }) => !isUp);
+  if (down !== undefined) throw cannotTell(down);
+  const permit = randomId();
+  const fence = { permit, collection: collection.name, ids: items.map(({ id }) => id) };
+  const setOn = async (node: RoutedNode): Promise<readonly string[]> => {
+    const written = await replicas
+      .of(node)
+      .fenceTries({ request, deadline }, fence)
+      .catch((cause: unknown) => {
+        throw cannotAnswer(node, cause) ? cannotTell(node, cause) : cause;
+      });
+    if (written === null) throw cannotTell(node);
+    return written;
+  };
+  const onWriter = await setOn(writer);
+  const onOthers = await awaitAll(others.map(setOn));
+  return { permit, written: new Set([...onWriter, ...onOthers.flat()]) };
+}
+
+const cannotTell = ({ name }: RoutedNode, cause?: unknown): PgquorumError =>
+  new PgquorumError(
+    'write_outcome_unknown',
+    `a trigger counts this write, and node ${name} cannot tell whether it has an earlier try; repeat it when ` +
+      'that node is back or removed (a first try with Idempotency-Retry: false does not need it)',
+    { cause },
+  );
+
+export const otherTryCounts = (): PgquorumError =>
+  new PgquorumError(
+    'write_outcome_unknown',
+    'a trigger counts this write, and another try may have committed it',
+  );

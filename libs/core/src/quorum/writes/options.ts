@@ -1,0 +1,85 @@
+/** Parses the query options of writes and reads. Pure. */
+import { integerParameter, invalid, oneOf, unknownField } from '../../platform/requests/fields.ts';
+import { decodeToken, type Token } from '../replica/token.ts';
+import { levels, type Consistency } from '../../platform/config/choices.ts';
+
+export const defaultTimeoutMs = 10_000;
+const timeoutMsMax = 300_000;
+const idempotencyKeyMax = 255;
+
+export type QueryParameters = Readonly<Record<string, unknown>>;
+
+/** Options that all writing calls share. */
+export interface LevelCallOptions {
+  readonly timeoutMs: number;
+  /** Undefined if the request names no level. */
+  readonly level: Consistency | undefined;
+  readonly onTimeout: 'fail' | 'degrade';
+}
+
+export interface WriteOptions extends LevelCallOptions {
+  /** Undefined if the request names no coordinator. */
+  readonly coordinator: 'primary' | 'nearest' | undefined;
+}
+
+export interface ReadOptions {
+  readonly timeoutMs: number;
+  readonly level: Consistency;
+  /** Also return the open conflicts of the keys. */
+  readonly siblings: boolean;
+  /** The read must see the writes that this token names. */
+  readonly token: Token | null;
+}
+
+function checkParameters(query: QueryParameters, known: readonly string[]): void {
+  for (const field of Object.keys(query)) if (!known.includes(field)) throw unknownField(field);
+}
+
+const parseLevel = (value: unknown): Consistency | undefined =>
+  value === undefined ? undefined : oneOf('consistency', value, levels);
+
+export const parseTimeout = (value: unknown): number =>
+  value === undefined
+    ? defaultTimeoutMs
+    : integerParameter('timeoutMs', value, { min: 1, max: timeoutMsMax });
+
+export function checkIdempotencyKey(key: string | null): void {
+  if (key !== null && (key === '' || key.length > idempotencyKeyMax))
+    throw invalid(`Idempotency-Key: must have 1 to ${idempotencyKeyMax} characters`);
+}
+
+export const parseToken = (value: unknown): Token | null => (value === undefined ? null : decodeToken(value));
+
+/** `more`: names of further parameters, which the caller parses. */
+export function parseLevelOptions(query: QueryParameters, more: readonly string[] = []): LevelCallOptions {
+  checkParameters(query, ['consistency', 'timeoutMs', 'onTimeout', ...more]);
+  return {
+    level: parseLevel(query['consistency']),
+    onTimeout:
+      query['onTimeout'] === undefined ? 'fail' : oneOf('onTimeout', query['onTimeout'], ['fail', 'degrade']),
+    timeoutMs: parseTimeout(query['timeoutMs']),
+  };
+}
+
+export const parseWriteOptions = (query: QueryParameters): WriteOptions => ({
+  ...parseLevelOptions(query, ['coordinator']),
+  coordinator:
+    query['coordinator'] === undefined
+      ? undefined
+      : oneOf('coordinator', query['coordinator'], ['primary', 'nearest']),
+});
+
+/**
+ * Reads are at ONE unless the request says otherwise. The level that is configured for writes does not apply to them.
+ */
+export function parseReadOptions(query: QueryParameters): ReadOptions {
+  checkParameters(query, ['consistency', 'timeoutMs', 'token', 'include']);
+  const include = query['include'];
+  const siblings = include !== undefined && oneOf('include', include, ['siblings']) === 'siblings';
+  return {
+    timeoutMs: parseTimeout(query['timeoutMs']),
+    level: parseLevel(query['consistency']) ?? 'one',
+    siblings,
+    token: parseToken(query['token']),
+  };
+}

@@ -1,0 +1,425 @@
+/**
+ * Makes the passages of a source equal to those of a text (docs/guides/documents.md).
+ *
+ * Nothing is stored about a document but its passages, and a put trusts nothing but the rows that it reads at its
+ * consistency level. So a put repairs whatever a failed put has left. Passages that are gone are removed last, so that
+ * searches find the document all the time.
+ *
+ * Two puts of one source may remove each other's passages. So a put reads the ids again after its last change, and
+ * starts over if they are not its own. Whichever put changes the document last thus leaves it whole.
+ */
+import { isDeepStrictEqual } from 'node:util';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import type { TextSource } from '#core/tables/embedder.ts';
+import { checkTenant, plainId } from '#core/tables/tenants.ts';
+import { weakest } from '#core/model/consistency.ts';
+import { backoffMs } from '#core/platform/backoff.ts';
+import type { Consistency } from '#core/platform/config/choices.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { mapInSlices, TimeSlice } from '#core/platform/event-loop/time-slices.ts';
+import { until } from '#core/platform/loops.ts';
+import { invalid, isObject } from '#core/platform/requests/fields.ts';
+import { parseLossless } from '#core/platform/requests/lossless-json.ts';
+import { jittered, monotonicMs } from '#core/platform/runtime.ts';
+import { isOver, remainingMs, timeOver, type Deadline } from '#core/postgres/deadline.ts';
+import {
+  embeddingBytes,
+  embedItems,
+  fitsInToken,
+  isNotFound,
+  joinTokens,
+  metadataText,
+  parseIds,
+  parseItems,
+  positionsOf,
+  shapeOf,
+  storedIds,
+  textIn,
+  tokenText,
+  type ParsedItem,
+  type QuorumReplicator,
+  type Reader,
+  type StoredVector,
+  type Token,
+  type WriteContext,
+  type WriteItem,
+  type Writer,
+  type WriteResults,
+} from '#core/quorum/index.ts';
+import type { Embedders } from '../embedders/embedders.ts';
+import { estimateTokens } from '../embedders/tokens.ts';
+import type { ReplicaRouter } from '#core/quorum/index.pg.ts';
+import type { RowScanner, Scan } from '#core/rows/index.pg.ts';
+import { parseRowFilter } from '#core/rows/index.ts';
+import { storable } from './blocks.ts';
+import { idPrefixOf, passageIds, sourceOfId } from './passage-id.ts';
+import { passageTokensDefault, passageTokensMin, splitText } from './split.ts';
+
+/** Each passage has a copy of the metadata. */
+const sharedBytesMax = 16 * 1024;
+/** Batches grow from the first size while they are quick. So a slow model gets few texts at a time. */
+const batches = { first: 8, max: 256, quickMs: 2000 };
+/** A put that finds the passages of another one starts over after a random pause. */
+const afterOverlap = {
+  attempts: 5,
+  everyMs: (pauses: number) => jittered(backoffMs({ firstMs: 200, maxMs: 2000 }, pauses)),
+};
+const idsPerPage = 2000;
+/** The model's tokens are only estimated, so passages use this share of its limit. */
+const shareOfLimit = 0.75;
+const ownFields = ['source', 'title', 'headings', 'position', 'line', 'page'];
+
+export interface DocumentRequest {
+  readonly source: string;
+  readonly text: string;
+  readonly format?: 'markdown' | 'text' | undefined;
+  readonly title?: string | undefined;
+  readonly metadata?: Readonly<Record<string, unknown>> | undefined;
+  readonly passageTokens?: number | undefined;
+}
+
+export interface WrittenDocument {
+  readonly source: string;
+  readonly passages: number;
+  readonly written: number;
+  readonly embedded: number;
+  readonly removed: number;
+  readonly done: boolean;
+  readonly consistency: Consistency;
+  readonly token: string | null;
+}
+
+export interface ListedDocument {
+  readonly source: string;
+  readonly passages: number;
+}
+
+export interface DocumentListRequest extends Pick<Scan, 'collection' | 'deadline' | 'token'> {
+  readonly tenant: string | null;
+  readonly prefix: string;
+  readonly limit: number;
+  readonly cursor: string | undefined;
+}
+
+export interface DocumentParts {
+  readonly router: ReplicaRouter;
+  readonly replicator: QuorumReplicator;
+  readonly scanner: RowScanner;
+  readonly reader: Reader;
+  readonly writer: Writer;
+  readonly embedders: Embedders;
+}
+
+type Context = WriteContext & { readonly tenant: string | null };
+
+/** A passage as a caller would send it to an upsert. */
+interface Row {
+  readonly id: string;
+  readonly metadata: () => Readonly<Record<string, unknown>>;
+}
+
+/** Counts the changes of one call, and collects the token of its writes. */
+interface Progress {
+  written: number;
+  embedded: number;
+  removed: number;
+  token: Token | null;
+  readonly levels: Set<Consistency>;
+  readonly coordinators: Set<string>;
+}
+
+export class Documents {
+  readonly #parts: DocumentParts;
+
+  constructor(parts: DocumentParts) {
+    this.#parts = parts;
+  }
+
+  /**
+   * After a third of its time, a put that has written something begins no further batch, and returns `done: false`. A
+   * repeat continues the work. So a slow model can embed a document of any size, in calls that proxies do not cut off.
+   */
+  async put(context: Context, request: DocumentRequest): Promise<WrittenDocument> {
+    checkCollection(context);
+    return this.#reconcile(context, request.source, await this.#rowsOf(context, request));
+  }
+
+  async remove(context: Context, source: string): Promise<WrittenDocument> {
+    checkCollection(context);
+    return this.#reconcile(context, source, []);
+  }
+
+  /** The cursor is the last id that a page has read. A page may be short if the time runs out. */
+  async list(request: DocumentListRequest): Promise<{ items: ListedDocument[]; nextCursor?: string }> {
+    checkCollection(request);
+    const { deadline, limit, prefix, cursor } = request;
+    const after = cursor === undefined ? undefined : Buffer.from(cursor, 'base64url').toString();
+    if (after !== undefined && (after.includes('\0') || cursorOf(after) !== cursor))
+      throw invalid('cursor: must be a cursor from an earlier answer of this list');
+    const items: { source: string; passages: number }[] = [];
+    let last = after;
+    for await (const id of this.#ids(request, prefix, after)) {
+      const source = sourceOfId(id);
+      const open = items.at(-1);
+      if (source === open?.source) open.passages += 1;
+      else {
+        const isFull = items.length >= limit || remainingMs(deadline) < deadline.timeoutMs / 2;
+        // Another row may stand between the passages of a source.
+        if (isFull && last !== after && !(open && id.startsWith(idPrefixOf(open.source))))
+          return { items, nextCursor: cursorOf(last!) };
+        if (source?.startsWith(prefix)) items.push({ source, passages: 1 });
+      }
+      last = id;
+    }
+    return { items };
+  }
+
+  async #rowsOf({ collection, deadline }: Context, request: DocumentRequest): Promise<Row[]> {
+    const { source, text, format = 'markdown', metadata } = request;
+    const path = textFieldOf(collection).split('.');
+    if (Buffer.byteLength(metadataText(metadata)) > sharedBytesMax)
+      throw new PgquorumError(
+        'invalid_metadata',
+        `metadata: is larger than ${sharedBytesMax} bytes, and each passage would have a copy`,
+      );
+    const tokensMax = Math.min(request.passageTokens ?? passageTokensDefault, this.#roomInModel(collection));
+    const split = await splitText(text, { format, tokensMax, yieldTime: yieldingWithin(deadline) });
+    const title = request.title === undefined ? split.title : storable(request.title);
+    const idOf = passageIds(source);
+    return mapInSlices(split.passages, ({ text: passage, ...place }, position) => ({
+      id: idOf(passage),
+      metadata: () =>
+        withField({ ...metadata, source, ...(title && { title }), position, ...place }, path, passage),
+    }));
+  }
+
+  #roomInModel({ definition: { embedder } }: CollectionRow): number {
+    const limit = embedder && this.#parts.embedders.maxTokensOf(embedder);
+    if (limit === undefined) return Infinity;
+    const room = Math.floor(shareOfLimit * limit) - estimateTokens(embedder!.passagePrefix ?? '');
+    if (room >= passageTokensMin) return room;
+    throw new PgquorumError(
+      'embedder_misfit',
+      `the model reads ${limit} tokens, which leaves too few for a passage; check maxTokens and passagePrefix`,
+    );
+  }
+
+  async #reconcile(context: Context, source: string, rows: readonly Row[]): Promise<WrittenDocument> {
+    const { collection, deadline, level } = context;
+    await this.#parts.replicator.checkFence(context);
+    const progress: Progress = {
+      written: 0,
+      embedded: 0,
+      removed: 0,
+      token: { collection: collection.name, writes: [], positions: [] },
+      levels: new Set([level]),
+      coordinators: new Set(),
+    };
+    const changes = (): number => progress.written + progress.removed;
+    const storedIdsNow = async (): Promise<Set<string>> => {
+      const token = changes() === 0 ? null : await this.#tokenOf(progress, deadline);
+      return this.#storedIds({ ...context, token, level: weakest([...progress.levels])! }, source);
+    };
+    const attempt = async (): Promise<'done' | 'out of time' | null> => {
+      const before = changes();
+      if (!(await this.#replace(context, { rows, stored: await storedIdsNow() }, progress)))
+        return 'out of time';
+      if (changes() === before) return 'done';
+      const stored = await storedIdsNow();
+      return stored.size === rows.length && rows.every(({ id }) => stored.has(id)) ? 'done' : null;
+    };
+    const done = (await until(attempt, { ...afterOverlap, deadline })) === 'done';
+
+    const { written, embedded, removed, levels } = progress;
+    const token = tokenText(await this.#tokenOf(progress, deadline));
+    const consistency = weakest([...levels])!;
+    return { source, passages: rows.length, written, embedded, removed, done, consistency, token };
+  }
+
+  async #storedIds(
+    scan: Omit<Scan, 'filter'> & Pick<Context, 'tenant'>,
+    source: string,
+  ): Promise<Set<string>> {
+    const stored = new Set<string>();
+    for await (const id of this.#ids(scan, idPrefixOf(source))) if (sourceOfId(id) === source) stored.add(id);
+    return stored;
+  }
+
+  /** Writes the rows, and removes the other stored passages. Returns false if the time does not suffice. */
+  async #replace(
+    context: Context,
+    { rows, stored }: { readonly rows: readonly Row[]; readonly stored: ReadonlySet<string> },
+    progress: Progress,
+  ): Promise<boolean> {
+    const { deadline } = context;
+    // New passages come first, so that a repeat does not begin by reading all that is done.
+    const waiting = rows.toSorted((a, b) => Number(stored.has(a.id)) - Number(stored.has(b.id)));
+    let size = batches.first;
+    while (waiting.length > 0) {
+      if (progress.written > 0 && remainingMs(deadline) < (2 / 3) * deadline.timeoutMs) return false;
+      const beganMs = monotonicMs();
+      const batch = waiting.splice(0, size);
+      await this.#write(context, await this.#changed(context, batch, stored), progress);
+      const isQuick = monotonicMs() - beganMs < batches.quickMs;
+      size = isQuick ? Math.min(batches.max, 2 * size) : Math.max(batches.first, size / 2);
+    }
+
+    const { writer, reader } = this.#parts;
+    const wanted = new Set(rows.map(({ id }) => id));
+    const gone = [...stored].filter((id) => !wanted.has(id));
+    while (gone.length > 0) {
+      const keys = keysOf(context, gone.splice(0, batches.max));
+      const results = await writer.remove(context, keys, (missed) => reader.locate(context, missed));
+      progress.removed += record(progress, results);
+    }
+    return true;
+  }
+
+  /** The ids after `from` that begin with a prefix, in order, and without the tenant. */
+  async *#ids(
+    scan: Omit<Scan, 'filter'> & Pick<Context, 'tenant'>,
+    prefix: string,
+    from = prefix,
+  ): AsyncGenerator<string> {
+    const { collection, tenant } = scan;
+    const range = { $gte: prefix, $lt: `${prefix}\u{10FFFF}` };
+    const filter = parseRowFilter(collection, prefix === '' ? null : { $id: range }, tenant);
+    const columns = { embedding: null, metadata: false, crdt: false };
+    let after = from === '' ? null : storedIds(collection, tenant)(from);
+    do {
+      const page = await this.#parts.scanner.page({ ...scan, filter, columns, after, limit: idsPerPage });
+      for (const { id } of page.rows) yield plainId(tenant, id);
+      after = page.next;
+      // A scan without the index would go on to the end of the table.
+    } while (after !== null && plainId(tenant, after).startsWith(prefix));
+  }
+
+  /** The items for those of the rows that are not stored as they should be. Unchanged texts keep their embeddings. */
+  async #changed(context: Context, rows: readonly Row[], stored: ReadonlySet<string>): Promise<WriteItem[]> {
+    const { collection, deadline, level, tenant } = context;
+    const { embedder } = collection.definition;
+    const shape = shapeOf(collection, tenant);
+    const sent = rows.map(({ id, metadata }) => ({
+      id,
+      metadata: metadata(),
+      ...(!embedder && { embedding: null }),
+    }));
+    const parsed = await parseItems(sent, shape);
+    const items = parsed.map((entry) => {
+      if (!entry.ok) throw entry.error;
+      return entry.item;
+    });
+    // A scan may show the values of a replica that lags. This read does not, and it repairs such replicas.
+    const known = parsed.filter((_, at) => stored.has(rows[at]!.id));
+    const options = { deadline, level, siblings: false, token: null };
+    const found = new Map<string, StoredVector>();
+    for (const result of known.length === 0
+      ? []
+      : await this.#parts.reader.getAll(collection, known, options))
+      if (!('error' in result)) found.set(result.id, result);
+      else if (!isNotFound(result)) throw result.error;
+
+    const changed = await mapInSlices(items, (item): WriteItem | null => {
+      const row = found.get(item.id);
+      if (row === undefined) return item;
+      const metadata = row.metadata?.parse();
+      const lacksEmbedding = row.embedding === null && embedder !== undefined && !embedder.isPending;
+      if (!lacksEmbedding && isDeepStrictEqual(metadata, parseLossless(item.metadata!))) return null;
+      const { text, ...moved } = item;
+      if (row.embedding === null || textIn(metadata, embedder) !== text) return item;
+      return { ...moved, embedding: embeddingBytes(row.embedding.parse(), shape) };
+    });
+    return changed.filter((item) => item !== null);
+  }
+
+  /** If some texts cannot be embedded, writes the others before it throws. */
+  async #write(context: Context, items: readonly WriteItem[], progress: Progress): Promise<void> {
+    if (items.length === 0) return;
+    const { embedders, writer } = this.#parts;
+    const { collection, deadline } = context;
+    // Leaves time to write what the model has finished.
+    const earlier = { ...deadline, atMs: deadline.atMs - deadline.timeoutMs / 6 };
+    const embedded = await embedItems(
+      { embedders, collection, deadline: earlier },
+      items.map((item): ParsedItem<WriteItem> => ({ ok: true, item })),
+    );
+    progress.written += record(progress, await writer.upsert(context, embedded));
+    progress.embedded += embedded.filter(
+      (entry, at) => entry.ok && entry.item.embedding !== items[at]!.embedding,
+    ).length;
+  }
+
+  /** Several batches may have more keys than a token can name. */
+  async #tokenOf({ token, coordinators }: Progress, deadline: Deadline): Promise<Token | null> {
+    if (token === null || fitsInToken(token.writes.map(({ id }) => id))) return token;
+    const { replicas } = this.#parts.router;
+    const nodes = [...coordinators].map((name) => replicas.nodes.byName(name));
+    const positions = await positionsOf(replicas, nodes, deadline);
+    return positions && { ...token, writes: [], positions };
+  }
+}
+
+function checkCollection({ collection, tenant }: Pick<Context, 'collection' | 'tenant'>): void {
+  const { name, definition } = collection;
+  checkTenant(collection, tenant);
+  if (definition.attached !== undefined)
+    throw new PgquorumError(
+      'not_supported',
+      `collection ${name} is an attached table, whose keys are its own; create a collection for the documents`,
+    );
+  // The first folder of a source would otherwise be taken for its tenant.
+  if (definition.tenant !== undefined && tenant === null)
+    throw invalid(`collection ${name} has tenants; act as one of them, with the header Pgquorum-Tenant`);
+}
+
+/** The field of the metadata that gets the text of a passage. Of several searched fields, it is the last. */
+function textFieldOf({ name, definition: { embedder, textSearch } }: CollectionRow): string {
+  const { field: searched, fields = [] }: TextSource & { fields?: readonly string[] } = textSearch ?? {};
+  const candidates = embedder === undefined ? [searched, ...fields] : [embedder.field];
+  const field = candidates.findLast((path) => path !== undefined && !ownFields.includes(path.split('.')[0]!));
+  if (field !== undefined) return field;
+  throw new PgquorumError(
+    'not_supported',
+    `collection ${name} has no field for the text of a passage; give it an embedder or textSearch with a field ` +
+      'such as "text"',
+  );
+}
+
+function withField(
+  object: unknown,
+  [name, ...below]: readonly string[],
+  text: string,
+): Record<string, unknown> {
+  const fields = isObject(object) ? object : {};
+  return { ...fields, [name!]: below.length === 0 ? text : withField(fields[name!], below, text) };
+}
+
+const keysOf = ({ collection, tenant }: Context, ids: readonly string[]) =>
+  parseIds(ids, collection.definition, storedIds(collection, tenant));
+
+const cursorOf = (id: string): string => Buffer.from(id).toString('base64url');
+
+/** Adds the results of a write to the progress, and returns how many rows it has changed. Throws its first error. */
+function record(progress: Progress, { results, token }: WriteResults): number {
+  let count = 0;
+  for (const result of results) {
+    if ('error' in result) {
+      if (isNotFound(result)) continue;
+      throw result.error;
+    }
+    count += 1;
+    progress.coordinators.add(result.coordinator);
+    if (result.reached !== undefined) progress.levels.add(result.reached);
+  }
+  progress.token = joinTokens(progress.token, token);
+  return count;
+}
+
+function yieldingWithin(deadline: Deadline): () => Promise<void> {
+  const slice = new TimeSlice();
+  return async () => {
+    if (!slice.isOver) return;
+    if (isOver(deadline)) throw timeOver(deadline);
+    await slice.next();
+  };
+}

@@ -1,0 +1,222 @@
+/**
+ * The inner loops of a scan, in WebAssembly, which has instructions that count bits and that compare four numbers at
+ * once. A kernel is compiled for one size of code, so that the loop over a code is unrolled. This file also defines how
+ * a record and a question are laid out in memory.
+ */
+import compile from 'watr/compile';
+import type { Metric } from '#core/tables/definition.ts';
+import { codeBytes, questionBits, type Codebook } from '#core/tables/vector-index.ts';
+import type { Question } from './question.ts';
+
+/** The offsets of the fields of a record, in bytes. store.ts says what the fields mean. */
+export const field = {
+  sources: 0,
+  base: 4,
+  scale: 8,
+  next: 12,
+  digest: 16,
+  keyHash: 24,
+  keyOffset: 28,
+  keyBytes: 30,
+  code: 32,
+} as const;
+
+export interface Layout {
+  readonly kind: 'signs' | Exclude<Metric, 'cosine'>;
+  /** The size of a code with its padding of zeros. */
+  readonly bytes: number;
+}
+
+export function layoutOf(codebook: Codebook): Layout {
+  const { metric } = codebook.vectors;
+  // For vectors of length 1, the cost of l2 is the cosine distance.
+  const whole = metric === 'cosine' ? 'l2' : metric;
+  return {
+    kind: codebook.centre === null ? whole : 'signs',
+    bytes: 16 * Math.ceil(codeBytes(codebook) / 16),
+  };
+}
+
+export const recordBytes = ({ bytes }: Layout): number => field.code + bytes;
+export const hasBits = ({ kind }: Layout): boolean =>
+  kind === 'signs' || kind === 'hamming' || kind === 'jaccard';
+
+/** A question begins with these numbers. Its code is at the same offset as the code of a record. */
+const factors = ['shift', 'weight', 'roughMost', 'roughStep', 'most', 'step'] as const;
+/** The first test lets an entry pass if it misses the limit by at most this many standard deviations. */
+const roughMargin = 2.3;
+
+export function encodeQuestion(question: Question, { bytes }: Layout, dimension: number): Uint8Array {
+  const parts = question.kind === 'whole' ? [question.code] : question.planes;
+  const encoded = new Uint8Array(field.code + parts.length * bytes);
+  for (const [at, { buffer, byteOffset, byteLength }] of parts.entries())
+    encoded.set(new Uint8Array(buffer, byteOffset, byteLength), field.code + at * bytes);
+  if (question.kind === 'whole') return encoded;
+  const { shift, weight, step, signStep, signError } = question;
+  const values = {
+    shift,
+    weight,
+    roughMost: signStep * dimension + roughMargin * signError,
+    roughStep: 2 * signStep,
+    most: (step * dimension * (2 ** questionBits - 1)) / 2,
+    step,
+  };
+  new Float32Array(encoded.buffer).set(factors.map((name) => values[name]));
+  return encoded;
+}
+
+export interface Kernel {
+  /**
+   * Reads `count` records from the address `at` on. For each that has a bit of `sources` and an estimate of at most
+   * `limit`, writes the address and the estimate to `out`. Returns the end of what it wrote.
+   */
+  scan(question: number, at: number, count: number, sources: number, limit: number, out: number): number;
+  /** Like `scan`, for the records whose addresses are at `list`. There must be at least one. */
+  scanListed(
+    question: number,
+    list: number,
+    count: number,
+    sources: number,
+    limit: number,
+    out: number,
+  ): number;
+  /** Returns the address of the record whose code is nearest to that of `record`. Writes the distance to `out`. */
+  nearest(record: number, at: number, count: number, out: number): number;
+}
+
+/** Adds up `count` values on the stack. */
+const sumOf = (count: number, add: string, term: (at: number) => string): string =>
+  Array.from({ length: count }, (_, at) => (at === 0 ? term(at) : `${term(at)} (${add})`)).join('\n');
+
+/** The number of ones in `code <operation> plane of the question`, as an i32. */
+function bitsWat({ bytes }: Layout, operation: 'xor' | 'and' | 'or', plane = 0): string {
+  const word = (at: number): string => `(i64.popcnt (i64.${operation}
+    (i64.load offset=${field.code + 8 * at} (local.get $at))
+    (i64.load offset=${field.code + plane * bytes + 8 * at} (local.get $question))))`;
+  return `(i32.wrap_i64 (block (result i64) ${sumOf(bytes / 8, 'i64.add', word)}))`;
+}
+
+/** The sum of `term` over the numbers of the code and of the question, as an f32. */
+function numbersWat({ bytes }: Layout, term: (both: string) => string): string {
+  const four = (at: number): string =>
+    term(
+      ['$at', '$question']
+        .map((of) => `(v128.load offset=${field.code + 16 * at} (local.get ${of}))`)
+        .join(' '),
+    );
+  return `(block (result f32) ${sumOf(bytes / 16, 'f32x4.add', four)} (local.set $four)
+    ${sumOf(4, 'f32.add', (lane) => `(f32x4.extract_lane ${lane} (local.get $four))`)})`;
+}
+
+const float = (integer: string): string => `(f32.convert_i32_s ${integer})`;
+const factor = (name: (typeof factors)[number]): string =>
+  `(f32.load offset=${4 * factors.indexOf(name)} (local.get $question))`;
+const ofRecord = (name: 'base' | 'scale'): string => `(f32.load offset=${field[name]} (local.get $at))`;
+const squaresWat = (layout: Layout): string =>
+  numbersWat(layout, (both) => `(f32x4.mul (local.tee $four (f32x4.sub ${both})) (local.get $four))`);
+
+/** The signs of the question alone rule out most entries. Only the others are compared with all its planes. */
+function signsWat(layout: Layout): string {
+  const estimate = (most: string, step: string): string =>
+    `(f32.sub (f32.add ${factor('shift')} (f32.mul ${factor('weight')} ${ofRecord('base')}))
+      (f32.mul ${ofRecord('scale')} (f32.sub ${most} (f32.mul ${step} ${float('(local.get $bits)')}))))`;
+  const addPlane = (_: unknown, at: number): string =>
+    `(local.set $bits (i32.add (i32.shl (local.get $bits) (i32.const 1)) ${bitsWat(layout, 'xor', at + 1)}))`;
+  return `(block (result f32)
+    (local.set $bits ${bitsWat(layout, 'xor')})
+    (br_if $skip (f32.gt ${estimate(factor('roughMost'), factor('roughStep'))} (local.get $limit)))
+    ${Array.from({ length: questionBits - 1 }, addPlane).join('\n')}
+    ${estimate(factor('most'), factor('step'))})`;
+}
+
+function estimateWat(layout: Layout): string {
+  switch (layout.kind) {
+    case 'signs':
+      return signsWat(layout);
+    case 'l2':
+      return `(f32.add ${ofRecord('base')} (f32.mul (f32.const 0.5) ${squaresWat(layout)}))`;
+    case 'inner-product':
+      return `(f32.neg ${numbersWat(layout, (both) => `(f32x4.mul ${both})`)})`;
+    case 'l1':
+      return numbersWat(layout, (both) => `(f32x4.abs (f32x4.sub ${both}))`);
+    case 'hamming':
+      return float(bitsWat(layout, 'xor'));
+    case 'jaccard':
+      return `(f32.sub (f32.const 1)
+        (f32.div ${float(bitsWat(layout, 'and'))} (f32.max (f32.const 1) ${float(bitsWat(layout, 'or'))})))`;
+  }
+}
+
+const scanParametersWat = `(param $count i32) (param $sources i32) (param $limit f32) (param $out i32) (result i32)
+  (local $value f32) (local $bits i32) (local $four v128)`;
+
+const testRecordWat = (layout: Layout): string => `
+  (br_if $skip (i32.eqz (i32.and (i32.load offset=${field.sources} (local.get $at)) (local.get $sources))))
+  (local.set $value ${estimateWat(layout)})
+  (br_if $skip (i32.eqz (f32.le (local.get $value) (local.get $limit))))
+  (i32.store (local.get $out) (local.get $at))
+  (f32.store offset=4 (local.get $out) (local.get $value))
+  (local.set $out (i32.add (local.get $out) (i32.const 8)))`;
+
+/**
+ * A first loop only touches each record, so that the processor fetches many of them from memory at the same time. It
+ * stores what it has read, or the compiler would remove it.
+ */
+function scanListedWat(layout: Layout): string {
+  const eachListed = (body: string): string => `(local.set $done (i32.const 0)) (loop $records
+    (local.set $at (i32.load (i32.add (local.get $list) (i32.shl (local.get $done) (i32.const 2)))))
+    (block $skip ${body})
+    (br_if $records (i32.lt_u (local.tee $done (i32.add (local.get $done) (i32.const 1))) (local.get $count))))`;
+  const touch = (line: number): string =>
+    `(i32.load offset=${Math.min(64 * line, recordBytes(layout) - 4)} (local.get $at))`;
+  return `(func (export "scanListed") (param $question i32) (param $list i32) ${scanParametersWat}
+    (local $at i32) (local $done i32)
+    ${eachListed(`(i32.store (local.get $out) (block (result i32) ${sumOf(3, 'i32.add', touch)}))`)}
+    ${eachListed(testRecordWat(layout))}
+    (local.get $out))`;
+}
+
+function moduleWat(layout: Layout): string {
+  const eachRecord = (body: string): string => `(if (local.get $count) (then (loop $records
+    (block $skip ${body})
+    (local.set $at (i32.add (local.get $at) (i32.const ${recordBytes(layout)})))
+    (br_if $records (local.tee $count (i32.sub (local.get $count) (i32.const 1)))))))`;
+  return `(module (import "arena" "memory" (memory 1 65536 shared))
+    (func (export "scan") (param $question i32) (param $at i32) ${scanParametersWat}
+      ${eachRecord(testRecordWat(layout))}
+      (local.get $out))
+    ${scanListedWat(layout)}
+    (func (export "nearest") (param $question i32) (param $at i32) (param $count i32) (param $out i32) (result i32)
+      (local $value f32) (local $least f32) (local $best i32) (local $four v128)
+      (local.set $least (f32.const inf))
+      (local.set $best (local.get $at))
+      ${eachRecord(`
+        (local.set $value ${hasBits(layout) ? float(bitsWat(layout, 'xor')) : squaresWat(layout)})
+        (br_if $skip (i32.eqz (f32.lt (local.get $value) (local.get $least))))
+        (local.set $least (local.get $value))
+        (local.set $best (local.get $at))`)}
+      (f32.store (local.get $out) (local.get $least))
+      (local.get $best)))`;
+}
+
+/** A compiled kernel, which can be sent to other threads. */
+export type KernelModule = object;
+
+export interface SharedMemory {
+  readonly buffer: SharedArrayBuffer;
+}
+
+/** TypeScript declares this global only together with those of the browser. */
+declare const WebAssembly: {
+  readonly Memory: new (limits: { initial: number; maximum: number; shared: true }) => SharedMemory;
+  readonly Module: new (bytes: Uint8Array) => KernelModule;
+};
+
+/** WebAssembly counts memory in units of 64 KiB, and can address less than 4 GiB. */
+export function createMemory(bytes: number): SharedMemory {
+  const size = Math.min(65_535, Math.ceil(bytes / 65_536));
+  return new WebAssembly.Memory({ initial: size, maximum: size, shared: true });
+}
+
+export const compileKernel = (layout: Layout): KernelModule =>
+  new WebAssembly.Module(compile(moduleWat(layout)));

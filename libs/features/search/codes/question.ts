@@ -1,0 +1,106 @@
+/**
+ * The arithmetic of a search by codes (docs/internals/vector-index.md). Pure.
+ *
+ * A row's cost is its distance from the question; for the metric l2 it is half the square of the distance. A code gives
+ * an estimate of the cost. The functions index_question and index_cutoff do the same arithmetic for searches in SQL.
+ */
+import type { Metric } from '#core/tables/definition.ts';
+import { questionBits, type Codebook } from '#core/tables/vector-index.ts';
+
+/** The vector to search near: its numbers, or the packed bits of a bit vector. */
+export type Near = Float32Array | Buffer;
+
+/** The vector to search near, prepared for the codes of one codebook. */
+export type Question = WholeQuestion | SignsQuestion;
+
+/** For codes that are whole vectors. Their estimates are exact. */
+export interface WholeQuestion {
+  readonly kind: 'whole';
+  readonly code: Near;
+}
+
+/**
+ * For binary codes. An entry's estimate is `shift + weight * base - scale * product`, where `product` is the inner
+ * product of the entry's signs and the centred question.
+ */
+export interface SignsQuestion {
+  readonly kind: 'signs';
+  /** Each element is rounded to a multiple of `step`. A plane has one bit of each element. The first has the signs. */
+  readonly planes: readonly Buffer[];
+  readonly step: number;
+  readonly shift: number;
+  readonly weight: number;
+  /** The standard deviation of an estimate, for each unit of the entry's scale. */
+  readonly spread: number;
+  /** The signs times `signStep` stand for the whole question in a first test. `signError` is the length of the rest. */
+  readonly signStep: number;
+  readonly signError: number;
+}
+
+export const costOf = (metric: Metric, distance: number): number =>
+  metric === 'l2' ? (distance * distance) / 2 : distance;
+
+function dot(a: ArrayLike<number>, b: ArrayLike<number>): number {
+  let sum = 0;
+  for (let at = 0; at < a.length; at += 1) sum += a[at]! * b[at]!;
+  return sum;
+}
+
+export function questionOf(near: Near, { vectors: { metric }, centre, noise }: Codebook): Question {
+  if (!(near instanceof Float32Array)) return { kind: 'whole', code: near };
+  const divisor = metric === 'cosine' ? Math.sqrt(dot(near, near)) : 1;
+  if (centre === null) return { kind: 'whole', code: near.map((value) => value / divisor) };
+
+  // For the inner product, the length of the question is arbitrary. So subtract its own part along the centre.
+  const along = metric === 'inner-product' ? dot(near, centre) : null;
+  const weight = along === null ? 1 : Math.max(1e-6, along / (dot(centre, centre) || 1));
+  const centred = new Float64Array(near.length);
+  let largest = 0;
+  let sum = 0;
+  let square = 0;
+  for (let at = 0; at < near.length; at += 1) {
+    const value = near[at]! / divisor - weight * centre[at]!;
+    centred[at] = value;
+    largest = Math.max(largest, Math.abs(value));
+    sum += Math.abs(value);
+    square += value * value;
+  }
+  const step = largest / 2 ** (questionBits - 1);
+  const signStep = square / (sum || 1);
+  return {
+    kind: 'signs',
+    planes: planesOf(centred, step),
+    step,
+    shift: along === null ? square / 2 : -along,
+    weight,
+    spread: Math.sqrt(noise ** 2 * square + (near.length * step ** 2) / 12),
+    signStep,
+    signError: Math.sqrt(Math.max(0, near.length * signStep ** 2 - square)),
+  };
+}
+
+function planesOf(centred: Float64Array, step: number): Buffer[] {
+  const levels = 2 ** questionBits;
+  const bytes = Math.ceil(centred.length / 8);
+  const packed = Buffer.allocUnsafe(questionBits * bytes).fill(0);
+  for (let at = 0; at < centred.length; at += 1) {
+    const level = Math.min(levels - 1, Math.floor(centred[at]! / (step || 1)) + levels / 2);
+    for (let plane = 0; plane < questionBits; plane += 1)
+      packed[plane * bytes + (at >> 3)]! |= ((level >> (questionBits - 1 - plane)) & 1) << (7 - (at & 7));
+  }
+  return Array.from({ length: questionBits }, (_, plane) =>
+    packed.subarray(plane * bytes, (plane + 1) * bytes),
+  );
+}
+
+/**
+ * Returns the estimate up to which entries must be ranked, so that rows with these costs are found with this recall.
+ * `costs` is sorted. An estimate is too high by more than z deviations with a probability of about exp(-2z).
+ */
+export function cutoffFor(costs: readonly number[], deviation: number, recall: number): number {
+  const last = costs.at(-1)!;
+  if (deviation === 0 || !Number.isFinite(last)) return last;
+  const missed =
+    costs.reduce((sum, cost) => sum + Math.exp((2 * (cost - last)) / deviation), 0) / costs.length;
+  return last + (deviation / 2) * Math.max(0, Math.log(missed / (1 - recall)));
+}

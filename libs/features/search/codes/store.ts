@@ -1,0 +1,353 @@
+/**
+ * The codes of one collection in a gateway's memory, from the logs of all nodes that the gateway asks.
+ *
+ * One reading of one node's log is a source, and has a bit. A record has the bits of all sources that had an entry with
+ * its key and its digest, which identifies the vector. So replicas share one record, although each node has its own
+ * codebook: the record stands on the shelf of the codebook that brought it first.
+ *
+ * Invariant: a source keeps all its records until it is closed. Outdated entries leave when a new source, which has
+ * read the log again, replaces the old one.
+ */
+import { codeBytes, type Codebook } from '#core/tables/vector-index.ts';
+import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
+import { pageBytes, type Arena } from './arena.ts';
+import { encodeQuestion, field, hasBits, recordBytes } from './kernels.ts';
+import type { Question } from './question.ts';
+import type { ScanGoal } from './scanner.ts';
+import { keyOf, keyTextsOf, Shelf } from './shelf.ts';
+
+/** Searches wait for the end of a time slice, so it is short. */
+const sliceMs = 2;
+/** The hash table has this many parts, which grow one by one, so that no step takes long. */
+const tableParts = 64;
+
+export interface Source {
+  readonly bit: number;
+  readonly shelf: Shelf;
+  /** Keys that do not fit on a page. They are candidates of every search. */
+  readonly longKeys: Set<string>;
+}
+
+/** The keys with the lowest estimates, in that order. */
+export interface Candidates {
+  readonly keys: readonly string[];
+  readonly estimates: ArrayLike<number>;
+  /** The standard deviation of each estimate. */
+  readonly deviations: readonly number[];
+  /** The scan has read no further entry with a lower estimate. */
+  readonly bound: number;
+  /** If it has left out cells, it has made sure only up to this estimate that they promise little. */
+  readonly judgedUpTo: number;
+}
+
+/** The addresses of the records of some keys. They are valid while the store has this number of `moves`. */
+interface Located {
+  readonly source: Source;
+  readonly moves: number;
+  readonly records: ReadonlyMap<Shelf, Uint32Array>;
+}
+
+/** The offsets in an entry as log.pg.ts reads it. The key follows, and then the code. Numbers are big-endian. */
+const packed = { digest: 0, base: 8, scale: 16, keyBytes: 24, key: 28 };
+
+/** FNV-1a, with a final mix, because the table uses the lowest bits. */
+function hashOf(bytes: Uint8Array, start: number, end: number): number {
+  let hash = 0x81_1c_9d_c5;
+  for (let at = start; at < end; at += 1) hash = Math.imul(hash ^ bytes[at]!, 0x01_00_01_93);
+  return (hash ^ (hash >>> 15)) >>> 0;
+}
+
+/** Returns the hashes of these keys, each of which ends with a zero byte. */
+export async function hashesOf(keys: Buffer): Promise<Uint32Array> {
+  const hashes: number[] = [];
+  const slice = new TimeSlice(sliceMs);
+  for (let start = 0; start < keys.length;) {
+    if (hashes.length % 1024 === 0 && slice.isOver) await slice.next();
+    let end = start;
+    while (keys[end]! > 0) end += 1;
+    hashes.push(hashOf(keys, start, end));
+    start = end + 1;
+  }
+  return new Uint32Array(hashes);
+}
+
+export class CodeStore implements Disposable {
+  readonly #arena: Arena;
+  /** By the id of the codebook. */
+  readonly #shelves = new Map<string, Shelf>();
+  readonly #sources = new Set<Source>();
+  /** The bits of closed sources that records may still have. */
+  #closedBits = 0;
+  /** Finds records by the hash of their key. The field `next` chains the records of a bucket. */
+  readonly #table = Array.from({ length: tableParts }, () => ({ buckets: new Uint32Array(1), count: 0 }));
+  #tableBytes = 0;
+  /** Counts the records that were moved or dropped. */
+  #moves = 0;
+  readonly #located = new WeakMap<Uint32Array, Located>();
+  #working = 0;
+  readonly #disposed = new AbortController();
+
+  constructor(arena: Arena) {
+    this.#arena = arena;
+  }
+
+  get bytes(): number {
+    return this.#shelves.values().reduce((sum, { bytes }) => sum + bytes, this.#tableBytes);
+  }
+
+  get records(): number {
+    return this.#shelves.values().reduce((sum, { count }) => sum + count, 0);
+  }
+
+  get needsRewrite(): boolean {
+    return this.#closedBits !== 0 || this.#shelves.values().some(({ needsCells }) => needsCells);
+  }
+
+  /** Returns null if all bits are taken. */
+  open(codebook: Codebook): Source | null {
+    const taken = this.#sources.values().reduce((bits, { bit }) => bits | bit, this.#closedBits);
+    if (taken === -1) return null;
+    const shelf = this.#shelves.get(codebook.id) ?? new Shelf(this.#arena, codebook);
+    shelf.isRetired = false;
+    this.#shelves.set(codebook.id, shelf);
+    const source = { bit: ~taken & (taken + 1), shelf, longKeys: new Set<string>() };
+    this.#sources.add(source);
+    return source;
+  }
+
+  retire({ id }: Codebook): void {
+    const shelf = this.#shelves.get(id);
+    if (shelf !== undefined) shelf.isRetired = true;
+  }
+
+  close(source: Source): void {
+    if (this.#sources.delete(source)) this.#closedBits |= source.bit;
+  }
+
+  /** Throws `ArenaFull` if the entries do not fit. The store is then disposed of. */
+  add(source: Source, entries: Buffer): Promise<void> {
+    return this.#inSlices(this.#addAll(source, entries));
+  }
+
+  *#addAll(source: Source, entries: Buffer): Generator<void> {
+    const { bit, shelf, longKeys } = source;
+    const size = codeBytes(shelf.codebook);
+    const record = Buffer.alloc(recordBytes(shelf.layout));
+    for (let at = 0; at < entries.length && this.#sources.has(source); yield) {
+      const entry = at;
+      const codeAt = entry + packed.key + entries.readUInt32BE(entry + packed.keyBytes);
+      at = codeAt + size;
+      const hash = hashOf(entries, entry + packed.key, codeAt);
+      if (this.#share(bit, hash, entries, entry + packed.digest)) continue;
+      const key = entries.subarray(entry + packed.key, codeAt);
+      if (record.length + key.length > pageBytes) {
+        longKeys.add(key.toString());
+        continue;
+      }
+      record.writeInt32LE(bit, field.sources);
+      record.writeFloatLE(entries.readDoubleBE(entry + packed.base), field.base);
+      record.writeFloatLE(entries.readDoubleBE(entry + packed.scale), field.scale);
+      record.writeUInt32LE(hash, field.keyHash);
+      entries.copy(record, field.digest, entry + packed.digest, entry + packed.digest + 8);
+      entries.copy(record, field.code, codeAt, at);
+      if (!hasBits(shelf.layout)) record.subarray(field.code).swap32();
+      this.#link(shelf.add(record, key));
+    }
+  }
+
+  /** Gives the bit to the record with this digest. Returns false if there is none. The digest covers the key too. */
+  #share(bit: number, hash: number, entries: Buffer, digestAt: number): boolean {
+    for (let record = this.#firstOf(hash); record !== 0; record = this.#word(record, field.next)) {
+      const isSame =
+        this.#word(record, field.digest) === entries.readUInt32LE(digestAt) &&
+        this.#word(record, field.digest + 4) === entries.readUInt32LE(digestAt + 4);
+      if (!isSame || this.#shelfOf(record).isRetired) continue;
+      this.#arena.words[(record + field.sources) >>> 2]! |= bit;
+      return true;
+    }
+    return false;
+  }
+
+  /** Drops the records of closed sources, and makes the cells that are due. Only one call may run at a time. */
+  async rewrite(): Promise<void> {
+    const closed = this.#closedBits;
+    const keeps = (record: number): boolean => {
+      this.#moves += 1;
+      this.#unlink(record);
+      return (this.#arena.words[(record + field.sources) >>> 2]! &= ~closed) !== 0;
+    };
+    for (const [id, shelf] of this.#shelves) {
+      if (closed !== 0 || shelf.needsCells)
+        await this.#inSlices(shelf.rewrite({ keeps, moved: (record) => this.#link(record) }));
+      if (shelf.count > 0 || this.#sources.values().some((source) => source.shelf === shelf)) continue;
+      shelf[Symbol.dispose]();
+      this.#shelves.delete(id);
+    }
+    this.#closedBits &= ~closed;
+  }
+
+  /**
+   * Scans the records of a source. `among` limits the scan to the keys with these hashes. Returns null if the source
+   * is closed meanwhile.
+   */
+  async nearest(
+    source: Source,
+    questionFor: (codebook: Codebook) => Question,
+    goal: ScanGoal,
+    among: Uint32Array | null,
+  ): Promise<Candidates | null> {
+    const arena = this.#arena;
+    using _ = arena.read();
+    const listed = among === null ? null : await this.#locate(source, among);
+    if (!this.#sources.has(source)) return null;
+    const shelves = [...this.#shelves.values()]
+      .filter(({ count }) => count > 0)
+      .sort((a, b) => b.count - a.count);
+    const questions = shelves.map(({ codebook }) => questionFor(codebook));
+    const parts = shelves.map((shelf, at) => {
+      const { layout, codebook } = shelf;
+      const question = encodeQuestion(questions[at]!, layout, codebook.vectors.dimension);
+      if (listed === null) return { layout, question, ...shelf.plan(question) };
+      return { layout, question, records: listed.get(shelf) ?? new Uint32Array() };
+    });
+    const { addresses, estimates, isPartial } = await arena.scan({ ...goal, parts, sources: source.bit });
+    if (!this.#sources.has(source)) return null;
+
+    const spreads = questions.map((question) => (question.kind === 'signs' ? question.spread : 0));
+    const keys = keyTextsOf(arena, addresses);
+    // A record that was moved during the scan is on no shelf.
+    const spreadOf = (record: number): number =>
+      spreads[shelves.findIndex((shelf) => shelf.has(record))] ?? Math.max(...spreads);
+    const deviations: number[] = [];
+    for (const record of addresses) {
+      const spread = shelves.length === 1 ? spreads[0]! : spreadOf(record);
+      deviations.push(spread * arena.floats[(record + field.scale) >>> 2]!);
+    }
+    const judgedUpTo = isPartial ? estimates[goal.enough!.best - 1]! : Infinity;
+    return {
+      keys,
+      estimates,
+      deviations,
+      judgedUpTo,
+      bound: keys.length < goal.count ? Infinity : estimates.at(-1)!,
+    };
+  }
+
+  /**
+   * Finds the records of these keys, by their hashes alone. A further candidate does no harm. This takes longer than
+   * the scan, so the result is kept until a record moves. It lacks the records that are added later.
+   */
+  async #locate(source: Source, hashes: Uint32Array): Promise<Located['records']> {
+    const moves = this.#moves;
+    const known = this.#located.get(hashes);
+    if (known?.source === source && known.moves === moves) return known.records;
+    const found = new Map<Shelf, number[]>();
+    const slice = new TimeSlice(sliceMs);
+    for (let at = 0; at < hashes.length; at += 1) {
+      if (at % 1024 === 0) {
+        if (slice.isOver) await slice.next();
+        if (!this.#sources.has(source)) break;
+      }
+      const hash = hashes[at]!;
+      for (let record = this.#firstOf(hash); record !== 0; record = this.#word(record, field.next)) {
+        if (this.#word(record, field.keyHash) !== hash) continue;
+        const shelf = this.#shelfOf(record);
+        if (!found.has(shelf)) found.set(shelf, []);
+        found.get(shelf)!.push(record);
+      }
+    }
+    // The processor reads ascending addresses faster.
+    const records = new Map(found.entries().map(([shelf, own]) => [shelf, new Uint32Array(own).sort()]));
+    this.#located.set(hashes, { source, moves, records });
+    return records;
+  }
+
+  #shelfOf(record: number): Shelf {
+    for (const shelf of this.#shelves.values()) if (shelf.has(record)) return shelf;
+    throw new Error(`the record of the key ${keyOf(this.#arena, record).toString()} is on no shelf`);
+  }
+
+  #word(record: number, offset: number): number {
+    return this.#arena.words[(record + offset) >>> 2]!;
+  }
+
+  #firstOf(hash: number): number {
+    const { buckets } = this.#table[hash % tableParts]!;
+    return buckets[bucketOf(hash, buckets)]!;
+  }
+
+  #link(record: number): void {
+    const part = this.#table[this.#word(record, field.keyHash) % tableParts]!;
+    this.#chain(record, part.buckets);
+    if (++part.count <= part.buckets.length) return;
+    const old = part.buckets;
+    this.#arena.charge(old.byteLength);
+    this.#tableBytes += old.byteLength;
+    part.buckets = new Uint32Array(2 * old.length);
+    for (let chained of old)
+      while (chained !== 0) {
+        const next = this.#word(chained, field.next);
+        this.#chain(chained, part.buckets);
+        chained = next;
+      }
+  }
+
+  #chain(record: number, buckets: Uint32Array): void {
+    const bucket = bucketOf(this.#word(record, field.keyHash), buckets);
+    this.#arena.words[(record + field.next) >>> 2] = buckets[bucket]!;
+    buckets[bucket] = record;
+  }
+
+  #unlink(record: number): void {
+    const hash = this.#word(record, field.keyHash);
+    const part = this.#table[hash % tableParts]!;
+    const next = this.#word(record, field.next);
+    part.count -= 1;
+    let before = this.#firstOf(hash);
+    if (before === record) {
+      part.buckets[bucketOf(hash, part.buckets)] = next;
+      return;
+    }
+    while (this.#word(before, field.next) !== record) before = this.#word(before, field.next);
+    this.#arena.words[(before + field.next) >>> 2] = next;
+  }
+
+  /** Lets other work run between the steps. A step that fails leaves the store in disorder, so that ends the store. */
+  async #inSlices(steps: Generator<void>): Promise<void> {
+    const slice = new TimeSlice(sliceMs);
+    this.#working += 1;
+    try {
+      this.#disposed.signal.throwIfAborted();
+      for (const _ of steps) {
+        if (!slice.isOver) continue;
+        await slice.next();
+        this.#disposed.signal.throwIfAborted();
+      }
+    } catch (cause) {
+      this[Symbol.dispose]();
+      throw cause;
+    } finally {
+      this.#working -= 1;
+    }
+  }
+
+  /** Whether records are being added or moved. */
+  get isBusy(): boolean {
+    return this.#working > 0;
+  }
+
+  get isDisposed(): boolean {
+    return this.#disposed.signal.aborted;
+  }
+
+  [Symbol.dispose](): void {
+    this.#disposed.abort();
+    this.#sources.clear();
+    for (const shelf of this.#shelves.values()) shelf[Symbol.dispose]();
+    this.#shelves.clear();
+    this.#arena.charge(-this.#tableBytes);
+    this.#tableBytes = 0;
+  }
+}
+
+const bucketOf = (hash: number, buckets: Uint32Array): number => (hash / tableParts) & (buckets.length - 1);

@@ -1,0 +1,293 @@
+/**
+ * One search through the index `async` on one node (docs/internals/vector-index.md). The codes name candidates, and
+ * Postgres ranks them: it adds the entries that the codes lack, tests the filter, and compares the rows' own vectors.
+ *
+ * The distances of the matches then show whether enough candidates were ranked (codes/question.ts). If not, the search
+ * sends more. This one rule covers filters, outdated entries and questions for which the codes say little.
+ */
+import type pg from 'pg';
+import type { Node } from '#core/nodes/index.pg.ts';
+import type { CollectionRow } from '#core/tables/catalog.pg.ts';
+import type { Codebook } from '#core/tables/vector-index.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
+import { textArray } from '#core/postgres/binary-array.ts';
+import { encodeBits } from '#core/quorum/index.ts';
+import { writtenSinceListMax, type KeyList, type UsedFilter } from '../codes/key-lists.ts';
+import {
+  boundEstimateSql,
+  isServingSql,
+  isValidSql,
+  scanLog,
+  stampSql,
+  unseenSql,
+  type Position,
+} from '../codes/log.pg.ts';
+import type { Loaded, Log, SearchMemory } from '../codes/memory.pg.ts';
+import { costOf, cutoffFor, questionOf, type Near, type Question } from '../codes/question.ts';
+import { hashesOf, type Candidates } from '../codes/store.ts';
+import type { Bind } from '#core/rows/index.ts';
+import type { CodePlan, Explanation } from './plan.ts';
+import { candidatesMax } from './request.ts';
+import type { Row } from './result.ts';
+import { listStatement, rankStatement, type Search, type SearchStatement, type Wanted } from './statement.ts';
+
+/** The best estimates are too low by about this many deviations, because they were chosen for being low. */
+const optimism = 0.6;
+/** A scan returns this many entries for each that is expected to be as near as a match. */
+const scannedPerMatch = (recall: number): number => Math.max(3, Math.ceil(-2.3 * Math.log(1 - recall)));
+/** A scan judges by at least this many entries whether further cells are worth reading. */
+const judgedMin = 100;
+/** If more entries than these, and than the memory has, are missing there, Postgres scans the log instead. */
+const unseenMax = 10_000;
+
+export interface CodeSearchOptions extends Pick<Wanted, 'shards'> {
+  readonly client: pg.PoolClient;
+  readonly node: Node;
+  readonly collection: CollectionRow;
+  readonly memory: SearchMemory;
+  readonly log: Log;
+  readonly plan: CodePlan;
+  readonly filter: UsedFilter | null;
+  readonly send: <R extends pg.QueryResultRow>(
+    statement: SearchStatement,
+  ) => Promise<{ rows: R[]; ms: number }>;
+}
+
+/**
+ * `behind`: the log has entries that the codes lack; the statement has ranked these too. It has ranked nothing if the
+ * codes are `far behind`, if their position is `invalid`, or if the edition is `retired`.
+ */
+type Verdict = 'current' | 'behind' | 'far behind' | 'invalid' | 'retired';
+
+/** The keys that pass the filter: a list that was kept, or one that this search has just read. */
+type Among = KeyList | Pick<KeyList, 'hashes' | 'position'>;
+const isKept = (among: Among | null): among is KeyList => among !== null && 'stamp' in among;
+const amongListed = { share: 1, candidatesMax: Infinity };
+
+interface Scan extends Candidates {
+  readonly position: Position;
+  /** Null if Postgres has scanned the log. */
+  readonly loaded: Loaded | null;
+}
+
+export class CodeSearch {
+  readonly #search: Search;
+  readonly #options: CodeSearchOptions;
+  readonly #near: Near;
+  readonly #question: Question;
+  #usesMemory = true;
+  #ms = 0;
+  #ranked = 0;
+
+  constructor(search: Search, options: CodeSearchOptions) {
+    this.#search = search;
+    this.#options = options;
+    this.#near = decode(search.near!, options.collection.definition.vectorType === 'bit');
+    this.#question = questionOf(this.#near, options.log.codebook);
+  }
+
+  get explained(): Pick<Explanation, 'ms' | 'codes' | 'candidates'> {
+    return { ms: this.#ms, codes: this.#usesMemory ? 'gateway' : 'node', candidates: this.#ranked };
+  }
+
+  /** Returns fewer than `k` rows if the caller has to compare all rows. */
+  async run(): Promise<Row[] | 'retired'> {
+    const { plan, filter, memory } = this.#options;
+    if (filter?.list) {
+      const found = await this.#rounds(filter.list, amongListed);
+      if (found !== 'given up') return found;
+      memory.lists?.forget(filter.name);
+    }
+    if (plan.candidatesMax > 0) {
+      const found = await this.#rounds(null, plan);
+      if (found !== 'given up') return found;
+    }
+    const listed = await this.#listKeys();
+    const found = listed === null ? [] : await this.#rounds(listed, amongListed);
+    return found === 'given up' ? [] : found;
+  }
+
+  /** Lists the keys that pass the filter, and keeps them for later searches. */
+  async #listKeys(): Promise<Among | null> {
+    const { plan, log, filter, memory, collection, shards, send } = this.#options;
+    if (plan.listsKeys === null || log.loaded === null || !this.#usesMemory) return null;
+    const { position, entries: rows } = log.loaded;
+    const listed = await send<{ keys: Buffer | null; stamp: string }>(
+      listStatement(collection, this.#search, {
+        shards,
+        way: plan.listsKeys,
+        stampSql: stampSql(log.codebook),
+      }),
+    );
+    this.#ms += listed.ms;
+    const { keys, stamp } = listed.rows[0]!;
+    if (keys === null) return null;
+    const hashes = await hashesOf(keys);
+    if (filter !== null) memory.lists?.keep(filter.name, { hashes, position, stamp, rows });
+    return { hashes, position };
+  }
+
+  async #rounds(
+    among: Among | null,
+    plan: Pick<CodePlan, 'share' | 'candidatesMax'>,
+  ): Promise<Row[] | 'retired' | 'given up'> {
+    const { k, recall } = this.#search.request;
+    const { metric } = this.#options.collection.definition;
+    const most = Math.min(plan.candidatesMax, candidatesMax);
+    const depth = Math.ceil(k / plan.share);
+    const perMatch = this.#question.kind === 'whole' ? 2 : scannedPerMatch(recall);
+    const count = Math.min(most, Math.max(judgedMin, perMatch * (depth + 4)));
+    let scan = await this.#scan({ count, best: Math.min(count, Math.max(judgedMin, 3 * depth)), among });
+    let end = firstGuess(scan, { k, depth, recall });
+    let rows: Row[] = [];
+    const sent = new Set<string>();
+    for (;;) {
+      const cutoff = scan.estimates[end] ?? scan.bound;
+      const keys = scan.keys.slice(0, end).filter((key) => !sent.has(key));
+      const ranked = await this.#rank([...rows.map(({ id }) => id), ...keys], { scan, cutoff, among });
+      if (ranked === 'retired') return ranked;
+      if (ranked === 'unusable') {
+        if (isKept(among)) return 'given up';
+        if (scan.loaded === null) return [];
+        this.#usesMemory = false;
+        return among === null ? this.#rounds(null, plan) : [];
+      }
+      if ((ranked[k - 1]?.distance ?? Infinity) > (rows[k - 1]?.distance ?? Infinity)) {
+        // A match was deleted or changed between two rounds. A row that an earlier round has rejected may replace it.
+        rows = [];
+        sent.clear();
+        continue;
+      }
+      rows = ranked;
+      this.#ranked += keys.length;
+      const costs = rows.map(({ distance }) => costOf(metric, distance!));
+      const needed = rows.length < k ? Infinity : cutoffFor(costs, deviationOf(scan, depth), recall);
+      // Whole vectors as codes differ from the rows' own distances only by rounding.
+      const isEnough = needed <= cutoff + 1e-6 * Math.abs(cutoff);
+      // A filter that rejects the nearest rows may pass those in the very cells that the scan has left out.
+      const needsAllCells = (costs[k - 1] ?? Infinity) > scan.judgedUpTo;
+      if (cutoff === Infinity || (isEnough && !needsAllCells)) return rows;
+      if (end >= most || Number.isNaN(needed - cutoff)) return 'given up';
+      for (const key of keys) sent.add(key);
+      const endMax = Math.min(most, 4 * (end + k));
+      if (needsAllCells || (needed > scan.bound && scan.keys.length < endMax))
+        scan = await this.#scan({ count: Math.min(most, 4 * endMax), best: null, among });
+      end = Math.max(end + 1, Math.min(endMax, countUpTo(scan, needed)));
+    }
+  }
+
+  /** The scan may leave out cells that promise none of the `best` entries. */
+  async #scan({
+    count,
+    best,
+    among,
+  }: {
+    count: number;
+    best: number | null;
+    among: Among | null;
+  }): Promise<Scan> {
+    const { client, log } = this.#options;
+    const { loaded, codebook } = log;
+    if (loaded !== null && this.#usesMemory) {
+      const enough = best === null ? null : { best, gainMax: 0.7 * best * (1 - this.#search.request.recall) };
+      const asked = (of: Codebook): Question =>
+        of === codebook ? this.#question : questionOf(this.#near, of);
+      const found = await loaded.store.nearest(
+        loaded.source,
+        asked,
+        { count, enough },
+        among?.hashes ?? null,
+      );
+      if (found !== null) return { ...found, position: loaded.position, loaded };
+      if (log.loaded !== loaded) return this.#scan({ count, best, among });
+    }
+    this.#usesMemory = false;
+    const beganMs = monotonicMs();
+    // A second scan of the log would cost much more than some further entries.
+    const found = await scanLog(client, codebook, this.#question, {
+      count: Math.min(candidatesMax, 4 * count),
+    });
+    this.#ms += monotonicMs() - beganMs;
+    return { ...found, loaded: null };
+  }
+
+  /**
+   * Ranks the rows with these keys, and those whose entries the scan could not know, up to the estimate `cutoff`. With
+   * a kept list, also the rows that were updated since it was made.
+   */
+  async #rank(
+    keys: readonly string[],
+    { scan, cutoff, among }: { readonly scan: Scan; readonly cutoff: number; readonly among: Among | null },
+  ): Promise<Row[] | 'retired' | 'unusable'> {
+    const { collection, shards, log, memory, node, send } = this.#options;
+    const { codebook } = log;
+    const { loaded } = scan;
+    const { position } = among ?? scan;
+    const kept = isKept(among) ? among : null;
+    const sql = (bind: Bind) => {
+      const unseen = unseenSql(codebook, position, bind);
+      const most = `${bind(kept ? writtenSinceListMax : Math.max(unseenMax, loaded?.entries ?? 2 ** 30))}::int`;
+      const isListOutdated = kept
+        ? `${stampSql(codebook)} is distinct from ${bind(kept.stamp)}::text`
+        : 'false';
+      return {
+        verdict: `case when not ${isServingSql(codebook, bind)} then 'retired'
+          when not ${isValidSql(position, bind)} or ${isListOutdated} then 'invalid'
+          else (select case when count(*) = 0 then 'current'
+              when count(${kept ? '*' : 'e.code'}) = ${most} then 'far behind' else 'behind' end
+            from (select e.code from ${unseen} e limit ${most}) e) end`,
+        ranksIf: `v.verdict in ('current', 'behind')`,
+        keys: `${bind(textArray([...keys, ...(loaded?.source.longKeys ?? [])]))}::text[] || array(
+          select e.key collate "default" from ${unseen} e where v.verdict = 'behind'
+            and (${boundEstimateSql(codebook, this.#question, bind)} <= ${bind(cutoff)}::float8
+              or ${kept ? 'e.code is null' : 'false'}))`,
+      };
+    };
+    const { rows, ms } = await send<Row & { verdict: Verdict }>(
+      rankStatement(collection, this.#search, { shards, sql }),
+    );
+    this.#ms += ms;
+    const { verdict } = rows[0]!;
+    if (verdict === 'retired') return verdict;
+    if (verdict === 'invalid' && loaded !== null && kept === null) memory.invalidate(node, log, loaded);
+    else if (verdict !== 'current') memory.follow(node, log);
+    if (verdict === 'invalid' || verdict === 'far behind') return 'unusable';
+    return rows.filter(({ distance }) => distance !== null && !Number.isNaN(distance));
+  }
+}
+
+/** Reads pgvector's binary or text format. */
+function decode(near: Buffer | string, isBits: boolean): Near {
+  if (isBits) return (typeof near === 'string' ? encodeBits(near) : near).subarray(4);
+  if (typeof near === 'string') return Float32Array.from(JSON.parse(near) as number[]);
+  const numbers = new Float32Array(near.length / 4 - 1);
+  const bytes = Buffer.from(numbers.buffer);
+  near.copy(bytes, 0, 4);
+  bytes.swap32();
+  return numbers;
+}
+
+/** The typical standard deviation of the estimates of the nearest rows. */
+function deviationOf({ deviations }: Candidates, depth: number): number {
+  const best = deviations.slice(0, 4 * depth + 10);
+  return Math.sqrt(best.reduce((sum, deviation) => sum + deviation ** 2, 0) / Math.max(1, best.length));
+}
+
+function countUpTo({ estimates }: Candidates, limit: number): number {
+  let count = 0;
+  while (count < estimates.length && estimates[count]! <= limit) count += 1;
+  return count;
+}
+
+/** How many candidates the first round ranks. It assumes that the `k` matches are spread over the best `depth`. */
+function firstGuess(
+  scan: Candidates,
+  { k, depth, recall }: { k: number; depth: number; recall: number },
+): number {
+  const { estimates } = scan;
+  const least = Math.ceil(depth * (1 + 1.5 / Math.sqrt(k)));
+  if (estimates.length <= least) return estimates.length;
+  const deviation = deviationOf(scan, depth);
+  const costs = Array.from({ length: k }, (_, at) => estimates[Math.ceil(((at + 1) * depth) / k) - 1]!);
+  return Math.max(least, countUpTo(scan, cutoffFor(costs, deviation, recall) + optimism * deviation));
+}
