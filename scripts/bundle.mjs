@@ -117,8 +117,7 @@ for (const app of ['gateway', 'replicator']) {
 }
 
 // The command line is split, so that a command loads only its own code. Splitting is safe here: the modules have no
-// import cycles, and do not depend on the order in which they run. The chunks stay in the folder of main.js, where they
-// find watchdog.js.
+// import cycles, and do not depend on the order in which they run.
 const cli = join(root, 'dist/apps/cli/src');
 for (const file of readdirSync(cli).filter((name) => name.startsWith('part-'))) rmSync(join(cli, file));
 await build({

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { until } from '#core/platform/loops.ts';
 import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
-import { readClusterFile, type ClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
+import { readClusterFile, type ClusterFile } from '#host/cli/cluster-file.ts';
 import { processCpuMs } from './cpu.ts';
 
 /** The first start with a local model downloads it. */

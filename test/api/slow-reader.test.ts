@@ -5,7 +5,7 @@ import { promisify } from 'node:util';
 import { expect, test } from '@jest/globals';
 import fastify from 'fastify';
 import { eventually } from '#testing/wait.ts';
-import { beginEvents } from '../../apps/gateway/src/http/event-answer.ts';
+import { beginEvents } from '#host/gateway/http/event-answer.ts';
 
 test('it is let go with its connection, whatever is still to be sent', async () => {
   const server = fastify({ forceCloseConnections: true });

@@ -2,7 +2,7 @@
 import { expect, jest, test } from '@jest/globals';
 import type { RestoreRequest } from '#features/backup/restore/restore-job.ts';
 import { openTarget } from '#features/backup/targets/open.ts';
-import { archiveStatus } from '#core/health/problems/archive-problems.ts';
+import { archiveStatus } from '#features/backup/problems/archive.ts';
 import type { Evidence } from '#core/health/problems/evidence.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { eventually } from '#testing/wait.ts';

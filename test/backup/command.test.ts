@@ -8,7 +8,7 @@ import type { BackupResult } from '#features/backup/take/backup-job.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
+import { readClusterFile } from '#host/cli/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 

@@ -3,10 +3,10 @@ import { expect, test } from '@jest/globals';
 import { allOperations } from '#api/catalog.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { catalog } from '../../apps/cli/src/catalog.ts';
-import { nameOf, type Command } from '../../apps/cli/src/command.ts';
+import { nameOf, type Command } from '#host/cli/command.ts';
 import { commandHelp, firstSteps, programHelp } from '../../apps/cli/src/help.ts';
 import { parse } from '../../apps/cli/src/program.ts';
-import { forTerminal } from '../../apps/cli/src/text.ts';
+import { forTerminal } from '#host/cli/text.ts';
 import { projectFiles, withoutComments } from '../tidy/tree.ts';
 
 const files = projectFiles(projectRoot);

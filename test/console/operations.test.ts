@@ -13,7 +13,7 @@ import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { readClusterFile, type ClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
+import { readClusterFile, type ClusterFile } from '#host/cli/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { jsonOfCli, program } from '../cli/run.ts';
 import { cleanEnvironment } from '../harness/processes.ts';

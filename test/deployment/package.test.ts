@@ -23,7 +23,7 @@ import { identify, run } from '#local-cluster/process.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
+import { readClusterFile } from '#host/cli/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 

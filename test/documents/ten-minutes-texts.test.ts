@@ -10,7 +10,7 @@ import { run } from '#local-cluster/process.ts';
 import { realEmbeddings } from '#testing/real-embeddings.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
+import { readClusterFile } from '#host/cli/cluster-file.ts';
 import { describeInBrowser } from '../console/browser.ts';
 import { readerOf } from './transcript.ts';
 

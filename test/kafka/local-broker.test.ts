@@ -8,7 +8,7 @@ import { isRunning, processesIn, signal } from '#local-cluster/process.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
+import { readClusterFile } from '#host/cli/cluster-file.ts';
 import { temporaryFolder } from '../backup/target-contract.ts';
 import { runCli } from '../cli/run.ts';
 import { AppProcess } from '../harness/processes.ts';

@@ -8,7 +8,7 @@ import { loadSettings } from '#core/platform/config/settings.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
-import { readTopicToEnd } from '../../apps/replicator/src/change-log.ts';
+import { readTopicToEnd } from '#host/replicator/change-log.ts';
 import { countedRowByRow } from '../apply/whole.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

@@ -8,7 +8,7 @@ import { startGuarded } from '#testing/guarded-server.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
+import { readClusterFile } from '#host/cli/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 

@@ -11,7 +11,7 @@ import { loadSettings } from '#core/platform/config/settings.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { eventually } from '#testing/wait.ts';
-import { Guard } from '../../apps/gateway/src/access/guard.ts';
+import { Guard } from '#host/gateway/access/guard.ts';
 import { freshGateway } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';

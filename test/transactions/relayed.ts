@@ -8,8 +8,8 @@ import { Coordinator } from '#features/transactions/coordinator/coordinator.ts';
 import { Relay } from '#features/transactions/coordinator/relay.ts';
 import { ReplicaStates } from '#core/quorum/replica/postgres/replica-states.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { CoreModule } from '../../apps/gateway/src/core.module.ts';
-import { GatewayMetrics } from '../../apps/gateway/src/metrics.ts';
+import { CoreModule } from '#host/gateway/core.module.ts';
+import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { openNodes } from '../../apps/gateway/src/open-nodes.ts';
 import { settingsFor, type NodeUrl } from '../support/gateway-fixture.ts';
 

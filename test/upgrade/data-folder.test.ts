@@ -10,7 +10,7 @@ import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
+import { readClusterFile } from '#host/cli/cluster-file.ts';
 import { temporaryFolder } from '../backup/target-contract.ts';
 import { runCli } from '../cli/run.ts';
 import { firstSteps } from '../documents/readme-cluster.ts';

@@ -2,11 +2,11 @@
  * Finds the words that may follow in a command line. The shell scripts that `pgquorum completion` prints use these
  * words as candidates.
  */
-import { Cli, type FrameOptions } from './cli.ts';
-import { nameOf, type Command } from './command.ts';
-import { namesOf } from './failure.ts';
+import { Cli, type FrameOptions } from '#host/cli/cli.ts';
+import { nameOf, type Command } from '#host/cli/command.ts';
+import { namesOf } from '#host/cli/failure.ts';
 import { longOf, ownOptions, shown, type Catalog } from './help.ts';
-import { globalOptions } from './options.ts';
+import { globalOptions } from '#host/cli/options.ts';
 
 type Candidate = readonly [word: string, about?: string];
 

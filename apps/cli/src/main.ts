@@ -4,13 +4,13 @@ import { keepCompiledCode } from '#core/platform/compile-cache.ts';
 import { packageVersion } from '#core/platform/config/project-root.ts';
 import { isNodeNewEnough } from '#core/platform/node-version.ts';
 import { clearTimer, setTimer, type Timer } from '#core/platform/runtime.ts';
-import { CommandError, exitCodes, Finished } from './exit.ts';
-import { explained, failureOf, printFailure } from './failure.ts';
+import { CommandError, exitCodes, Finished } from '#host/cli/exit.ts';
+import { explained, failureOf, printFailure } from '#host/cli/failure.ts';
 import { helpHint } from './help.ts';
 import type { Call } from './program.ts';
 import { withCollectionNames } from './table-names.ts';
-import { colored } from './terminal.ts';
-import { durationText, jsonLine } from './text.ts';
+import { colored } from '#host/cli/terminal.ts';
+import { durationText, jsonLine } from '#host/cli/text.ts';
 
 /**
  * Ends this process when its parent does. scripts/run.mjs starts this program with an IPC channel, which closes if the
@@ -53,7 +53,7 @@ function endOnStrayErrors(isJson: boolean): void {
 async function run({ command, path, given }: Call): Promise<number> {
   endWithParent(command.serves === true);
   endOnSignalsAsFirstProcess();
-  const { Cli } = await import('./cli.ts');
+  const { Cli } = await import('#host/cli/cli.ts');
   const over = new AbortController();
   const cli = new Cli(given, over.signal);
   const report = async (cause: unknown): Promise<number> => {

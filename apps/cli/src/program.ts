@@ -1,8 +1,8 @@
 /** Parses the arguments with commander, according to catalog.ts. Runs no command and prints nothing. */
 import { Command as Parser, CommanderError, Option as ParsedOption } from 'commander';
-import type { FrameOptions } from './cli.ts';
-import { nameOf, type Command } from './command.ts';
-import { usageError } from './exit.ts';
+import type { FrameOptions } from '#host/cli/cli.ts';
+import { nameOf, type Command } from '#host/cli/command.ts';
+import { usageError } from '#host/cli/exit.ts';
 import {
   commandHelp,
   flagsOf,
@@ -13,8 +13,8 @@ import {
   shown,
   type Catalog,
 } from './help.ts';
-import { globalOptions, yes, type Option } from './options.ts';
-import { closest } from './text.ts';
+import { globalOptions, yes, type Option } from '#host/cli/options.ts';
+import { closest } from '#host/cli/text.ts';
 
 export interface Call {
   readonly kind: 'call';

@@ -13,7 +13,7 @@ import { readSettings as readFrom, settingsFile } from '#core/platform/secrets/s
 import { loadSettings, settingsTable, type Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { followPasswords } from '#core/postgres/passwords.ts';
-import { withoutPasswords } from './text.ts';
+import { withoutPasswords } from '#host/cli/text.ts';
 
 export { settingsFile };
 

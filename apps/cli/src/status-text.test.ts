@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import type { HealthProblem } from '../../../libs/client/index.ts';
 import { allProblemsText, statusText, type Status } from './status-text.ts';
-import { forTerminal } from './text.ts';
+import { forTerminal } from '#host/cli/text.ts';
 
 const nowMs = Date.parse('2026-01-31T12:05:00Z');
 const names = ['n1', 'n2', 'n3', 'n4', 'n5', 'n6', 'n7'].map((name) => `frankfurt-${name}`);

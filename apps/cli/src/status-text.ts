@@ -12,7 +12,7 @@ import {
   shortened,
   stateText,
   upgradeText,
-} from './text.ts';
+} from '#host/cli/text.ts';
 
 export interface Status {
   readonly health: Health;

@@ -2,9 +2,9 @@
  * Lets users name a collection by its table. The collection of table `Doc` has a name such as `doc_5b1e09c7`, which
  * nobody remembers. A word that could be the name of a collection always means that collection.
  */
-import type { Cli } from './cli.ts';
-import type { Command, NamedTable } from './command.ts';
-import { CommandError, usageError } from './exit.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import type { Command, NamedTable } from '#host/cli/command.ts';
+import { CommandError, usageError } from '#host/cli/exit.ts';
 
 /** Returns the collection that `word` means: `docs`, `Doc`, `"Doc"` or `sales.Doc`. */
 export async function collectionOf(

@@ -11,7 +11,7 @@ import {
   services,
 } from '#api/catalog.ts';
 import { features } from './app.module.ts';
-import { protoFolder } from './grpc/message-types.ts';
+import { protoFolder } from '#host/gateway/grpc/message-types.ts';
 
 /** The methods of all controllers. */
 const handlers = features

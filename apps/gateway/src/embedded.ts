@@ -11,15 +11,15 @@ import { ReplicaStates } from '#core/quorum/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { AppModule } from './app.module.ts';
-import { CollectionsController } from './features/collections.ts';
-import { ControlController } from './features/control.ts';
-import { JobsController } from './features/jobs.ts';
-import { ReplicationController } from './features/replication.ts';
-import { ShardsController } from './features/shards.ts';
-import { StatusViews } from './features/status.ts';
-import { EventOperations } from './features/streams/events.ts';
-import { VectorOperations } from './features/vectors/vectors.ts';
-import { GatewayMetrics } from './metrics.ts';
+import { CollectionsController } from './controllers/collections.ts';
+import { ControlController } from './controllers/control.ts';
+import { JobsController } from './controllers/jobs.ts';
+import { ReplicationController } from './controllers/replication.ts';
+import { ShardsController } from './controllers/shards.ts';
+import { StatusViews } from './controllers/status.ts';
+import { EventOperations } from './controllers/events/events.ts';
+import { VectorOperations } from './controllers/vectors/vectors.ts';
+import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { openNodes } from './open-nodes.ts';
 
 export interface Operations {

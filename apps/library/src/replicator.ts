@@ -13,7 +13,7 @@ import type { ReplicaView } from '#core/health/index.ts';
 import type { ItemResult } from '#core/quorum/index.ts';
 import type { Operations } from '../../gateway/src/embedded.ts';
 import type { Loops } from '../../replicator/src/embedded.ts';
-import type { LagView } from '../../gateway/src/features/status.ts';
+import type { LagView } from '../../gateway/src/controllers/status.ts';
 import {
   loggerOf,
   requireRuntime,

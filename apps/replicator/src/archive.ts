@@ -2,7 +2,7 @@
 import { runArchives } from '#features/backup/archive/keeper.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import type { Replication } from './replication.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 
 export const archiveChanges =
   ({ settings, logger, metrics }: Replication) =>

@@ -6,8 +6,8 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { drainParked, runCopier, runResyncedEdge } from '#core/replication/index.pg.ts';
-import { notePosition, openReader, readOwnTopicToEnd, topicEndOf } from './change-log.ts';
-import type { Replication } from './replication.ts';
+import { notePosition, openReader, readOwnTopicToEnd, topicEndOf } from '#host/replicator/change-log.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 
 type EdgeLoop = (schedule: Schedule, origin: ClusterNode, target: ClusterNode) => Promise<void>;
 

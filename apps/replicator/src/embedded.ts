@@ -3,7 +3,7 @@ import 'reflect-metadata';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { startReplicator as startApplication } from './app.module.ts';
-import { REPLICATION, type Replication } from './replication.ts';
+import { REPLICATION, type Replication } from '#host/replicator/replication.ts';
 
 export interface Loops {
   /** Whether this process runs the Raft leader. */

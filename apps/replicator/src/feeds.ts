@@ -5,8 +5,8 @@ import { beginFeed } from '#core/membership/index.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runResyncedFeed } from '#core/replication/index.pg.ts';
-import { openFormatWriter, openTopic, openWal, openWriter } from './change-log.ts';
-import type { Replication } from './replication.ts';
+import { openFormatWriter, openTopic, openWal, openWriter } from '#host/replicator/change-log.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 
 type NodeLoop = (schedule: Schedule, origin: ClusterNode) => Promise<void>;
 

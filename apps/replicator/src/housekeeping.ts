@@ -20,7 +20,7 @@ import { monotonicMs } from '#core/platform/runtime.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import type { Replication } from './replication.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 import { endOversleptSessions, resetFutureTimes } from '#core/nodes/index.pg.ts';
 
 const pruneEveryMs = 60_000;

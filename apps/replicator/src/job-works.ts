@@ -33,8 +33,8 @@ import {
 import { syncJob, syncWork, verifyJob, verifyWork } from '#core/replication/index.pg.ts';
 import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '#core/rebalancing/index.ts';
 import { throwAwayNodes } from '#local-cluster/throw-away.pg.ts';
-import { deleteTopicsOf, readTopicToEnd } from './change-log.ts';
-import type { Replication } from './replication.ts';
+import { deleteTopicsOf, readTopicToEnd } from '#host/replicator/change-log.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 import { reembedJob } from '#features/embedding/embedders/reembed.ts';
 
 export function shardSettings({ settings, limiters, logger }: Replication): ShardJobSettings {

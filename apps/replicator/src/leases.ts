@@ -5,7 +5,7 @@ import { runWriter } from '#core/writer/index.pg.ts';
 import { ShardPlacement } from '#core/topology/index.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import type { Replication } from './replication.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 import { runEmbedder } from '#features/embedding/embedders/loop.pg.ts';
 
 export const endGoneLeases =

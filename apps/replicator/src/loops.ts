@@ -14,12 +14,12 @@ import { samplePeriodMs } from '#core/health/index.ts';
 import { watchReplication } from '#core/health/index.pg.ts';
 import { ShardPlacement, witnessesOf, type TopologyNode } from '#core/topology/index.ts';
 import { runCompactor, runReferenceChecks } from '#core/replication/index.pg.ts';
-import { scheduleBackups } from './backup-schedule.ts';
+import { scheduleBackups } from '#features/backup/replicator.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { archiveChanges } from './archive.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { runHousekeeping } from './housekeeping.ts';
-import { buildIndexes, checkIndexes, maintainIndexes } from './indexes.ts';
+import { buildIndexes, checkIndexes, maintainIndexes } from '#features/search/replicator.ts';
 import { embedRows, endGoneLeases, writeShards } from './leases.ts';
 import {
   admitNodes,
@@ -35,7 +35,7 @@ import {
   serveSchemaChanges,
 } from './membership.ts';
 import { applyLimits } from './throttle.ts';
-import type { Replication } from './replication.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 import { verifyShards } from './verifying.ts';
 import { Clashes, runClashes, runResolvers } from '#core/conflicts/index.pg.ts';
 import { runSqlWaits } from '#core/writer/index.pg.ts';

@@ -15,7 +15,7 @@ import { runJobs } from '#core/jobs/runner.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks, shardSettings } from './job-works.ts';
-import type { Replication } from './replication.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 import { controlSettings, runControlMember } from '#core/topology/index.pg.ts';
 import { runNodeReconciler, serveSchemaAsks } from '#core/ddl/index.pg.ts';
 

@@ -10,7 +10,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { setTimer } from '#core/platform/runtime.ts';
 import { limitGarbage } from '#core/platform/garbage.ts';
 import { startReplicator } from './app.module.ts';
-import { REPLICATION, type Replication } from './replication.ts';
+import { REPLICATION, type Replication } from '#host/replicator/replication.ts';
 
 /**
  * On shutdown, the process ends after this time, even if loops still run. The apply workers (lanes) need at most 10 s

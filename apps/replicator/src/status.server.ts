@@ -12,7 +12,7 @@ import { isDatabaseError } from '#core/postgres/classify.ts';
 import { isOpenWriter, requestWriter } from '#core/writer/index.pg.ts';
 import { servedOf } from './loops.ts';
 import { witnessesOf } from '#core/topology/index.ts';
-import { REPLICATION, type Replication } from './replication.ts';
+import { REPLICATION, type Replication } from '#host/replicator/replication.ts';
 
 @Injectable()
 export class StatusServer implements OnApplicationBootstrap, BeforeApplicationShutdown {

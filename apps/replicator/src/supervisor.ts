@@ -5,9 +5,9 @@
  */
 import { openCluster, type OpenedCluster } from '#core/membership/index.pg.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';
-import type { Replication } from './replication.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 import { wantedLoops, keyOf, servedOf, type LoopOptions } from './loops.ts';
-import { ClusterView } from './cluster-view.ts';
+import { ClusterView } from '#host/replicator/cluster-view.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';

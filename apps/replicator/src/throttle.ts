@@ -7,7 +7,7 @@ import { every, type Schedule } from '#core/platform/loops.ts';
 import type { Node } from '#core/nodes/index.pg.ts';
 import type { ClusterStatus } from '#core/health/index.pg.ts';
 import { isNodeFailure } from '#core/postgres/classify.ts';
-import type { Replication } from './replication.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 
 export function applyLimits(r: Replication): (schedule: Schedule) => Promise<void> {
   const measure = measuring(r);

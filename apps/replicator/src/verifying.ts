@@ -7,7 +7,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
 import { anyDueSql, verifyDue, type PurgeBlocker } from '#core/replication/index.pg.ts';
-import type { Replication } from './replication.ts';
+import type { Replication } from '#host/replicator/replication.ts';
 import { TopologyStore } from '#core/topology/index.pg.ts';
 
 export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNode) => Promise<void> {

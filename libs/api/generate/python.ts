@@ -5,7 +5,7 @@
 import type { z } from 'zod';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import { allOperations } from '../catalog.ts';
-import { documentTimeoutMs } from '../features/documents.ts';
+import { documentTimeoutMs } from '#features/embedding/contract.ts';
 import type { Operation } from '../operation.ts';
 import { waitMs } from '../schemas.ts';
 import type { Schema } from './client.ts';

@@ -1,7 +1,7 @@
 /** The commands for aliases. */
-import { command, group } from '../command.ts';
-import { usageError } from '../exit.ts';
-import { text } from '../options.ts';
+import { command, group } from '#host/cli/command.ts';
+import { usageError } from '#host/cli/exit.ts';
+import { text } from '#host/cli/options.ts';
 import { collectionOf } from '../table-names.ts';
 
 const from = text('collection', 'Do nothing unless the name stands for this collection now');

@@ -1,10 +1,10 @@
 /** `pgquorum bench`: runs a fixed number of requests against a temporary collection, and measures them. */
 import { monotonicMs, random, randomId } from '#core/platform/runtime.ts';
 import type { PgquorumClient } from '../../../../libs/client/index.ts';
-import type { Cli } from '../cli.ts';
-import { command } from '../command.ts';
-import { CommandError } from '../exit.ts';
-import { consistency, integer, withDefault, type Given } from '../options.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command } from '#host/cli/command.ts';
+import { CommandError } from '#host/cli/exit.ts';
+import { consistency, integer, withDefault, type Given } from '#host/cli/options.ts';
 
 const options = {
   rows: withDefault(integer('How many rows to write', 1, 10_000_000), '2000'),

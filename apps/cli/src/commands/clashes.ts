@@ -1,7 +1,7 @@
 /** The commands for two rows that have the same value in a unique column. */
-import { command, group } from '../command.ts';
-import { flag, required, text } from '../options.ts';
-import { agoText, counted, fieldsText } from '../text.ts';
+import { command, group } from '#host/cli/command.ts';
+import { flag, required, text } from '#host/cli/options.ts';
+import { agoText, counted, fieldsText } from '#host/cli/text.ts';
 
 const list = command({
   use: 'list',

@@ -12,10 +12,10 @@ import type {
   VectorIndexState,
 } from '../../../../libs/client/index.ts';
 import { typeText } from '../../../../libs/files/type-text.ts';
-import { attachSchemas, attachWithFixes, qualified } from '../attach-schemas.ts';
-import type { Cli } from '../cli.ts';
-import { command, group } from '../command.ts';
-import { CommandError, usageError } from '../exit.ts';
+import { attachSchemas, attachWithFixes, qualified } from '#features/attach/cli/schemas.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command, group } from '#host/cli/command.ts';
+import { CommandError, usageError } from '#host/cli/exit.ts';
 import {
   choice,
   consistency,
@@ -27,9 +27,16 @@ import {
   repeated,
   text,
   type Given,
-} from '../options.ts';
-import { bytesText, counted, countText, fieldsText } from '../text.ts';
-import { embed, embedders, embeddingStatesText, endpoint, reembed, rerankers } from './embedders.ts';
+} from '#host/cli/options.ts';
+import { bytesText, counted, countText, fieldsText } from '#host/cli/text.ts';
+import {
+  embed,
+  embedders,
+  embeddingStatesText,
+  endpoint,
+  reembed,
+  rerankers,
+} from '#features/embedding/cli/embedders.ts';
 
 const metric = choice('The distance (default: cosine)', [
   'cosine',

@@ -3,11 +3,11 @@ import { wallClockMs } from '#core/platform/runtime.ts';
 import type { BulkDecisionJob } from '#core/conflicts/index.pg.ts';
 import { pairsOf, type Row } from '#core/conflicts/records/differences.ts';
 import type { Conflict, ConflictSelection } from '../../../../libs/client/index.ts';
-import type { Cli } from '../cli.ts';
-import { command, group } from '../command.ts';
-import { exitCodes, usageError } from '../exit.ts';
-import { choice, flag, option, pageOptions, readDuration, text, type Given } from '../options.ts';
-import { agoText, counted, fieldsText, yellow } from '../text.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command, group } from '#host/cli/command.ts';
+import { exitCodes, usageError } from '#host/cli/exit.ts';
+import { choice, flag, option, pageOptions, readDuration, text, type Given } from '#host/cli/options.ts';
+import { agoText, counted, fieldsText, yellow } from '#host/cli/text.ts';
 import { embedding, metadata } from './vectors.ts';
 
 /** An option for a point in time. A duration means "that long ago". Other texts go to the gateway unchanged. */

@@ -1,7 +1,7 @@
 /** The commands that work on the databases themselves, without a gateway. Their code is in direct/. */
-import { command } from '../command.ts';
-import { usageError } from '../exit.ts';
-import { flag, integer, text } from '../options.ts';
+import { command } from '#host/cli/command.ts';
+import { usageError } from '#host/cli/exit.ts';
+import { flag, integer, text } from '#host/cli/options.ts';
 
 export const doctor = command({
   use: 'doctor',
@@ -71,7 +71,10 @@ export const uninstall = command({
         'This ends replication for good, and removes the vector indexes async. --dry-run shows what would happen, ' +
           'and how to get the index of pgvector first.',
       );
-    return (await import('../direct/uninstall.ts')).uninstallCluster({ dryRun, cancel, force, waitMs }, cli);
+    return (await import('#features/attach/cli/uninstall.ts')).uninstallCluster(
+      { dryRun, cancel, force, waitMs },
+      cli,
+    );
   },
 });
 

@@ -1,8 +1,8 @@
 /** The commands that show what the cluster is doing: its jobs and its events. */
 import type { EventType, Job } from '../../../../libs/client/index.ts';
-import { command, group } from '../command.ts';
-import { choice, integer, pageOptions, repeated, text } from '../options.ts';
-import { agoText, dim, fieldsText, oneLine, progressText, stateText } from '../text.ts';
+import { command, group } from '#host/cli/command.ts';
+import { choice, integer, pageOptions, repeated, text } from '#host/cli/options.ts';
+import { agoText, dim, fieldsText, oneLine, progressText, stateText } from '#host/cli/text.ts';
 
 const list = command({
   use: 'list',

@@ -1,8 +1,8 @@
 import type { LeaseInfo } from '../../../../libs/client/index.ts';
-import type { Cli } from '../cli.ts';
-import { command, group } from '../command.ts';
-import { CommandError, usageError } from '../exit.ts';
-import { flag, integer, required, text } from '../options.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command, group } from '#host/cli/command.ts';
+import { CommandError, usageError } from '#host/cli/exit.ts';
+import { flag, integer, required, text } from '#host/cli/options.ts';
 
 export const leases = command({
   use: 'leases',

@@ -1,8 +1,8 @@
 /** The commands for the simulated network between the embedded nodes. */
 import type { EmbeddedLink, EmbeddedLinkChange } from '../../../../libs/client/index.ts';
-import type { Cli } from '../cli.ts';
-import { command } from '../command.ts';
-import { usageError } from '../exit.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command } from '#host/cli/command.ts';
+import { usageError } from '#host/cli/exit.ts';
 
 function show(cli: Cli, items: readonly EmbeddedLink[]): void {
   const table = cli.table(items, {

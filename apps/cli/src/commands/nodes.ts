@@ -1,7 +1,7 @@
 /** The commands for the nodes of the cluster, their votes, and their leader. */
 import type { Leader, NodeRole } from '../../../../libs/client/index.ts';
-import { command, group } from '../command.ts';
-import { CommandError, usageError } from '../exit.ts';
+import { command, group } from '#host/cli/command.ts';
+import { CommandError, usageError } from '#host/cli/exit.ts';
 import {
   decimal,
   flag,
@@ -12,8 +12,8 @@ import {
   repeated,
   text,
   withDefault,
-} from '../options.ts';
-import { agoText, counted, durationText, stateText } from '../text.ts';
+} from '#host/cli/options.ts';
+import { agoText, counted, durationText, stateText } from '#host/cli/text.ts';
 
 const list = command({
   use: 'list',

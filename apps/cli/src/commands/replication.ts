@@ -1,10 +1,10 @@
 /** The commands that show, limit, check and repair replication. */
 import type { SyncJob } from '#core/replication/index.pg.ts';
 import type { Report } from '#core/replication/index.ts';
-import type { Cli } from '../cli.ts';
-import { command } from '../command.ts';
-import { exitCodes, usageError } from '../exit.ts';
-import { flag, option } from '../options.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command } from '#host/cli/command.ts';
+import { exitCodes, usageError } from '#host/cli/exit.ts';
+import { flag, option } from '#host/cli/options.ts';
 import {
   agoText,
   bytesText,
@@ -15,7 +15,7 @@ import {
   green,
   red,
   stateText,
-} from '../text.ts';
+} from '#host/cli/text.ts';
 
 const differencesShown = 15;
 

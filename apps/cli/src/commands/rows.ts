@@ -1,8 +1,8 @@
 /** The commands for all rows that pass a filter. */
 import type { ChangedRows, ChosenRows, Metadata, StartedJob } from '../../../../libs/client/index.ts';
-import type { Cli } from '../cli.ts';
-import { command, group } from '../command.ts';
-import { usageError } from '../exit.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command, group } from '#host/cli/command.ts';
+import { usageError } from '#host/cli/exit.ts';
 import {
   consistency,
   flag,
@@ -12,8 +12,8 @@ import {
   type Given,
   integer,
   withDefault,
-} from '../options.ts';
-import { counted } from '../text.ts';
+} from '#host/cli/options.ts';
+import { counted } from '#host/cli/text.ts';
 import { contentText, fields, metadata } from './vectors.ts';
 
 const filter = json<Metadata>('Only rows whose metadata passes this filter, or @file');

@@ -1,7 +1,7 @@
 /** The commands that turn the replication of schema changes on and off. */
-import type { Cli } from '../cli.ts';
-import { command, group } from '../command.ts';
-import { required, text } from '../options.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command, group } from '#host/cli/command.ts';
+import { required, text } from '#host/cli/options.ts';
 
 type SchemaChanges = Awaited<ReturnType<Cli['client']['replication']['schemaChanges']>>;
 

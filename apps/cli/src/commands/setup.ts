@@ -1,7 +1,7 @@
 /** The commands that prepare a cluster, and those that write pgquorum.yaml. */
-import { planText, qualified } from '../attach-schemas.ts';
-import { command, group } from '../command.ts';
-import { flag, option, readIndirect, readPair, repeated, required, text } from '../options.ts';
+import { planText, qualified } from '#features/attach/cli/schemas.ts';
+import { command, group } from '#host/cli/command.ts';
+import { flag, option, readIndirect, readPair, repeated, required, text } from '#host/cli/options.ts';
 import { refusalsText } from './collections.ts';
 
 export const init = command({
@@ -54,7 +54,7 @@ export const rehearse = command({
     'pgquorum rehearse --from @shop.url --rows -- python manage.py migrate',
   ],
   run: async ({ schema: schemas = ['public'], exclude, ...args }, cli) =>
-    (await import('../setup/rehearse.ts')).rehearse(
+    (await import('#features/attach/cli/rehearse.ts')).rehearse(
       { ...args, schemas, exclude: qualified(exclude, schemas) },
       cli,
       { plan: (plan) => planText(plan, true, cli), refusals: refusalsText },

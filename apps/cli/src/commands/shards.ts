@@ -1,10 +1,10 @@
 /** The commands that show and move shards, and their writers. */
 import type { RebalancePlan, Shard } from '../../../../libs/client/index.ts';
-import type { Cli } from '../cli.ts';
-import { command } from '../command.ts';
-import { usageError } from '../exit.ts';
-import { choice, flag, integer, repeated, required, text } from '../options.ts';
-import { bytesText, counted, stateText, type Columns } from '../text.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command } from '#host/cli/command.ts';
+import { usageError } from '#host/cli/exit.ts';
+import { choice, flag, integer, repeated, required, text } from '#host/cli/options.ts';
+import { bytesText, counted, stateText, type Columns } from '#host/cli/text.ts';
 
 const shardColumns: Columns<Shard> = {
   SHARD: (shard) => shard.id,

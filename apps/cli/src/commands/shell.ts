@@ -1,9 +1,9 @@
 /** The commands that show the settings and print the scripts for shell completion. */
-import { command } from '../command.ts';
-import { exitCodes, usageError } from '../exit.ts';
-import { flag } from '../options.ts';
-import { widthOfStream } from '../terminal.ts';
-import { bold, dim, folded } from '../text.ts';
+import { command } from '#host/cli/command.ts';
+import { exitCodes, usageError } from '#host/cli/exit.ts';
+import { flag } from '#host/cli/options.ts';
+import { widthOfStream } from '#host/cli/terminal.ts';
+import { bold, dim, folded } from '#host/cli/text.ts';
 
 export const settings = command({
   use: 'settings [word]',

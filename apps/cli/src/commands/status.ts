@@ -1,13 +1,13 @@
 /** `pgquorum status`. Asks the gateway if one is configured. Otherwise, or if that fails, reads the databases. */
 import { wallClockMs } from '#core/platform/runtime.ts';
 import type { PgquorumClient, PgquorumError } from '../../../../libs/client/index.ts';
-import type { Cli } from '../cli.ts';
-import { command } from '../command.ts';
-import { CommandError, exitCodes } from '../exit.ts';
-import { failureOf, isUnanswered } from '../failure.ts';
-import { flag } from '../options.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command } from '#host/cli/command.ts';
+import { CommandError, exitCodes } from '#host/cli/exit.ts';
+import { failureOf, isUnanswered } from '#host/cli/failure.ts';
+import { flag } from '#host/cli/options.ts';
 import { allProblemsText, statusText, type Status } from '../status-text.ts';
-import { widthOfStream } from '../terminal.ts';
+import { widthOfStream } from '#host/cli/terminal.ts';
 
 async function ofGateway(client: PgquorumClient, options = {}): Promise<Status> {
   // An API key without topology:read may read the health, but not the nodes or the lag. Those are then left out.

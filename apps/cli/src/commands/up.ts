@@ -2,9 +2,9 @@
 import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { command } from '../command.ts';
-import { usageError } from '../exit.ts';
-import { flag, integer, option, text } from '../options.ts';
+import { command } from '#host/cli/command.ts';
+import { usageError } from '#host/cli/exit.ts';
+import { flag, integer, option, text } from '#host/cli/options.ts';
 
 function readZoneBrokers(input: string) {
   if (!/^[^:,]+:\d+,[^:,]+:\d+$/.test(input)) throw new Error('write host:port,host:port');

@@ -10,13 +10,13 @@ import type {
   VectorPatch,
   WrittenItem,
 } from '../../../../libs/client/index.ts';
-import type { Cli } from '../cli.ts';
-import { command } from '../command.ts';
-import { CommandError, exitCodes, usageError } from '../exit.ts';
-import { exitCodeOf, sentenceOf } from '../failure.ts';
-import { consistency, decimal, flag, integer, json, names, text, withDefault } from '../options.ts';
-import { widthOfStream } from '../terminal.ts';
-import { bold, dim, fieldsText, folded, oneLine } from '../text.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command } from '#host/cli/command.ts';
+import { CommandError, exitCodes, usageError } from '#host/cli/exit.ts';
+import { exitCodeOf, sentenceOf } from '#host/cli/failure.ts';
+import { consistency, decimal, flag, integer, json, names, text, withDefault } from '#host/cli/options.ts';
+import { widthOfStream } from '#host/cli/terminal.ts';
+import { bold, dim, fieldsText, folded, oneLine } from '#host/cli/text.ts';
 
 export const embedding = json<EmbeddingInput>('The vector, or @file');
 export const metadata = json<Metadata>('An object, or @file');

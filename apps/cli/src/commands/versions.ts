@@ -1,7 +1,7 @@
 /** The commands with which an operator monitors and finishes an upgrade of pgquorum, or moves to Kafka. */
 import { upgradeOf } from '#core/nodes/versions/versions.ts';
-import { command } from '../command.ts';
-import { agoText, upgradeText } from '../text.ts';
+import { command } from '#host/cli/command.ts';
+import { agoText, upgradeText } from '#host/cli/text.ts';
 
 const raise = command({
   use: 'raise',

@@ -5,10 +5,10 @@ import type {
   LateTransaction,
   LateTransactionPage,
 } from '../../../../libs/client/index.ts';
-import type { Cli } from '../cli.ts';
-import { command, group } from '../command.ts';
-import { pageOptions } from '../options.ts';
-import { agoText, counted } from '../text.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { command, group } from '#host/cli/command.ts';
+import { pageOptions } from '#host/cli/options.ts';
+import { agoText, counted } from '#host/cli/text.ts';
 
 const modeTexts = {
   move: 'failover: move, even if the last writer cannot be reached',

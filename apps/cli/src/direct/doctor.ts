@@ -1,8 +1,8 @@
 import { preflight } from '#core/membership/index.pg.ts';
 import type { PreflightNeeds, PreflightNode, PreflightReport } from '#core/membership/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import type { Cli } from '../cli.ts';
-import { nodesOf, withEmbeddedBroker } from './cluster.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { nodesOf, withEmbeddedBroker } from '#host/cli/databases.ts';
 
 export const needsOf = (settings: Settings): PreflightNeeds => ({
   cluster: settings.cluster,

@@ -5,13 +5,13 @@
 import { checkHolder, checkResource, ttlMsRange, type LeaseInfo } from '#core/topology/index.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
-import type { Cli } from '../cli.ts';
-import { usageError } from '../exit.ts';
-import { failureOf } from '../failure.ts';
-import { runGuarded } from '../guarded-command.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { usageError } from '#host/cli/exit.ts';
+import { failureOf } from '#host/cli/failure.ts';
+import { runGuarded } from '#host/cli/guarded-command.ts';
 import { environmentWith } from '../settings.ts';
-import { jsonLine, oneLine } from '../text.ts';
-import { openLeaseStore } from './cluster.ts';
+import { jsonLine, oneLine } from '#host/cli/text.ts';
+import { openLeaseStore } from '#host/cli/databases.ts';
 
 const limit = 1000;
 

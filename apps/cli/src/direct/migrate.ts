@@ -2,11 +2,11 @@ import { actions } from '#core/platform/errors/actions.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
 import { whileQuiesced, type QuiesceOptions } from '#core/ddl/index.pg.ts';
-import type { Cli } from '../cli.ts';
-import { runGuarded } from '../guarded-command.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { runGuarded } from '#host/cli/guarded-command.ts';
 import { environmentWith } from '../settings.ts';
-import { jsonLine } from '../text.ts';
-import { writableNodesOf } from './cluster.ts';
+import { jsonLine } from '#host/cli/text.ts';
+import { writableNodesOf } from '#host/cli/databases.ts';
 
 export async function migrateNodes(cli: Cli): Promise<void> {
   for (const node of await writableNodesOf(cli.settings)) {

@@ -1,6 +1,6 @@
 import { cancelPgUpgrade, prepareForPgUpgrade } from '#core/membership/index.pg.ts';
-import type { Cli } from '../cli.ts';
-import { writableNodesOf } from './cluster.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { writableNodesOf } from '#host/cli/databases.ts';
 
 interface Given {
   readonly node: string;

@@ -8,7 +8,7 @@ import { Nodes } from '#core/nodes/index.pg.ts';
 import { StatusBoard } from '#core/health/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Status } from '../status-text.ts';
-import { nodesOf } from './cluster.ts';
+import { nodesOf } from '#host/cli/databases.ts';
 
 export async function readStatus(settings: Settings): Promise<Status> {
   const listed = await nodesOf(settings);

@@ -7,11 +7,11 @@ import { isDeepStrictEqual } from 'node:util';
 import { standbysFirst } from '#core/membership/index.pg.ts';
 import { nodeAddress, settingsTable, type NodeAddress } from '#core/platform/config/settings.ts';
 import { shellWord } from '#core/platform/errors/actions.ts';
-import type { Cli } from '../cli.ts';
-import { exitCodes, usageError } from '../exit.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { exitCodes, usageError } from '#host/cli/exit.ts';
 import { managerLines, serverText } from '../direct/doctor.ts';
 import { changeSettingsFile, isInEnvironment, settingsFile } from '../settings.ts';
-import { bold, green, red, yellow } from '../text.ts';
+import { bold, green, red, yellow } from '#host/cli/text.ts';
 import {
   addressOf,
   checkPgDump,

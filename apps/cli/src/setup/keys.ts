@@ -4,8 +4,8 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { digestOf, keysMistake, parseApiKey } from '#core/platform/access/api-key.ts';
 import { isTenantName, tenantNameRule } from '#core/platform/access/rights.ts';
-import type { Cli } from '../cli.ts';
-import { CommandError, usageError } from '../exit.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { CommandError, usageError } from '#host/cli/exit.ts';
 import { changeSettingsFile, isInEnvironment, settingsFile } from '../settings.ts';
 
 const variable = 'PGQUORUM_API_KEYS';

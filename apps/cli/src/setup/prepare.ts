@@ -17,10 +17,10 @@ import { hasCode } from '#core/platform/errors/error.ts';
 import { likelyPassword, loginOf } from '#core/postgres/connect.pg.ts';
 import { findProgram, findPrograms } from '#core/postgres/programs.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
-import type { Cli } from '../cli.ts';
+import type { Cli } from '#host/cli/cli.ts';
 import { needsOf } from '../direct/doctor.ts';
 import { environmentWith } from '../settings.ts';
-import { withoutPasswords } from '../text.ts';
+import { withoutPasswords } from '#host/cli/text.ts';
 
 export const hostsAt = (url: string) => hostsOf(url, environmentWith({}));
 

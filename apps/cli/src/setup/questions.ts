@@ -3,7 +3,7 @@ import { randomBytes } from 'node:crypto';
 import { isCancel, log, password, select, text } from '@clack/prompts';
 import { editNodeUrl, nodeUrlMistake, parseNodeUrl } from '#core/platform/config/node-url.ts';
 import { nodeAddress, type NodeAddress } from '#core/platform/config/settings.ts';
-import { CommandError, exitCodes } from '../exit.ts';
+import { CommandError, exitCodes } from '#host/cli/exit.ts';
 
 const output = process.stderr;
 

@@ -17,7 +17,7 @@ import {
 } from '#local-cluster/kafka.ts';
 import type { ZoneListener } from '#local-cluster/links.ts';
 import { freePorts, portOr } from '#local-cluster/ports.ts';
-import { CommandError } from '../exit.ts';
+import { CommandError } from '#host/cli/exit.ts';
 import { SupervisedChild } from './child.ts';
 import type { LogEntry } from './log.ts';
 

@@ -9,8 +9,8 @@ import { endLeftoverNodes } from '#local-cluster/choice.pg.ts';
 import { dataFolderPaths, openDataFolder, type DataFolder } from '#local-cluster/data-folder.ts';
 import { isHeld, tryLock } from '#local-cluster/lock.ts';
 import { signal, waitForExit } from '#local-cluster/process.ts';
-import type { Cli } from '../cli.ts';
-import { removeClusterFile } from './cluster-file.ts';
+import type { Cli } from '#host/cli/cli.ts';
+import { removeClusterFile } from '#host/cli/cluster-file.ts';
 import { ProcessRecord } from './leftovers.ts';
 
 export async function down(cli: Cli): Promise<void> {

@@ -10,7 +10,7 @@ import { randomId } from '#core/platform/runtime.ts';
 import type { DataFolder } from '#local-cluster/data-folder.ts';
 import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import type { ZoneListener } from '#local-cluster/links.ts';
-import type { ClusterFile } from './cluster-file.ts';
+import type { ClusterFile } from '#host/cli/cluster-file.ts';
 
 export interface TestOptions {
   readonly forwardFrom: number | undefined;

@@ -34,11 +34,16 @@ import {
   type InitOptions,
 } from '#core/membership/index.pg.ts';
 import { replicatePublic } from '#core/ddl/index.pg.ts';
-import { CommandError, usageError } from '../exit.ts';
+import { CommandError, usageError } from '#host/cli/exit.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from './applications.ts';
 import { EmbeddedBroker, hasBroker } from './broker.ts';
-import { readClusterFile, removeClusterFile, writeClusterFile, type ClusterFile } from './cluster-file.ts';
+import {
+  readClusterFile,
+  removeClusterFile,
+  writeClusterFile,
+  type ClusterFile,
+} from '#host/cli/cluster-file.ts';
 import {
   forwardPorts,
   removeFolder,

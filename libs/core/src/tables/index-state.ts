@@ -53,7 +53,7 @@ export interface SearchMemoryState {
   readonly collections: readonly CodesInMemory[];
 }
 
-/** A row of the view pgquorum.embedding_state. libs/api/features/collections.ts explains the fields. */
+/** A row of the view pgquorum.embedding_state. libs/api/operations/collections.ts explains the fields. */
 export interface EmbeddingState {
   readonly waiting: number;
   readonly waitsMs: number;

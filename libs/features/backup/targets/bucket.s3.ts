@@ -8,7 +8,7 @@
 import { createHash } from 'node:crypto';
 import type { Readable } from 'node:stream';
 import type * as Sdk from '@aws-sdk/client-s3';
-import { placeText, type Place } from '#core/platform/config/backup-place.ts';
+import { placeText, type Place } from './place.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { machineClockMs, timeoutSignal } from '#core/platform/runtime.ts';
 import type { ListedFile, Storage } from './port.ts';

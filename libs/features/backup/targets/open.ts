@@ -1,11 +1,5 @@
 /** Opens backup targets; no other file does. An API caller can name a target, but only the settings can allow it. */
-import {
-  isWithin,
-  parsePlace,
-  placeForm,
-  placeText,
-  type Place,
-} from '#core/platform/config/backup-place.ts';
+import { isWithin, parsePlace, placeForm, placeText, type Place } from './place.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { BucketStorage, connectS3, type S3Connection } from './bucket.s3.ts';

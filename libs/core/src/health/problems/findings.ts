@@ -1,15 +1,15 @@
 /** Finds all problems of the cluster, and its status. Pure. */
 import { inDoubtSummary } from '../status/in-doubt.ts';
 import { nodeStatus } from '../status/status.ts';
-import { archiveFindings, archiveStatus } from './archive-problems.ts';
-import { backupScheduleFindings } from './backup-schedule-problems.ts';
+import { archiveFindings, archiveStatus } from '#features/backup/problems/archive.ts';
+import { backupScheduleFindings } from '#features/backup/problems/schedule.ts';
 import { certificateFindings } from './certificate-problems.ts';
 import { constraintFindings } from './constraint-problems.ts';
 import { controlFindings } from './control-problems.ts';
 import { edgeFindings, kafkaFindings, logMoveFindings } from './edge-problems.ts';
 import { keySetFindings, sqlPortFindings } from './gateway-problems.ts';
 import { newestMember, type Evidence } from './evidence.ts';
-import { indexFindings, vectorIndexesOf } from './index-problems.ts';
+import { indexFindings, vectorIndexesOf } from '#features/search/health.ts';
 import { localTableFindings } from './local-table-problems.ts';
 import { lostWriteFindings, lostWritesOf } from './lost-writes.ts';
 import { dataFindings, nodeFindings } from './node-problems.ts';
@@ -22,7 +22,7 @@ import { findUnavailable } from './unavailable.ts';
 import { writerFindings, writerOf } from './writer-problems.ts';
 import { localTablesOf } from '../../ddl/existing/local-tables.ts';
 import { joinVersions, upgradeOf } from '../../nodes/versions/versions.ts';
-import { embeddingFindings, embeddingOf } from './embedding-problems.ts';
+import { embeddingFindings, embeddingOf } from '#features/embedding/health.ts';
 
 /** Problems that may cause others come first. */
 export function findProblems(evidence: Evidence): Finding[] {

@@ -11,7 +11,7 @@ import { z } from 'zod';
 import { parse as parseYaml } from 'yaml';
 import { keysMistake } from '../access/api-key.ts';
 import { PgquorumError } from '../errors/error.ts';
-import { parsePlace, placeForm } from './backup-place.ts';
+import { parsePlace, placeForm } from '#features/backup/targets/place.ts';
 import { levels, placementKinds } from './choices.ts';
 import { nodeUrlMistake } from './node-url.ts';
 import { parseRoundTrips } from './round-trips.ts';

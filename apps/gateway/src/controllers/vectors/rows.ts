@@ -1,0 +1,71 @@
+/** Serves the operations on rows by filter. */
+import { Controller, Inject } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { given } from '#api/own-messages.ts';
+import { countFacets, RowScanner, type Scan } from '#core/rows/index.pg.ts';
+import { ReplicaRouter } from '#core/quorum/index.pg.ts';
+import { checkTokenOf, checkTokenTenant, defaultTimeoutMs, parseToken } from '#core/quorum/index.ts';
+import { listRows, parseFields, parseRowFilter } from '#core/rows/index.ts';
+import { limitDefault } from '#core/platform/requests/list-query.ts';
+import { deadlineOf, type Call } from '#host/gateway/serving/caller.ts';
+import { Serves } from '#host/gateway/serving/decorators.ts';
+import { VectorOperations } from './vectors.ts';
+
+@Controller()
+export class RowsController {
+  constructor(
+    @Inject(ReplicaRouter) private readonly router: ReplicaRouter,
+    @Inject(RowScanner) private readonly scanner: RowScanner,
+    @Inject(VectorOperations) private readonly vectors: VectorOperations,
+  ) {}
+
+  @Serves(api.listVectors)
+  async list(input: Input<'listVectors'>, call: Call): Promise<Result<'listVectors'>> {
+    const { limit = limitDefault, cursor, include = ['metadata'] } = input;
+    const nameOf = (number: number): string => this.router.nodes.nameOf(number);
+    const request = {
+      ...(await this.#scan(input, call)),
+      limit,
+      cursor,
+      include,
+      fields: parseFields(input.fields),
+      nameOf,
+      tenant: call.tenant,
+    };
+    // The cast is needed because the answer contains unparsed JSON texts where its type has parsed values.
+    return (await listRows(this.scanner, request)) as Result<'listVectors'>;
+  }
+
+  @Serves(api.countVectors)
+  async count(input: Input<'countVectors'>, call: Call): Promise<Result<'countVectors'>> {
+    return { count: await this.scanner.count(await this.#scan(input, call)) };
+  }
+
+  @Serves(api.countFacets)
+  async facets(input: Input<'countFacets'>, call: Call): Promise<Result<'countFacets'>> {
+    const { fields, limit = 10 } = input;
+    return { facets: await countFacets(this.scanner, await this.#scan(input, call), { fields, limit }) };
+  }
+
+  @Serves(api.patchVectors)
+  patch(input: Input<'patchVectors'>, call: Call): Promise<Result<'patchVectors'>> {
+    const { collection, filter, all, metadata, idempotencyKey = null, lease } = input;
+    const { consistency, coordinator, onTimeout, timeoutMs = call.timeoutMs } = input;
+    const request = { filter, all, metadata };
+    return this.vectors.changeWhere(collection, request, {
+      caller: call,
+      options: given({ consistency, coordinator, onTimeout, timeoutMs }),
+      idempotencyKey,
+      lease,
+    });
+  }
+
+  async #scan(input: Input<'countVectors'>, call: Call): Promise<Scan> {
+    const deadline = deadlineOf(call, input.timeoutMs ?? call.timeoutMs ?? defaultTimeoutMs);
+    const collection = await this.router.directory.get(input.collection, deadline);
+    const token = parseToken(input.token);
+    if (token !== null) checkTokenOf(token, collection.name);
+    checkTokenTenant(token, call.tenant);
+    return { collection, deadline, token, filter: parseRowFilter(collection, input.filter, call.tenant) };
+  }
+}

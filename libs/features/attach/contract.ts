@@ -1,0 +1,97 @@
+/** Operations that attach all tables of one or more Postgres schemas as collections. */
+import { z } from 'zod';
+import { schemaRequest, tableActions, type SchemaPlan } from './schema/request.ts';
+import { operations } from '#api/operation.ts';
+import { accepted, answer, nothing, shows } from '#api/schemas.ts';
+
+const plannedTable = z
+  .object({
+    table: z.string(),
+    action: z.enum(tableActions),
+    collection: z.string().nullable(),
+    rows: z.int().nullable().describe('The estimate of Postgres, if it has one.'),
+    created: z.array(z.string()).describe('The nodes on which the table is created.'),
+    notes: z.array(z.string()).describe('Why the table stays local, or what it has beside its key.'),
+    fixes: z.array(z.string()).describe('The statements that `fix` runs.'),
+  })
+  .meta({ id: 'PlannedTable' });
+
+const plannedNode = z
+  .object({
+    node: z.string(),
+    creates: z.array(z.object({ kind: z.string(), count: z.int() }).meta({ id: 'PlannedObjects' })),
+    script: z.string().nullable().describe('For psql. A superuser must run it before the job can start.'),
+  })
+  .meta({ id: 'PlannedNode' });
+
+const refusal = z
+  .object({
+    node: z.string().nullable().describe('Null if the reason concerns all nodes.'),
+    reason: z.string(),
+    wayOut: z.string(),
+  })
+  .meta({ id: 'PlanRefusal' });
+
+const plan = shows<SchemaPlan>()(
+  z
+    .object({
+      from: z.string().describe('The node whose objects the others get.'),
+      tables: z.array(plannedTable),
+      nodes: z.array(plannedNode),
+      refusals: z.array(refusal).describe('The job starts only if there is none, and no script.'),
+      notes: z.array(z.string()),
+    })
+    .meta({ id: 'SchemaPlan' }),
+);
+
+// Needs `cluster:admin`, because attaching creates functions and grants on the nodes, and the plan shows the names of
+// database roles.
+const shared = {
+  guide: 'guides/whole-database.md',
+  needs: ['cluster:admin'],
+  body: schemaRequest.meta({ id: 'SchemaRequest' }),
+} as const;
+
+export const attachSchemaOperations = operations('collections', {
+  planSchemas: {
+    summary: 'What attaching these schemas would do to each table, and what is in the way. Changes nothing.',
+    http: 'POST /v1/attach/plan',
+    rpc: 'Collections/PlanSchemas',
+    client: 'collections.planSchemas',
+    ...shared,
+    repeatable: true,
+    audit: { action: 'collections.plan-schemas', fields: ['schemas'] },
+    answers: answer('The plan.', plan),
+  },
+  attachSchemas: {
+    summary: 'Makes all tables of these schemas collections. Other nodes get the objects that they lack.',
+    http: 'POST /v1/attach',
+    rpc: 'Collections/AttachSchemas',
+    client: 'collections.attachSchemas',
+    ...shared,
+    audit: { action: 'collections.attach-schemas', fields: ['schemas', 'tables', 'merge', 'fix'] },
+    answers: accepted,
+  },
+  declareLocal: {
+    summary:
+      'Declares that each node may have its own rows in these tables, so that health does not report them.',
+    guide: 'guides/local-tables.md',
+    http: 'POST /v1/local-tables',
+    rpc: 'Collections/DeclareLocal',
+    client: 'collections.declareLocal',
+    needs: ['cluster:admin'],
+    repeatable: true,
+    audit: { action: 'collections.declare-local', fields: ['tables', 'undo'] },
+    body: z
+      .strictObject({
+        tables: z
+          .array(z.string().max(300))
+          .min(1)
+          .max(1000)
+          .describe('schema.table: tables or materialized views.'),
+        undo: z.boolean().optional().describe('Takes the declaration back.'),
+      })
+      .meta({ id: 'LocalTablesRequest' }),
+    answers: nothing,
+  },
+});

@@ -1,0 +1,106 @@
+/** Streams of events and of changes. */
+import { z } from 'zod';
+import { eventTypes } from '#core/jobs/events/event.ts';
+import { operations } from '#api/operation.ts';
+import { inCollection, seesCluster, time } from '#api/schemas.ts';
+
+export const eventData = z
+  .looseObject({ type: z.enum(eventTypes).meta({ id: 'EventType' }), at: time, node: z.string() })
+  .meta({ id: 'EventData', description: 'Each type of event has additional fields.' });
+export const changeData = z
+  .looseObject({
+    id: z.string(),
+    op: z.enum(['upsert', 'delete', 'conflict']),
+    collection: z.string(),
+    key: z.string(),
+    shard: z.int(),
+    origin: z.string(),
+    committedAt: time,
+    lsn: z.string(),
+    transaction: z
+      .object({
+        index: z.int().describe('Counts the changes of the transaction in this stream, from 0.'),
+        last: z.boolean(),
+        rowByRow: z
+          .enum(['size', 'fetched', 'incomplete'])
+          .optional()
+          .describe('Why the transaction does not come exactly as it was committed.'),
+      })
+      .meta({ id: 'TransactionPlace', description: 'The place of a change in its transaction.' }),
+    row: z.record(z.string(), z.unknown()).nullable().optional(),
+    laterColumns: z
+      .array(z.string())
+      .optional()
+      .describe('Columns that this change did not write, and that have the values of a later change.'),
+  })
+  .meta({ id: 'ChangeData', description: 'docs/guides/changes.md describes the other fields.' });
+
+/** `schema` describes the data of one event. */
+const stream = (description: string, schema: z.ZodType) => ({
+  200: { description, schema, type: 'text/event-stream' },
+});
+const lastEventId = z.object({
+  'Last-Event-ID': z.string().optional().describe('Continues after the event with this id.'),
+});
+
+export const streamOperations = operations('streams', {
+  streamEvents: {
+    summary: 'Events of the cluster.',
+    guide: 'operating/health.md#events',
+    http: 'GET /v1/events',
+    rpc: 'Replication/Events',
+    ownMessages: {
+      request: 'EventsRequest',
+      response: 'stream Event',
+      comment:
+        'Streams the events of the cluster, from now on or after a given event. The stream ends when the ' +
+        'gateway stops.',
+    },
+    client: { byHand: 'events' },
+    needs: seesCluster,
+    topology: true,
+    stream: true,
+    headers: lastEventId,
+    query: z.strictObject({
+      types: z
+        .string()
+        .optional()
+        .describe(`Comma-separated list of ${eventTypes.join(', ')}.`),
+    }),
+    answers: stream('Server-sent events with this data.', eventData),
+  },
+  streamChanges: {
+    summary: 'Every committed change of a collection.',
+    guide: 'guides/changes.md',
+    http: 'GET /v1/changes/{collection}',
+    rpc: 'Replication/Changes',
+    ownMessages: {
+      request: 'ChangesRequest',
+      response: 'stream StreamedChange',
+      comment:
+        'Streams every committed change of a collection, from all nodes, at least once. The changes of a key ' +
+        'on one node come in commit order. The stream ends when the gateway stops. To continue on any gateway, ' +
+        'send the last position. If the position has expired, the call fails with FAILED_PRECONDITION, ' +
+        '`position_expired`.',
+    },
+    client: { byHand: 'changes' },
+    needs: ['vectors:read'],
+    on: 'collection',
+    tenants: true,
+    topology: true,
+    stream: true,
+    params: inCollection,
+    headers: lastEventId,
+    query: z.strictObject({
+      from: z.string().optional().describe('A position from this stream, `now` or `earliest`.'),
+      until: z
+        .enum(['now'])
+        .optional()
+        .describe('Ends the stream after everything that was committed before the call.'),
+    }),
+    answers: stream(
+      'Server-sent events of the types upsert, delete and conflict with this data, and of the types position and end.',
+      changeData,
+    ),
+  },
+});

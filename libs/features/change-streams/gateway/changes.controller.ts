@@ -1,0 +1,155 @@
+/** Serves the changes of a collection: as server-sent events over HTTP, and as a stream of messages over gRPC. */
+import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
+import type { FastifyReply, FastifyRequest } from 'fastify';
+import { api } from '#api/catalog.ts';
+import { changeCodec, changeType } from '#core/changelog/encoding/codec.ts';
+import { changeJson, operationOf } from '../formats/change-json.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { unknownField } from '#core/platform/requests/fields.ts';
+import { monotonicMs, wallClockText } from '#core/platform/runtime.ts';
+import { whileKnown } from '#host/gateway/access/identity.ts';
+import type { CallContext } from '#host/gateway/grpc/call.ts';
+import { identityOf } from '#host/gateway/http/call.ts';
+import { beginEvents } from '#host/gateway/http/event-answer.ts';
+import { problemOf, toPgquorumError } from '#host/gateway/http/problem.ts';
+import { Route, Rpc } from '#host/gateway/serving/decorators.ts';
+import { endOf } from '#host/gateway/serving/open-streams.ts';
+import { aliasIn } from '#host/gateway/serving/rights.guard.ts';
+import { ChangeOperations, type CollectionStep, type OpenChangeStream } from './changes.ts';
+
+/**
+ * Send the stream position at least this often, even if there are no changes. Proxies close connections that are silent
+ * for a minute, and a client that got no newer position could not resume once its old one has expired.
+ */
+const silenceMaxMs = 10_000;
+
+@Controller()
+export class ChangesController {
+  constructor(
+    @Inject(ChangeOperations) private readonly changes: ChangeOperations,
+    @Inject(Nodes) private readonly nodes: Nodes,
+  ) {}
+
+  @Route(api.streamChanges)
+  async http(
+    @Param('collection') collection: string,
+    @Req() request: FastifyRequest,
+    @Res() reply: FastifyReply,
+  ): Promise<void> {
+    const { from, until, ...rest } = request.query as Record<string, string | undefined>;
+    const [unknown] = Object.keys(rest);
+    if (unknown !== undefined) throw unknownField(unknown);
+    // A client that reconnects automatically repeats its first URL. So `Last-Event-ID` is newer than the position in
+    // the URL.
+    const last = request.headers['last-event-id'];
+    const after = typeof last === 'string' && last !== '' ? last : from;
+    const gone = new AbortController();
+    reply.raw.on('close', () => gone.abort());
+    const identity = identityOf(request);
+    const stream = await this.changes.open({
+      collection,
+      alias: aliasIn(request.params),
+      from: after === undefined || after === '' ? 'now' : after,
+      until,
+      caller: {
+        principal: identity.principal,
+        tenant: identity.rights.tenant,
+        signal: whileKnown(identity, gone.signal),
+      },
+    });
+    const write = beginEvents(reply, stream);
+    try {
+      await this.#send(write, stream);
+    } catch (cause) {
+      // Sends the error as an event if the client is still connected. When the client reconnects with its last
+      // position, the stream either continues, or the same error is returned as an HTTP error.
+      if (!gone.signal.aborted && !reply.raw.destroyed)
+        reply.raw.write(`event: error\ndata: ${JSON.stringify(problemOf(toPgquorumError(cause)))}\n\n`);
+    } finally {
+      gone.abort();
+      reply.raw.end();
+    }
+  }
+
+  @Rpc(api.streamChanges)
+  async *grpc(
+    request: { collection?: string; from?: string; until?: string },
+    { caller }: CallContext,
+  ): AsyncGenerator<object> {
+    const { collection = '', from = '', until = '' } = request;
+    const gone = new AbortController();
+    const signal = AbortSignal.any([gone.signal, caller.signal]);
+    try {
+      const {
+        position,
+        steps,
+        textOf,
+        signal: ended,
+      } = await this.changes.open({
+        collection,
+        alias: aliasIn(request),
+        from: from === '' ? 'now' : from,
+        until: until === '' ? undefined : until,
+        caller: { ...caller, signal },
+      });
+      yield { position: textOf(position) };
+      let sentAt = monotonicMs();
+      for await (const { changes, batch, origin, position: reached, isLast } of steps) {
+        const position = batch?.position === null ? '' : textOf(reached);
+        for (const [at, { change, commit, place }] of changes.entries()) {
+          // Encode the change as the change log does, so that the client gets exactly the message that the log has.
+          const { value } = changeCodec().encode(change, commit, origin, place);
+          yield {
+            change: changeType().decode(value),
+            ...(at === changes.length - 1 ? { position } : {}),
+          };
+        }
+        if (isLast) return yield { position: textOf(reached) };
+        if (changes.length === 0 && monotonicMs() - sentAt <= silenceMaxMs) continue;
+        if (changes.length === 0) yield { position: textOf(reached) };
+        sentAt = monotonicMs();
+      }
+      // The stream was interrupted before `until`. Throw, because the status OK would mean that it is complete.
+      if (until !== '') throw endOf(ended);
+    } finally {
+      gone.abort();
+    }
+  }
+
+  async #send(
+    write: (text: string) => Promise<void>,
+    { position, steps, textOf }: OpenChangeStream,
+  ): Promise<void> {
+    await write(`retry: 1000\n\n${showPosition(textOf(position), new Map())}`);
+    let writtenAt = monotonicMs();
+    for await (const step of steps) {
+      if (step.changes.length > 0)
+        for (const text of this.#show(step, textOf(step.position))) await write(text);
+      else if (monotonicMs() - writtenAt > silenceMaxMs)
+        await write(showPosition(textOf(step.position), step.waiting));
+      else if (!step.isLast) continue;
+      if (step.isLast) await write(`id: ${textOf(step.position)}\nevent: end\ndata: {}\n\n`);
+      writtenAt = monotonicMs();
+    }
+  }
+
+  /**
+   * Formats changes as events. Only the last change of a transaction carries the position, so a client that reconnects
+   * in the middle gets the whole transaction again. Yields one change at a time, because a transaction may be large.
+   */
+  *#show({ changes, batch, origin }: CollectionStep, position: string): Generator<string, void> {
+    const id = batch!.position === null ? '' : `id: ${position}\n`;
+    const context = { commit: batch!, origin, nameOf: (number: number) => this.nodes.nameOf(number) };
+    for (const [at, { change, place }] of changes.entries())
+      yield (
+        `${at === changes.length - 1 ? id : ''}event: ${operationOf(change)}\ndata: ` +
+        `${changeJson(change, { ...context, place })}\n\n`
+      );
+  }
+}
+
+const showPosition = (position: string, waiting: ReadonlyMap<string, string>): string =>
+  `id: ${position}\nevent: position\ndata: ${JSON.stringify({
+    at: wallClockText(),
+    waiting: Object.fromEntries(waiting),
+  })}\n\n`;

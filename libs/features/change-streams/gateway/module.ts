@@ -1,0 +1,60 @@
+import { Module } from '@nestjs/common';
+import { ChangeChannel } from '../streams/channel.ts';
+import { ChangeStreams } from '../streams/streams.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
+import { kafkaAddress } from '#core/changelog/kafka/address.ts';
+import { KafkaSource } from '../streams/source.kafka.ts';
+import { WalSource } from '../streams/source.pg.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { Aliases, CollectionDirectory } from '#core/ddl/index.pg.ts';
+import { EventStreams } from '#core/health/index.pg.ts';
+import { topicName } from '#core/model/names.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import { provide, SETTINGS } from '#host/gateway/core.module.ts';
+import { ChangesController } from './changes.controller.ts';
+import { ChangeOperations } from './changes.ts';
+import { EventsController } from '../../../../apps/gateway/src/controllers/events/events.controller.ts';
+import { EventOperations } from '../../../../apps/gateway/src/controllers/events/events.ts';
+
+@Module({
+  controllers: [EventsController, ChangesController],
+  providers: [
+    provide(EventOperations, [Nodes], (nodes) => new EventOperations(new EventStreams(nodes))),
+    provide(
+      ChangeOperations,
+      [SETTINGS, Nodes, CollectionDirectory, Aliases],
+      (settings, nodes, directory, aliases) =>
+        new ChangeOperations({ streams: openChangeStreams(settings, nodes), directory, aliases, nodes }),
+    ),
+  ],
+})
+export class StreamsModule {}
+
+/** Opens the streams of changes from the change log that the settings name, WAL or Kafka. */
+function openChangeStreams(settings: Settings, nodes: Nodes): ChangeStreams {
+  const streams = new ChangeStreams(channelsOf(settings, nodes));
+  nodes.onChange(() => streams.replace(channelsOf(settings, nodes)));
+  return streams;
+}
+
+function channelsOf(settings: Settings, nodes: Nodes): ChangeChannel[] {
+  const { cluster, kafkaBrokers, transactionBytesMax, changesKeptBytes } = settings;
+  const sources = nodes.all.map((node) =>
+    kafkaBrokers === undefined
+      ? new WalSource({
+          cluster,
+          node,
+          peers: nodes.all.filter((peer) => peer !== node),
+          transactionBytesMax,
+          behindBytesMax: 2 * changesKeptBytes,
+        })
+      : new KafkaSource({
+          kafka: kafkaAddress(settings),
+          topic: topicName(cluster, node.name),
+          origin: node,
+          codec: changeCodec(),
+          wholeBytesMax: settings.wholeTransactionBytesMax,
+        }),
+  );
+  return sources.map((source) => new ChangeChannel(source));
+}

@@ -1,0 +1,57 @@
+/**
+ * Finds rows that wait for their embedding. All replicas have the same rows, so a collection gets one problem. Pure.
+ */
+import { actions, advise } from '#core/platform/errors/actions.ts';
+import { otherwise } from '#core/health/problems/causes.ts';
+import type { Evidence } from '#core/health/problems/evidence.ts';
+import type { Finding, Health } from '#core/health/problems/problem.ts';
+
+type State = NonNullable<Health['embedding']>[number];
+
+/** How long a row may wait before that is a problem. The time is shorter if the last attempt has failed. */
+const patienceMs = { usual: 300_000, afterFailure: 10_000 };
+
+export const embeddingOf = ({ nodes }: Evidence): State[] =>
+  nodes.flatMap(({ name, details }) => (details?.embedding ?? []).map((state) => ({ node: name, ...state })));
+
+export const embeddingFindings = (evidence: Evidence): Finding[] =>
+  [...Map.groupBy(embeddingOf(evidence), ({ collection }) => collection).values()].flatMap((states) => [
+    ...behind(states),
+    ...failed(states.toSorted((a, b) => b.failed - a.failed)[0]!),
+  ]);
+
+function behind(states: readonly State[]): Finding[] {
+  const troubled = states.find(
+    ({ problem, waiting, waitsMs }) =>
+      problem !== null && (waiting === 0 || waitsMs > patienceMs.afterFailure),
+  );
+  // Only the node that tried to embed a text knows that this failed. The other nodes count the row as waiting.
+  const failures = states.reduce((sum, nodeState) => sum + nodeState.failed, 0);
+  const state =
+    troubled ??
+    states.find(({ waiting, failed, waitsMs }) => waiting + failed > failures && waitsMs > patienceMs.usual);
+  if (state === undefined) return [];
+  const { node, collection, waiting, problem } = state;
+  const show = actions.collection(collection);
+  const explanation =
+    problem === null
+      ? otherwise(
+          'the endpoint embeds more slowly than texts came, or no replicator can take the lease pgquorum:embedder',
+          advise`${show} shows whether they get fewer; if not, solve the other problems, or raise concurrency in
+            PGQUORUM_EMBEDDERS`,
+        )
+      : otherwise(problem, advise`remove the cause; nothing is lost, and ${show} shows the rows that wait`);
+  const what = `${waiting || 'some'} rows of ${collection} wait for their embedding, so searches by vector miss them`;
+  return [{ code: 'embedding_behind', node, collection, what, ...explanation }];
+}
+
+function failed({ node, collection, failed: count, failedKey, error }: State): Finding[] {
+  if (count === 0) return [];
+  const explanation = otherwise(
+    `row ${JSON.stringify(failedKey)}: ${error}`,
+    advise`change or remove their texts; pgquorum.embedding_queue on node ${node} has each key with its error, and
+      ${actions.collection(collection)} their number`,
+  );
+  const what = `${count} rows of ${collection} get no embedding, so searches by vector miss them`;
+  return [{ code: 'embedding_failed', node, collection, what, ...explanation }];
+}
