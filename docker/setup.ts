@@ -11,6 +11,8 @@
 import { randomBytes } from 'node:crypto';
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { digestOf } from '#core/platform/access/api-key.ts';
+import { settingsTableWith } from '#core/platform/config/settings.ts';
+import { features } from '#features/index.ts';
 
 const { env } = process;
 const role = 'pgquorum';
@@ -85,7 +87,7 @@ async function switchOnSchemaChanges(): Promise<void> {
   const { readSettings } = await import('#core/platform/secrets/secrets.ts');
   const { replicatePublic } = await import('#core/ddl/index.pg.ts');
 
-  const { nodes = [], cluster } = readSettings(env);
+  const { nodes = [], cluster } = readSettings(settingsTableWith(features), env);
   const opened = await openCluster({ nodes, cluster, log: 'kafka', onWaiting: warn });
   if (schemaChangesRevision(opened.topology) > 0) return;
   const addresses = opened.nodes.map(({ address }) => address);

@@ -66,6 +66,21 @@ const loadedLater = [
   { name: '@opentelemetry/sdk-node', file: 'otel-sdk.mjs' },
 ];
 
+/**
+ * Leaves out the parts of the features that a program never loads, such as the commands in a gateway. A bundle would
+ * otherwise contain them, and the process would parse them at each start.
+ */
+const withoutParts = (...files) => ({
+  name: 'without-parts',
+  setup({ onResolve, onLoad }) {
+    const filter = new RegExp(`^\\./(${files.join('|')})\\.[jt]s$`);
+    onResolve({ filter }, ({ path, importer }) =>
+      /\/features\/[^/]+\/feature\.[jt]s$/.test(importer) ? { path, namespace: 'unused' } : undefined,
+    );
+    onLoad({ filter: /.*/, namespace: 'unused' }, () => ({ contents: 'export const commands = {};' }));
+  },
+});
+
 const common = {
   allowOverwrite: true,
   bundle: true,
@@ -100,12 +115,19 @@ await Promise.all(
 const aliasesFrom = (folder) =>
   Object.fromEntries(loadedLater.map(({ name, file }) => [name, relative(folder, join(root, 'dist', file))]));
 
+const unusedParts = {
+  gateway: withoutParts('commands', 'replicator'),
+  replicator: withoutParts('commands', 'contract', 'gateway/module'),
+  cli: withoutParts('contract', 'gateway/module', 'replicator'),
+};
+
 for (const app of ['gateway', 'replicator']) {
   const entry = join(root, 'dist/apps', app, 'src/process.js');
   await build({
     ...common,
     entryPoints: [entry],
     outfile: entry,
+    plugins: [...common.plugins, unusedParts[app]],
     alias: aliasesFrom(dirname(entry)),
     // Function names are not kept, because esbuild would set the name of each closure whenever it is created. That
     // takes 5 % of the processor time of a replicator. Class names in logs and in Nest stay the same, or get a number
@@ -125,6 +147,7 @@ await build({
   entryPoints: [join(root, 'apps/cli/src/main.ts')],
   outdir: cli,
   splitting: true,
+  plugins: [...common.plugins, unusedParts.cli],
   chunkNames: 'part-[name]-[hash]',
   alias: aliasesFrom(cli),
   // Not minified: a test reads esbuild's comments with the source file names to see what a command has loaded.

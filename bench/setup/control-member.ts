@@ -2,7 +2,7 @@
  * The loops `control` and `topology` of one node in a process of their own, with the settings of the environment. They
  * are all that a replicator does for the control plane. control-plane.bench.ts starts it.
  */
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { closeLateNode } from '#core/membership/identity/close.pg.ts';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';

@@ -2,7 +2,7 @@
 import type { LogBatch } from '#core/model/changes/change.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { readStart, type EdgeStart } from '#core/changelog/progress.pg.ts';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 

@@ -1,5 +1,7 @@
 import { expect, test } from '@jest/globals';
-import { allOperations, api, operationOfRoute } from './catalog.ts';
+import { allOperations, operationCatalog } from '#testing/operations.ts';
+import { api as transactions } from '#features/transactions/contract.ts';
+import { api } from './catalog.ts';
 import { inputOfHttp, type HttpParts } from './input.ts';
 import type { Operation } from './operation.ts';
 
@@ -22,7 +24,7 @@ test('exports are audited, and all changes except writes of vectors by id and re
 });
 
 test('HEAD needs what GET needs', () => {
-  expect(operationOfRoute('HEAD', '/v1/cluster/nodes')).toBe(api.listNodes);
+  expect(operationCatalog.ofRoute('HEAD', '/v1/cluster/nodes')).toBe(api.listNodes);
 });
 
 test('the input of a method is one object, so a name means one thing in all parts of a request', () => {
@@ -49,8 +51,10 @@ test('texts in a query become numbers and booleans, and headers become fields', 
 
 test('the operations of a transaction are passed on as they are, so that no schema walks their embeddings', () => {
   const operations = [{ op: 'upsert', vectors: [{ embedding: ['no number'] }] }];
-  expect(http(api.runTransaction, { body: { operations } })['operations']).toBe(operations);
-  expect(http(api.executeInTransaction, { body: operations[0] })['vectors']).toBe(operations[0]!.vectors);
+  expect(http(transactions.runTransaction, { body: { operations } })['operations']).toBe(operations);
+  expect(http(transactions.executeInTransaction, { body: operations[0] })['vectors']).toBe(
+    operations[0]!.vectors,
+  );
 });
 
 test.each<[keyof typeof api, Partial<HttpParts>, string, string]>([

@@ -256,3 +256,8 @@ export const nodeFields: ReadonlySet<string> = new Set([
   'result',
   'resultJson',
 ]);
+
+/** The default of `timeoutMs`. A put ends after about a third of it, so before proxies close a silent connection. */
+export const documentTimeoutMs = 60_000;
+
+export const linesType = 'application/x-ndjson';

@@ -1,7 +1,6 @@
 /** Makes the MCP tools for AI agents from the declarations, and converts a tool call to an HTTP request. Pure. */
 import { z } from 'zod';
 import { checkFields, invalid, isObject } from '#core/platform/requests/fields.ts';
-import { allOperations } from './catalog.ts';
 import type { Operation } from './operation.ts';
 
 type Json = Readonly<Record<string, unknown>>;
@@ -14,8 +13,8 @@ export interface Tool {
   readonly inputSchema: { readonly type: 'object'; readonly properties: Record<string, never> };
 }
 
-export const makeTools = (): Tool[] =>
-  allOperations.flatMap((operation) => {
+export const makeTools = (operations: readonly Operation[]): Tool[] =>
+  operations.flatMap((operation) => {
     const { tool, summary, method, needs, params, query, body } = operation;
     if (tool === undefined) return [];
     const input = z.strictObject({ ...query?.shape, ...body?.shape, ...params?.shape });

@@ -1,5 +1,5 @@
 /** The routes, and the methods that follow from them. `npm run generate` makes this file from libs/api. */
-import { Calls, requestTo, type CallOptions, type Transport } from './transport.ts';
+import { Calls, requestTo, type Transport } from './transport.ts';
 import type * as Api from './types.ts';
 
 export const routes = {
@@ -8,15 +8,7 @@ export const routes = {
   getCollection: { method: 'GET', path: '/v1/collections/{name}', repeatable: true },
   putCollection: { method: 'PUT', path: '/v1/collections/{name}', repeatable: true },
   changeCollection: { method: 'PATCH', path: '/v1/collections/{name}', repeatable: false },
-  reembedCollection: { method: 'POST', path: '/v1/collections/{name}/reembed', repeatable: false },
-  listEmbedders: { method: 'GET', path: '/v1/embedders', repeatable: true },
-  listRerankers: { method: 'GET', path: '/v1/rerankers', repeatable: true },
   dropCollection: { method: 'DELETE', path: '/v1/collections/{name}', repeatable: false },
-  attachTable: { method: 'POST', path: '/v1/collections/{name}/attach', repeatable: false },
-  detachTable: { method: 'POST', path: '/v1/collections/{name}/detach', repeatable: false },
-  planSchemas: { method: 'POST', path: '/v1/attach/plan', repeatable: true },
-  attachSchemas: { method: 'POST', path: '/v1/attach', repeatable: false },
-  declareLocal: { method: 'POST', path: '/v1/local-tables', repeatable: true },
   listAliases: { method: 'GET', path: '/v1/aliases', repeatable: true },
   putAlias: { method: 'PUT', path: '/v1/aliases/{alias}', repeatable: true },
   deleteAlias: { method: 'DELETE', path: '/v1/aliases/{alias}', repeatable: true },
@@ -31,20 +23,6 @@ export const routes = {
   countVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/count', repeatable: true },
   countFacets: { method: 'POST', path: '/v1/collections/{collection}/vectors/facets', repeatable: true },
   patchVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/patch', repeatable: false },
-  putDocument: { method: 'PUT', path: '/v1/collections/{collection}/documents', repeatable: true },
-  listDocuments: { method: 'GET', path: '/v1/collections/{collection}/documents', repeatable: true },
-  deleteDocument: { method: 'DELETE', path: '/v1/collections/{collection}/documents', repeatable: true },
-  search: { method: 'POST', path: '/v1/collections/{collection}/search', repeatable: true },
-  searchBatch: { method: 'POST', path: '/v1/collections/{collection}/search/batch', repeatable: true },
-  importVectors: { method: 'POST', path: '/v1/collections/{collection}/import', repeatable: false },
-  exportVectors: { method: 'GET', path: '/v1/collections/{collection}/export', repeatable: true },
-  beginTransaction: { method: 'POST', path: '/v1/transactions', repeatable: false },
-  executeInTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/execute', repeatable: false },
-  commitTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/commit', repeatable: true },
-  rollbackTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/rollback', repeatable: true },
-  runTransaction: { method: 'POST', path: '/v1/transactions/run', repeatable: false },
-  listTransactions: { method: 'GET', path: '/v1/transactions', repeatable: true },
-  resolveTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/resolve', repeatable: true },
   listConflicts: { method: 'GET', path: '/v1/conflicts', repeatable: true },
   countConflicts: { method: 'GET', path: '/v1/conflicts/count', repeatable: true },
   restoreConflicts: { method: 'POST', path: '/v1/conflicts/restore', repeatable: false },
@@ -73,7 +51,6 @@ export const routes = {
   replicateSchemaChanges: { method: 'POST', path: '/v1/schema-changes', repeatable: true },
   stopSchemaChanges: { method: 'DELETE', path: '/v1/schema-changes', repeatable: true },
   streamEvents: { method: 'GET', path: '/v1/events', repeatable: true },
-  streamChanges: { method: 'GET', path: '/v1/changes/{collection}', repeatable: true },
   getLeader: { method: 'GET', path: '/v1/cluster/leader', repeatable: true },
   transferLeader: { method: 'POST', path: '/v1/cluster/leader/transfer', repeatable: false },
   resumeVoters: { method: 'POST', path: '/v1/cluster/resume', repeatable: true },
@@ -109,13 +86,6 @@ export const routes = {
   getRebalanceMode: { method: 'GET', path: '/v1/cluster/rebalance/mode', repeatable: true },
   setRebalanceMode: { method: 'PUT', path: '/v1/cluster/rebalance/mode', repeatable: true },
   listHotShards: { method: 'GET', path: '/v1/cluster/hot-shards', repeatable: true },
-  createBackup: { method: 'POST', path: '/v1/backups', repeatable: false },
-  listBackups: { method: 'GET', path: '/v1/backups', repeatable: true },
-  verifyBackup: { method: 'POST', path: '/v1/backups/{id}/verify', repeatable: false },
-  restoreBackup: { method: 'POST', path: '/v1/restores', repeatable: false },
-  getBackupSchedule: { method: 'GET', path: '/v1/backups/schedule', repeatable: true },
-  setBackupSchedule: { method: 'PUT', path: '/v1/backups/schedule', repeatable: true },
-  deleteBackupSchedule: { method: 'DELETE', path: '/v1/backups/schedule', repeatable: true },
   listNodes: { method: 'GET', path: '/v1/cluster/nodes', repeatable: true },
   getHealth: { method: 'GET', path: '/v1/cluster/health', repeatable: true },
   getOverview: { method: 'GET', path: '/v1/overview', repeatable: true },
@@ -138,6 +108,36 @@ export const routes = {
   getConsoleAsset: { method: 'GET', path: '/assets/{file}', repeatable: true },
   callMcp: { method: 'POST', path: '/mcp', repeatable: false },
   listenToMcp: { method: 'GET', path: '/mcp', repeatable: true },
+  attachTable: { method: 'POST', path: '/v1/collections/{name}/attach', repeatable: false },
+  detachTable: { method: 'POST', path: '/v1/collections/{name}/detach', repeatable: false },
+  planSchemas: { method: 'POST', path: '/v1/attach/plan', repeatable: true },
+  attachSchemas: { method: 'POST', path: '/v1/attach', repeatable: false },
+  declareLocal: { method: 'POST', path: '/v1/local-tables', repeatable: true },
+  createBackup: { method: 'POST', path: '/v1/backups', repeatable: false },
+  listBackups: { method: 'GET', path: '/v1/backups', repeatable: true },
+  verifyBackup: { method: 'POST', path: '/v1/backups/{id}/verify', repeatable: false },
+  restoreBackup: { method: 'POST', path: '/v1/restores', repeatable: false },
+  getBackupSchedule: { method: 'GET', path: '/v1/backups/schedule', repeatable: true },
+  setBackupSchedule: { method: 'PUT', path: '/v1/backups/schedule', repeatable: true },
+  deleteBackupSchedule: { method: 'DELETE', path: '/v1/backups/schedule', repeatable: true },
+  streamChanges: { method: 'GET', path: '/v1/changes/{collection}', repeatable: true },
+  reembedCollection: { method: 'POST', path: '/v1/collections/{name}/reembed', repeatable: false },
+  listEmbedders: { method: 'GET', path: '/v1/embedders', repeatable: true },
+  putDocument: { method: 'PUT', path: '/v1/collections/{collection}/documents', repeatable: true },
+  listDocuments: { method: 'GET', path: '/v1/collections/{collection}/documents', repeatable: true },
+  deleteDocument: { method: 'DELETE', path: '/v1/collections/{collection}/documents', repeatable: true },
+  importVectors: { method: 'POST', path: '/v1/collections/{collection}/import', repeatable: false },
+  exportVectors: { method: 'GET', path: '/v1/collections/{collection}/export', repeatable: true },
+  listRerankers: { method: 'GET', path: '/v1/rerankers', repeatable: true },
+  search: { method: 'POST', path: '/v1/collections/{collection}/search', repeatable: true },
+  searchBatch: { method: 'POST', path: '/v1/collections/{collection}/search/batch', repeatable: true },
+  beginTransaction: { method: 'POST', path: '/v1/transactions', repeatable: false },
+  executeInTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/execute', repeatable: false },
+  commitTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/commit', repeatable: true },
+  rollbackTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/rollback', repeatable: true },
+  runTransaction: { method: 'POST', path: '/v1/transactions/run', repeatable: false },
+  listTransactions: { method: 'GET', path: '/v1/transactions', repeatable: true },
+  resolveTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/resolve', repeatable: true },
 } as const;
 
 export class CollectionsCalls extends Calls {
@@ -163,23 +163,6 @@ export class CollectionsCalls extends Calls {
     return this.transport.json(requestTo(routes.putCollection, { name }, { body }), options);
   }
 
-  /** Moves a collection to another model. A job embeds all rows into a new column, and then switches to it. */
-  reembed(name: string, body: Api.ReembedRequest, options?: CallOptions): Promise<Api.StartedJob> {
-    return this.transport.json(requestTo(routes.reembedCollection, { name }, { body }), options);
-  }
-
-  /** The endpoints that the embedder of a collection can name. */
-  async embedders(options?: CallOptions): Promise<Api.EmbedderEndpointPage['items']> {
-    return (await this.transport.json<Api.EmbedderEndpointPage>(requestTo(routes.listEmbedders), options))
-      .items;
-  }
-
-  /** The endpoints that a search can name as its reranker. */
-  async rerankers(options?: CallOptions): Promise<Api.EmbedderEndpointPage['items']> {
-    return (await this.transport.json<Api.EmbedderEndpointPage>(requestTo(routes.listRerankers), options))
-      .items;
-  }
-
   /** Drops a collection with its rows. */
   drop(name: string, options?: CallOptions): Promise<void> {
     return this.transport.json(requestTo(routes.dropCollection, { name }), options);
@@ -198,6 +181,23 @@ export class CollectionsCalls extends Calls {
   /** Declares that each node may have its own rows in these tables, so that health does not report them. */
   declareLocal(body: Api.LocalTablesRequest, options?: CallOptions): Promise<void> {
     return this.transport.json(requestTo(routes.declareLocal, {}, { body }), options);
+  }
+
+  /** Moves a collection to another model. A job embeds all rows into a new column, and then switches to it. */
+  reembed(name: string, body: Api.ReembedRequest, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.reembedCollection, { name }, { body }), options);
+  }
+
+  /** The endpoints that the embedder of a collection can name. */
+  async embedders(options?: CallOptions): Promise<Api.EmbedderEndpointPage['items']> {
+    return (await this.transport.json<Api.EmbedderEndpointPage>(requestTo(routes.listEmbedders), options))
+      .items;
+  }
+
+  /** The endpoints that a search can name as its reranker. */
+  async rerankers(options?: CallOptions): Promise<Api.EmbedderEndpointPage['items']> {
+    return (await this.transport.json<Api.EmbedderEndpointPage>(requestTo(routes.listRerankers), options))
+      .items;
   }
 }
 
@@ -227,25 +227,6 @@ export class AliasesCalls extends Calls {
   /** Creates, points and removes several aliases in one decision: all or none. */
   change(body: Api.AliasChanges, options?: CallOptions): Promise<Api.ChangedAliases> {
     return this.transport.json(requestTo(routes.changeAliases, {}, { body }), options);
-  }
-}
-
-export class DocumentsCalls extends Calls {
-  /** The documents of a collection, with the numbers of their passages. */
-  list(collection: string, query: Api.DocumentQuery = {}, options?: CallOptions): Promise<Api.DocumentPage> {
-    return this.transport.json(requestTo(routes.listDocuments, { collection }, { query }), options);
-  }
-}
-
-export class TransactionsCalls extends Calls {
-  /** The transactions that are in doubt in the cluster, and those that are open in this gateway. */
-  list(options?: CallOptions): Promise<Api.TransactionList> {
-    return this.transport.json(requestTo(routes.listTransactions), options);
-  }
-
-  /** Finishes a transaction in doubt as the cluster has decided. Without a decision, it is aborted. */
-  resolve(transaction: string, options?: CallOptions): Promise<Api.ResolvedTransaction> {
-    return this.transport.json(requestTo(routes.resolveTransaction, { transaction }), options);
   }
 }
 
@@ -525,43 +506,6 @@ export class LeasesCalls extends Calls {
   }
 }
 
-export class BackupsCalls extends Calls {
-  /** Makes a backup, while everybody goes on writing. */
-  create(body: Api.BackupRequest = {}, options?: CallOptions): Promise<Api.StartedJob> {
-    return this.transport.json(requestTo(routes.createBackup, {}, { body }), options);
-  }
-
-  /** The backups in a target, newest first. */
-  list(query: Api.BackupQuery = {}, options?: CallOptions): Promise<Api.BackupPage> {
-    return this.transport.json(requestTo(routes.listBackups, {}, { query }), options);
-  }
-
-  /** Checks the files of a backup and of its archive, and restores it on trial if asked to. */
-  verify(id: string, body: Api.BackupVerifyRequest = {}, options?: CallOptions): Promise<Api.StartedJob> {
-    return this.transport.json(requestTo(routes.verifyBackup, { id }, { body }), options);
-  }
-
-  /** Restores a backup, to its newest state or to a moment. */
-  restore(body: Api.RestoreRequest, options?: CallOptions): Promise<Api.StartedJob> {
-    return this.transport.json(requestTo(routes.restoreBackup, {}, { body }), options);
-  }
-
-  /** The schedule of backups, with its last and its next backup. */
-  schedule(options?: CallOptions): Promise<Api.BackupScheduleStatus> {
-    return this.transport.json(requestTo(routes.getBackupSchedule), options);
-  }
-
-  /** Sets the schedule of backups, and so switches on the archive of changes. */
-  setSchedule(body: Api.BackupScheduleRequest, options?: CallOptions): Promise<Api.BackupScheduleStatus> {
-    return this.transport.json(requestTo(routes.setBackupSchedule, {}, { body }), options);
-  }
-
-  /** Ends the schedule and the archive of changes. The backups stay. */
-  deleteSchedule(options?: CallOptions): Promise<void> {
-    return this.transport.json(requestTo(routes.deleteBackupSchedule), options);
-  }
-}
-
 export class JobsCalls extends Calls {
   /** Jobs, newest first. */
   list(query: Api.JobQuery = {}, options?: CallOptions): Promise<Api.JobPage> {
@@ -620,36 +564,92 @@ export class AccessCalls extends Calls {
   }
 }
 
+export class BackupsCalls extends Calls {
+  /** Makes a backup, while everybody goes on writing. */
+  create(body: Api.BackupRequest = {}, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.createBackup, {}, { body }), options);
+  }
+
+  /** The backups in a target, newest first. */
+  list(query: Api.BackupQuery = {}, options?: CallOptions): Promise<Api.BackupPage> {
+    return this.transport.json(requestTo(routes.listBackups, {}, { query }), options);
+  }
+
+  /** Checks the files of a backup and of its archive, and restores it on trial if asked to. */
+  verify(id: string, body: Api.BackupVerifyRequest = {}, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.verifyBackup, { id }, { body }), options);
+  }
+
+  /** Restores a backup, to its newest state or to a moment. */
+  restore(body: Api.RestoreRequest, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.restoreBackup, {}, { body }), options);
+  }
+
+  /** The schedule of backups, with its last and its next backup. */
+  schedule(options?: CallOptions): Promise<Api.BackupScheduleStatus> {
+    return this.transport.json(requestTo(routes.getBackupSchedule), options);
+  }
+
+  /** Sets the schedule of backups, and so switches on the archive of changes. */
+  setSchedule(body: Api.BackupScheduleRequest, options?: CallOptions): Promise<Api.BackupScheduleStatus> {
+    return this.transport.json(requestTo(routes.setBackupSchedule, {}, { body }), options);
+  }
+
+  /** Ends the schedule and the archive of changes. The backups stay. */
+  deleteSchedule(options?: CallOptions): Promise<void> {
+    return this.transport.json(requestTo(routes.deleteBackupSchedule), options);
+  }
+}
+
+export class DocumentsCalls extends Calls {
+  /** The documents of a collection, with the numbers of their passages. */
+  list(collection: string, query: Api.DocumentQuery = {}, options?: CallOptions): Promise<Api.DocumentPage> {
+    return this.transport.json(requestTo(routes.listDocuments, { collection }, { query }), options);
+  }
+}
+
+export class TransactionsCalls extends Calls {
+  /** The transactions that are in doubt in the cluster, and those that are open in this gateway. */
+  list(options?: CallOptions): Promise<Api.TransactionList> {
+    return this.transport.json(requestTo(routes.listTransactions), options);
+  }
+
+  /** Finishes a transaction in doubt as the cluster has decided. Without a decision, it is aborted. */
+  resolve(transaction: string, options?: CallOptions): Promise<Api.ResolvedTransaction> {
+    return this.transport.json(requestTo(routes.resolveTransaction, { transaction }), options);
+  }
+}
+
 export class Groups {
   readonly collections: CollectionsCalls;
   readonly aliases: AliasesCalls;
-  readonly documents: DocumentsCalls;
-  readonly transactions: TransactionsCalls;
   readonly conflicts: ConflictsCalls;
   readonly clashes: ClashesCalls;
   readonly deadLetters: DeadLettersCalls;
   readonly replication: ReplicationCalls;
   readonly cluster: ClusterCalls;
   readonly leases: LeasesCalls;
-  readonly backups: BackupsCalls;
   readonly jobs: JobsCalls;
   readonly embedded: EmbeddedCalls;
   readonly access: AccessCalls;
+  readonly backups: BackupsCalls;
+  readonly documents: DocumentsCalls;
+  readonly transactions: TransactionsCalls;
 
   constructor(transport: Transport) {
     this.collections = new CollectionsCalls(transport);
     this.aliases = new AliasesCalls(transport);
-    this.documents = new DocumentsCalls(transport);
-    this.transactions = new TransactionsCalls(transport);
     this.conflicts = new ConflictsCalls(transport);
     this.clashes = new ClashesCalls(transport);
     this.deadLetters = new DeadLettersCalls(transport);
     this.replication = new ReplicationCalls(transport);
     this.cluster = new ClusterCalls(transport);
     this.leases = new LeasesCalls(transport);
-    this.backups = new BackupsCalls(transport);
     this.jobs = new JobsCalls(transport);
     this.embedded = new EmbeddedCalls(transport);
     this.access = new AccessCalls(transport);
+    this.backups = new BackupsCalls(transport);
+    this.documents = new DocumentsCalls(transport);
+    this.transactions = new TransactionsCalls(transport);
   }
 }

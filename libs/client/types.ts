@@ -2,8 +2,6 @@
  * Types of requests and answers. Answers may have more fields than listed here, and callers without `topology:read`
  * get no fields that name nodes. 64-bit integers are texts. `npm run generate` makes this file from libs/api.
  */
-import type { Embedding, EmbeddingInput } from './embedding.ts';
-import type { Problem } from './error.ts';
 
 export interface CollectionPage {
   readonly items: readonly Collection[];
@@ -332,180 +330,6 @@ export interface JobProgress {
   readonly perSecond?: number;
 }
 
-export interface ReembedRequest {
-  /** A name in PGQUORUM_EMBEDDERS. Default: the only one. */
-  readonly endpoint?: string;
-  /** Default: the model that the settings name for the endpoint. */
-  readonly model?: string;
-  /** The field of the metadata that has the text. */
-  readonly field?: string;
-  /** Instead of `field`: the column that has the text. */
-  readonly column?: string;
-  /** Is put before the text of a row, as some models need. */
-  readonly passagePrefix?: string;
-  /** Is put before the text of a search. */
-  readonly queryPrefix?: string;
-  /** Asks the endpoint for shortened vectors. */
-  readonly dimensions?: number;
-  /** For an attached table: the new column. Default: the present name with the next number. */
-  readonly into?: string;
-  /** Switches even if rows lose their embedding by that. */
-  readonly allowMissing?: boolean;
-}
-
-export interface StartedJob {
-  readonly job: { readonly id: string; readonly state: JobState; readonly progress: JobProgress };
-}
-
-export interface EmbedderEndpointPage {
-  readonly items: readonly EmbedderEndpoint[];
-  readonly nextCursor?: string;
-}
-
-export interface EmbedderEndpoint {
-  readonly name: string;
-  /** Its default model. */
-  readonly model?: string;
-}
-
-export interface AttachRequest {
-  readonly table: string;
-  readonly updatedAtColumn?: string;
-  readonly embedding?: string;
-  readonly metadata?: string;
-  readonly metric?: Metric;
-  readonly tenant?: TenantColumn;
-  readonly shards?: number;
-  readonly conflicts?: ConflictRules;
-  /**
-   * What to do with rows that several nodes have. `all` merges them. `only:<node>` deletes the rows of all
-   * other nodes.
-   */
-  readonly merge?: string;
-  /** Reports what the request would do, and changes nothing. */
-  readonly dryRun?: boolean;
-  readonly allow?: {
-    readonly uniqueConstraints?: boolean;
-    readonly sequences?: boolean;
-    readonly triggers?: readonly string[];
-  };
-}
-
-/** Each row belongs to the tenant in this column. It must be the first column of the primary key. */
-export interface TenantColumn {
-  readonly column: string;
-}
-
-export interface AttachPreview {
-  readonly created: readonly string[];
-  readonly warnings: readonly string[];
-  readonly rows: {
-    readonly nodes: readonly {
-      readonly node: string;
-      readonly rows: number;
-      /** Number of rows that only this node has. */
-      readonly onlyHere: number;
-      /** Number of different rows for which the row of this node would win. */
-      readonly wins: number;
-    }[];
-    /** Number of keys that several nodes have. */
-    readonly shared: number;
-    /** How many of these have different rows. */
-    readonly differing: number;
-    readonly samples: readonly {
-      readonly key: string;
-      readonly nodes: readonly string[];
-      readonly winner: string;
-    }[];
-  } | null;
-}
-
-export interface AttachedTable {
-  readonly job: { readonly id: string; readonly state: JobState; readonly progress: JobProgress };
-  /** Nodes on which the table was created. */
-  readonly created: readonly string[];
-  readonly warnings: readonly string[];
-}
-
-export interface DetachRequest {
-  /** schema.table: a table that each node creates for the losing rows of open conflicts. */
-  readonly losers?: string;
-  /** How long to wait for changes that are on their way. Default: 20000. */
-  readonly waitMs?: number;
-  /** Detaches after that wait even if the nodes differ. Each node keeps the rows that it has. */
-  readonly force?: boolean;
-}
-
-export interface SchemaRequest {
-  /** Their names as the catalog has them, without quotes. */
-  readonly schemas: readonly string[];
-  /** schema.table: attaches only these local tables of attached schemas, also if they are declared local. */
-  readonly tables?: readonly string[];
-  /** schema.table: tables that are declared local. The other nodes get them without rows. */
-  readonly exclude?: readonly string[];
-  /** The node whose objects the others get. Default: the one with the most tables. */
-  readonly from?: string;
-  /**
-   * What to do with rows that several nodes have. `all` merges them. `only:<node>` deletes the rows of all
-   * other nodes.
-   */
-  readonly merge?: string;
-  /** Gives each node its own numbers of the sequences, and runs the statements that the plan offers. */
-  readonly fix?: boolean;
-  /** Triggers that may run again for replicated rows, if the role cannot switch them off. */
-  readonly allowTriggers?: readonly string[];
-}
-
-export interface SchemaPlan {
-  /** The node whose objects the others get. */
-  readonly from: string;
-  readonly tables: readonly PlannedTable[];
-  readonly nodes: readonly PlannedNode[];
-  /** The job starts only if there is none, and no script. */
-  readonly refusals: readonly PlanRefusal[];
-  readonly notes: readonly string[];
-}
-
-export interface PlannedTable {
-  readonly table: string;
-  readonly action: 'attach' | 'attached' | 'local' | 'refused';
-  readonly collection: string | null;
-  /** The estimate of Postgres, if it has one. */
-  readonly rows: number | null;
-  /** The nodes on which the table is created. */
-  readonly created: readonly string[];
-  /** Why the table stays local, or what it has beside its key. */
-  readonly notes: readonly string[];
-  /** The statements that `fix` runs. */
-  readonly fixes: readonly string[];
-}
-
-export interface PlannedNode {
-  readonly node: string;
-  readonly creates: readonly PlannedObjects[];
-  /** For psql. A superuser must run it before the job can start. */
-  readonly script: string | null;
-}
-
-export interface PlannedObjects {
-  readonly kind: string;
-  readonly count: number;
-}
-
-export interface PlanRefusal {
-  /** Null if the reason concerns all nodes. */
-  readonly node: string | null;
-  readonly reason: string;
-  readonly wayOut: string;
-}
-
-export interface LocalTablesRequest {
-  /** schema.table: tables or materialized views. */
-  readonly tables: readonly string[];
-  /** Takes the declaration back. */
-  readonly undo?: boolean;
-}
-
 export interface AliasPage {
   readonly items: readonly Alias[];
   readonly nextCursor?: string;
@@ -600,6 +424,10 @@ export interface ChangedRows {
   readonly consistency: Consistency;
   /** A read or search with this token sees the write. Null if a node does not report its position. */
   readonly token: string | null;
+}
+
+export interface StartedJob {
+  readonly job: { readonly id: string; readonly state: JobState; readonly progress: JobProgress };
 }
 
 export interface ReadQuery {
@@ -738,355 +566,6 @@ export interface PatchWhereRequest {
   readonly all?: boolean;
   /** A JSON merge patch. */
   readonly metadata: Metadata;
-}
-
-export interface DocumentRequest {
-  /** The name of the document, such as its path or its URL. */
-  readonly source: string;
-  /** A text without words removes the passages. */
-  readonly text: string;
-  /** Default: `markdown`. In both formats, a form feed begins a new page. */
-  readonly format?: 'markdown' | 'text';
-  /** Default: from the front matter, or the main heading. */
-  readonly title?: string;
-  /** Each passage gets these fields. */
-  readonly metadata?: Metadata;
-  /** The most model tokens of a passage, if the model reads them. Default: 256. */
-  readonly passageTokens?: number;
-}
-
-export interface WrittenDocument {
-  readonly source: string;
-  /** The number of passages that the text has. */
-  readonly passages: number;
-  /** The passages that were new, or had another place or other metadata. */
-  readonly written: number;
-  /** Those of them that the model had to embed. */
-  readonly embedded: number;
-  readonly removed: number;
-  /** False if the time did not suffice. The same request then continues. The clients send it. */
-  readonly done: boolean;
-  readonly consistency: Consistency;
-  /** A read or search with this token sees the write. Null if a node does not report its position. */
-  readonly token: string | null;
-}
-
-export interface DocumentQuery {
-  /** Only sources that begin with this text. */
-  readonly prefix?: string;
-  readonly limit?: number;
-  /** The `nextCursor` of the previous page. */
-  readonly cursor?: string;
-  /** The token from the answer to a write. The answer then includes that write. */
-  readonly token?: string;
-  /** How long the gateway tries before it fails with timeout. */
-  readonly timeoutMs?: number;
-}
-
-export interface DocumentPage {
-  readonly items: readonly ListedDocument[];
-  readonly nextCursor?: string;
-}
-
-export interface ListedDocument {
-  readonly source: string;
-  readonly passages: number;
-}
-
-/** Searches near an embedding, or near the vector with this id. Send one of them, or only a text. */
-export type SearchRequest = {
-  readonly k?: number;
-  /** Leaves out this many of the best matches. */
-  readonly offset?: number;
-  /** Returns the best matches of the best groups. `k` and `offset` then count groups. */
-  readonly groupBy?: GroupBy;
-  readonly filter?: Readonly<Record<string, unknown>> | null;
-  readonly exact?: boolean;
-  /** The share of the nearest rows to find, on average. Default: 0.99. Less is faster, and 1 is exact. */
-  readonly recall?: number;
-  /** How many candidates `hnsw` keeps. The index `async` ignores it. */
-  readonly efSearch?: number;
-  readonly probes?: number;
-  /** How many rows a quantized `hnsw` finds, to be ranked by their whole vectors. At least `k`. */
-  readonly candidates?: number;
-  readonly include?: readonly ('embedding' | 'metadata' | 'version' | 'crdt')[];
-  /** Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table. */
-  readonly fields?: readonly string[];
-  readonly maxDistance?: number;
-  /**
-   * With an embedder, searches by the meaning of this text. With `textSearch`, searches for its words. With
-   * both, or with a vector, the ranks of both searches are combined.
-   */
-  readonly text?: string;
-  /** Default: a row needs any word of the text. With `all`, the text may also have quotes, `or` and `-`. */
-  readonly textMatch?: 'any' | 'all';
-  /** How much the text counts beside the vector. Default: 0.5. */
-  readonly textWeight?: number;
-  /** Lets a model sort the best matches again, by how well their texts answer the question. */
-  readonly rerank?: Rerank;
-  /** The answer then says how each node found its matches. */
-  readonly explain?: boolean;
-  /** With `all-shards`, the search fails if a shard is missing, even with `allowPartial`. */
-  readonly consistency?: 'one' | 'all-shards';
-  /** Searches only the shards with an available replica, instead of failing. */
-  readonly allowPartial?: boolean;
-  /** The token from the answer to a write. The answer then includes that write. */
-  readonly token?: string;
-} & (
-  | { readonly embedding: EmbeddingInput; readonly id?: never }
-  | { readonly embedding?: never; readonly id: string | number }
-  | {
-      readonly embedding?: never;
-      readonly id?: never;
-      /**
-       * With an embedder, searches by the meaning of this text. With `textSearch`, searches for its words. With
-       * both, or with a vector, the ranks of both searches are combined.
-       */
-      readonly text: string;
-    }
-);
-
-export interface GroupBy {
-  /** Named as in a filter. */
-  readonly field: string;
-  /** The most matches of one group. Default: 1. */
-  readonly size?: number;
-}
-
-export interface Rerank {
-  /** A name in PGQUORUM_RERANKERS. Default: the only one. */
-  readonly endpoint?: string;
-  /** Default: the model that the settings name for the endpoint. */
-  readonly model?: string;
-  /** How many of the best matches the reranker gets. Default: 30, or as many as the page needs. */
-  readonly candidates?: number;
-  /** The text of a row, named as in a filter. Default: that of the embedder, or of `textSearch`. */
-  readonly field?: string;
-  /** The question. Default: the `text` of the search. */
-  readonly text?: string;
-}
-
-export interface SearchAnswer {
-  readonly matches: readonly Match[];
-  readonly shardsSearched: number;
-  readonly shardsTotal: number;
-  readonly partial: boolean;
-  readonly nodes: readonly string[];
-  readonly explain?: readonly {
-    readonly node: string;
-    /**
-     * `nearest`: by a vector index. `index`: the same, until enough rows have passed the filter. `all`: all rows
-     * that pass were compared. `text`: by words.
-     */
-    readonly way: 'nearest' | 'index' | 'all' | 'text';
-    /** Estimated number of rows that match the filter. Null if no estimate was needed. */
-    readonly rowsMatching: number | null;
-    /** Set if a quantized index has found the candidates. */
-    readonly quantization?: 'halfvec' | 'binary';
-    /** With the index `async`: who has compared the codes. The node does while the gateway lacks them. */
-    readonly codes?: 'gateway' | 'node';
-    /** With the index `async`: how many keys the node was sent to rank. */
-    readonly candidates?: number;
-    readonly ms: number;
-  }[];
-}
-
-export interface Match {
-  readonly id: string;
-  /** Null if the row was found by its text, and the search or the row has no vector. */
-  readonly distance: number | null;
-  /** The score of a better match is greater. With `text`, it only compares the matches of one search. */
-  readonly score: number;
-  /** With `text` or `rerank`: the score that the vector alone would have. Use it for thresholds. */
-  readonly vectorScore?: number;
-  /** The value of the field of `groupBy`. */
-  readonly group?: unknown;
-  readonly embedding?: Embedding;
-  readonly metadata?: unknown;
-  /** The columns that `fields` names. Without it, a match has the column of the embedder. */
-  readonly columns?: unknown;
-  readonly crdt?: unknown;
-  readonly version?: Version | null;
-}
-
-export interface SearchBatchAnswer {
-  readonly results: readonly (SearchAnswer | FailedSearch)[];
-}
-
-export interface FailedSearch {
-  readonly error: Problem;
-}
-
-/** The rows of an export can be imported unchanged. */
-export interface ImportItem {
-  readonly id: string | number;
-  /** Leave it out if the collection has an embedder, which makes it from the text in the metadata. */
-  readonly embedding?: EmbeddingInput | null;
-  readonly metadata?: Metadata;
-  /** New values for CRDT fields. Other fields do not change. */
-  readonly crdt?: Readonly<Record<string, unknown>>;
-  /** Ignored, because an import creates new versions. */
-  readonly version?: unknown;
-}
-
-export interface ImportReport {
-  /** Number of finished lines. To continue an interrupted import after them, pass this number as `from`. */
-  readonly line: number;
-  readonly written: number;
-  readonly failed: number;
-  /** The texts that were embedded, also for lines that are not finished. */
-  readonly embedded?: number;
-  /** The written rows whose text is longer than the model reads. Absent while there is none. */
-  readonly truncated?: number;
-  /** Rows per second. */
-  readonly rate: number;
-  /** Only in the last line, and only if the import has read the whole body. */
-  readonly done: boolean;
-  /** Lines that failed, counted from 1. At most the first hundred. */
-  readonly errors?: readonly { readonly line: number; readonly id: string | null; readonly error: Problem }[];
-  /**
-   * Only in the last line. A read with this token sees the whole import. Null if a node does not report its
-   * position.
-   */
-  readonly token?: string | null;
-  /** Estimated, if the request has a `content-length`. */
-  readonly secondsLeft?: number;
-  /** Why the import ended before the end of its body. */
-  readonly error?: Problem;
-}
-
-export interface ExportedVector {
-  readonly id: string;
-  readonly embedding: Embedding | null;
-  readonly metadata?: Metadata;
-  readonly crdt?: Readonly<Record<string, unknown>>;
-  readonly version?: Version;
-}
-
-/** The last line. If it is missing, the export is incomplete. */
-export interface ExportEnd {
-  readonly export: {
-    readonly complete: boolean;
-    /** Number of lines before this one. */
-    readonly rows: number;
-    readonly error?: Problem;
-  };
-}
-
-export interface BeginQuery {
-  readonly consistency?: Consistency;
-  /** The transaction is rolled back if it is still open after this time. */
-  readonly timeoutMs?: number;
-}
-
-export interface BegunTransaction {
-  readonly id: string;
-  readonly expiresAt: string;
-}
-
-/** One operation of a transaction. `op` decides which fields it has. */
-export interface OperationFields {
-  readonly op: 'upsert' | 'patch' | 'delete' | 'get' | 'check';
-  readonly collection: string;
-  /** For upsert. */
-  readonly vectors?: readonly VectorItem[];
-  /** For patch and check. */
-  readonly id?: string | number;
-  /** For delete and get. */
-  readonly ids?: readonly (string | number)[];
-  /** A JSON merge patch. */
-  readonly metadata?: Metadata;
-  readonly embedding?: EmbeddingInput | null;
-  readonly crdt?: Readonly<Record<string, CrdtOperation>>;
-  /** For patch and check: the version that the row must have. */
-  readonly ifMatch?: string;
-  readonly filter?: Readonly<Record<string, unknown>> | null;
-  /** Allows a filter that is missing or empty, and so means all rows. */
-  readonly all?: boolean;
-  /** For get: locks the ids, also those without a row. */
-  readonly forUpdate?: boolean;
-  /** For check: whether the id must have a row, or must have none. */
-  readonly exists?: boolean;
-}
-
-export interface OperationResult {
-  /** The number of rows that were written, deleted or found. */
-  readonly count: number;
-  /** For upsert, patch and delete. For a delete by filter, only if the caller may read the collection. */
-  readonly written?: readonly { readonly id: string; readonly version: Version }[];
-  /** For get. Ids without a row are left out. */
-  readonly vectors?: readonly TransactionVector[];
-}
-
-export interface TransactionVector {
-  readonly id: string;
-  readonly embedding: Embedding | null;
-  readonly metadata: unknown;
-  readonly version: Version | null;
-  readonly node: string;
-  readonly crdt?: unknown;
-}
-
-export interface CommittedTransaction {
-  readonly id: string;
-  readonly consistency: Consistency;
-  /** The nodes that have written. With several, the commit had two phases. */
-  readonly nodes: readonly string[];
-  /** By collection. A read or search with the token sees the rows of the transaction. */
-  readonly tokens: Readonly<Record<string, string>>;
-}
-
-export interface TransactionResults {
-  readonly id: string;
-  readonly consistency: Consistency;
-  /** The nodes that have written. With several, the commit had two phases. */
-  readonly nodes: readonly string[];
-  /** By collection. A read or search with the token sees the rows of the transaction. */
-  readonly tokens: Readonly<Record<string, string>>;
-  /** One for each operation. Empty in a repeat if the first answer was lost with its node. */
-  readonly results: readonly OperationResult[];
-}
-
-export interface TransactionList {
-  /** For more than a second. At most the oldest 200 of each node. */
-  readonly inDoubt: readonly TransactionInDoubt[];
-  readonly open: readonly OpenTransaction[];
-  /** Nodes that could not be asked. */
-  readonly unreachable: readonly string[];
-}
-
-export interface TransactionInDoubt {
-  /** The id of the transaction, up to its dot. */
-  readonly id: string;
-  readonly state: 'undecided' | 'aborting' | 'committing' | 'redoing';
-  readonly since: string;
-  readonly ageMs: number;
-  /** The nodes whose parts are not finished. */
-  readonly nodes: readonly string[];
-  readonly collections: readonly string[];
-  /** Why it is not finished, for people. */
-  readonly waitsFor: string;
-  /** Tells the operator the next step. */
-  readonly next: string;
-}
-
-export interface OpenTransaction {
-  /** The id of the transaction, up to its dot. */
-  readonly id: string;
-  readonly caller: string;
-  readonly since: string;
-  readonly ageMs: number;
-  readonly expiresAt: string;
-  /** The nodes on which it has a connection. */
-  readonly nodes: readonly string[];
-}
-
-export interface ResolvedTransaction {
-  /** The id of the transaction, up to its dot. */
-  readonly id: string;
-  readonly outcome: 'committed' | 'aborted';
-  /** If they have a part, they finish it when they are back. */
-  readonly unreachable: readonly string[];
 }
 
 export interface ConflictQuery {
@@ -1515,32 +994,6 @@ export type EventType =
   | 'synced'
   | 'throttled'
   | 'transaction';
-
-/** docs/guides/changes.md describes the other fields. */
-export interface ChangeData {
-  readonly id: string;
-  readonly op: 'upsert' | 'delete' | 'conflict';
-  readonly collection: string;
-  readonly key: string;
-  readonly shard: number;
-  readonly origin: string;
-  readonly committedAt: string;
-  readonly lsn: string;
-  readonly transaction: TransactionPlace;
-  readonly row?: Readonly<Record<string, unknown>> | null;
-  /** Columns that this change did not write, and that have the values of a later change. */
-  readonly laterColumns?: readonly string[];
-  readonly [field: string]: unknown;
-}
-
-/** The place of a change in its transaction. */
-export interface TransactionPlace {
-  /** Counts the changes of the transaction in this stream, from 0. */
-  readonly index: number;
-  readonly last: boolean;
-  /** Why the transaction does not come exactly as it was committed. */
-  readonly rowByRow?: 'size' | 'fetched' | 'incomplete';
-}
 
 export interface Leader {
   /** Null during an election, and while no majority of the voters runs. */
@@ -2015,147 +1468,6 @@ export interface HotShard {
   readonly othersPerSecond: number;
 }
 
-export interface BackupRequest {
-  /** Default: all collections. */
-  readonly collections?: readonly string[];
-  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
-  readonly target?: string;
-}
-
-export interface BackupQuery {
-  readonly limit?: number;
-  /** The `nextCursor` of the previous page. */
-  readonly cursor?: string;
-  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
-  readonly target?: string;
-}
-
-export interface BackupPage {
-  readonly items: readonly Backup[];
-  readonly nextCursor?: string;
-  readonly target: string;
-  /** The ids of backups whose manifest cannot be read. */
-  readonly damaged: readonly string[];
-}
-
-export interface Backup {
-  readonly id: string;
-  readonly cluster: string;
-  /** The time of the snapshot. */
-  readonly at: string;
-  readonly finishedAt: string;
-  /** The size of its own files, without the archive. */
-  readonly bytes: number;
-  readonly collections: readonly BackupCollection[];
-  /** The nodes that were dumped. */
-  readonly nodes: readonly string[];
-  readonly scheduled: boolean;
-  /** Whether the changes after the snapshot are archived. */
-  readonly archive: boolean;
-  /** Reasons why the backup may lack writes that were made before it. */
-  readonly warnings: readonly string[];
-  /** Only for an incremental backup: the backup that it builds on. */
-  readonly base?: string;
-}
-
-export interface BackupCollection {
-  readonly name: string;
-  readonly rows: number;
-  /** The table, if the collection is an attached one. */
-  readonly table?: { readonly schema: string; readonly name: string };
-}
-
-export interface BackupVerifyRequest {
-  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
-  readonly target?: string;
-  /** Also restores into throw-away nodes, and compares. */
-  readonly restore?: boolean;
-}
-
-export interface RestoreRequest {
-  /** Default: the backup that comes closest to the moment. */
-  readonly backup?: string;
-  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
-  readonly target?: string;
-  /** Default: the newest state. */
-  readonly to?: RestoreMoment;
-  /** Default: all of the backup. */
-  readonly collections?: readonly string[];
-  /** Restores one collection under this name. */
-  readonly as?: string;
-  /** Reports what the restore would change, and changes nothing. */
-  readonly dryRun?: boolean;
-  /** Overwrites rows also if writes from before the moment may be missing. A dry run names them. */
-  readonly allowIncomplete?: boolean;
-}
-
-export interface RestoreMoment {
-  /** A time with its zone, such as `2026-12-20 14:05 UTC`, or one like `10 minutes ago`. */
-  readonly time?: string;
-  /** The snapshot of the backup, without its archive. */
-  readonly snapshot?: boolean;
-}
-
-export interface BackupScheduleStatus {
-  /** Left out if no schedule is set. */
-  readonly schedule?: BackupSchedule;
-  /** When the next backup begins. Left out while one runs. */
-  readonly nextAt?: string;
-  readonly running?: RunningBackup;
-  /** The last regular backup that has succeeded. */
-  readonly last?: LastBackup;
-  /** The last failure, until a backup succeeds. */
-  readonly failure?: BackupFailure;
-}
-
-export interface BackupSchedule {
-  /** The time from the start of one backup to the start of the next. */
-  readonly everyMs: number;
-  readonly keep: BackupRetention;
-  readonly target: string;
-  readonly verify: 'off' | 'files' | 'restore';
-  /** When it was set. */
-  readonly since: string;
-}
-
-/** A backup is kept if either limit keeps it. */
-export interface BackupRetention {
-  /** Keeps so many backups. */
-  readonly count?: number;
-  /** Keeps all that is needed to restore to any moment that is at most so old. */
-  readonly ageMs?: number;
-}
-
-export interface RunningBackup {
-  readonly step: 'backup' | 'verify';
-  readonly jobId: string;
-  readonly startedAt: string;
-}
-
-export interface LastBackup {
-  readonly backup: string;
-  readonly target: string;
-  readonly startedAt: string;
-  readonly finishedAt: string;
-}
-
-export interface BackupFailure {
-  readonly step: 'backup' | 'verify';
-  readonly code: string;
-  readonly detail: string;
-  readonly since: string;
-}
-
-export interface BackupScheduleRequest {
-  /** The time from the start of one backup to the start of the next. */
-  readonly everyMs: number;
-  readonly keep: BackupRetention;
-  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
-  readonly target?: string;
-  /** Checks the `files` of each backup, or also tries a `restore`. Default: `off`. */
-  readonly verify?: 'off' | 'files' | 'restore';
-}
-
 export interface NodePage {
   readonly items: readonly Node[];
   readonly nextCursor?: string;
@@ -2611,4 +1923,690 @@ export interface Access {
     /** The operations that the caller may call on these collections. */
     readonly operations: readonly string[];
   }[];
+}
+
+export interface AttachRequest {
+  readonly table: string;
+  readonly updatedAtColumn?: string;
+  readonly embedding?: string;
+  readonly metadata?: string;
+  readonly metric?: Metric;
+  readonly tenant?: TenantColumn;
+  readonly shards?: number;
+  readonly conflicts?: ConflictRules;
+  /**
+   * What to do with rows that several nodes have. `all` merges them. `only:<node>` deletes the rows of all
+   * other nodes.
+   */
+  readonly merge?: string;
+  /** Reports what the request would do, and changes nothing. */
+  readonly dryRun?: boolean;
+  readonly allow?: {
+    readonly uniqueConstraints?: boolean;
+    readonly sequences?: boolean;
+    readonly triggers?: readonly string[];
+  };
+}
+
+/** Each row belongs to the tenant in this column. It must be the first column of the primary key. */
+export interface TenantColumn {
+  readonly column: string;
+}
+
+export interface AttachPreview {
+  readonly created: readonly string[];
+  readonly warnings: readonly string[];
+  readonly rows: {
+    readonly nodes: readonly {
+      readonly node: string;
+      readonly rows: number;
+      /** Number of rows that only this node has. */
+      readonly onlyHere: number;
+      /** Number of different rows for which the row of this node would win. */
+      readonly wins: number;
+    }[];
+    /** Number of keys that several nodes have. */
+    readonly shared: number;
+    /** How many of these have different rows. */
+    readonly differing: number;
+    readonly samples: readonly {
+      readonly key: string;
+      readonly nodes: readonly string[];
+      readonly winner: string;
+    }[];
+  } | null;
+}
+
+export interface AttachedTable {
+  readonly job: { readonly id: string; readonly state: JobState; readonly progress: JobProgress };
+  /** Nodes on which the table was created. */
+  readonly created: readonly string[];
+  readonly warnings: readonly string[];
+}
+
+export interface DetachRequest {
+  /** schema.table: a table that each node creates for the losing rows of open conflicts. */
+  readonly losers?: string;
+  /** How long to wait for changes that are on their way. Default: 20000. */
+  readonly waitMs?: number;
+  /** Detaches after that wait even if the nodes differ. Each node keeps the rows that it has. */
+  readonly force?: boolean;
+}
+
+export interface SchemaRequest {
+  /** Their names as the catalog has them, without quotes. */
+  readonly schemas: readonly string[];
+  /** schema.table: attaches only these local tables of attached schemas, also if they are declared local. */
+  readonly tables?: readonly string[];
+  /** schema.table: tables that are declared local. The other nodes get them without rows. */
+  readonly exclude?: readonly string[];
+  /** The node whose objects the others get. Default: the one with the most tables. */
+  readonly from?: string;
+  /**
+   * What to do with rows that several nodes have. `all` merges them. `only:<node>` deletes the rows of all
+   * other nodes.
+   */
+  readonly merge?: string;
+  /** Gives each node its own numbers of the sequences, and runs the statements that the plan offers. */
+  readonly fix?: boolean;
+  /** Triggers that may run again for replicated rows, if the role cannot switch them off. */
+  readonly allowTriggers?: readonly string[];
+}
+
+export interface SchemaPlan {
+  /** The node whose objects the others get. */
+  readonly from: string;
+  readonly tables: readonly PlannedTable[];
+  readonly nodes: readonly PlannedNode[];
+  /** The job starts only if there is none, and no script. */
+  readonly refusals: readonly PlanRefusal[];
+  readonly notes: readonly string[];
+}
+
+export interface PlannedTable {
+  readonly table: string;
+  readonly action: 'attach' | 'attached' | 'local' | 'refused';
+  readonly collection: string | null;
+  /** The estimate of Postgres, if it has one. */
+  readonly rows: number | null;
+  /** The nodes on which the table is created. */
+  readonly created: readonly string[];
+  /** Why the table stays local, or what it has beside its key. */
+  readonly notes: readonly string[];
+  /** The statements that `fix` runs. */
+  readonly fixes: readonly string[];
+}
+
+export interface PlannedNode {
+  readonly node: string;
+  readonly creates: readonly PlannedObjects[];
+  /** For psql. A superuser must run it before the job can start. */
+  readonly script: string | null;
+}
+
+export interface PlannedObjects {
+  readonly kind: string;
+  readonly count: number;
+}
+
+export interface PlanRefusal {
+  /** Null if the reason concerns all nodes. */
+  readonly node: string | null;
+  readonly reason: string;
+  readonly wayOut: string;
+}
+
+export interface LocalTablesRequest {
+  /** schema.table: tables or materialized views. */
+  readonly tables: readonly string[];
+  /** Takes the declaration back. */
+  readonly undo?: boolean;
+}
+
+export interface BackupRequest {
+  /** Default: all collections. */
+  readonly collections?: readonly string[];
+  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
+  readonly target?: string;
+}
+
+export interface BackupQuery {
+  readonly limit?: number;
+  /** The `nextCursor` of the previous page. */
+  readonly cursor?: string;
+  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
+  readonly target?: string;
+}
+
+export interface BackupPage {
+  readonly items: readonly Backup[];
+  readonly nextCursor?: string;
+  readonly target: string;
+  /** The ids of backups whose manifest cannot be read. */
+  readonly damaged: readonly string[];
+}
+
+export interface Backup {
+  readonly id: string;
+  readonly cluster: string;
+  /** The time of the snapshot. */
+  readonly at: string;
+  readonly finishedAt: string;
+  /** The size of its own files, without the archive. */
+  readonly bytes: number;
+  readonly collections: readonly BackupCollection[];
+  /** The nodes that were dumped. */
+  readonly nodes: readonly string[];
+  readonly scheduled: boolean;
+  /** Whether the changes after the snapshot are archived. */
+  readonly archive: boolean;
+  /** Reasons why the backup may lack writes that were made before it. */
+  readonly warnings: readonly string[];
+  /** Only for an incremental backup: the backup that it builds on. */
+  readonly base?: string;
+}
+
+export interface BackupCollection {
+  readonly name: string;
+  readonly rows: number;
+  /** The table, if the collection is an attached one. */
+  readonly table?: { readonly schema: string; readonly name: string };
+}
+
+export interface BackupVerifyRequest {
+  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
+  readonly target?: string;
+  /** Also restores into throw-away nodes, and compares. */
+  readonly restore?: boolean;
+}
+
+export interface RestoreRequest {
+  /** Default: the backup that comes closest to the moment. */
+  readonly backup?: string;
+  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
+  readonly target?: string;
+  /** Default: the newest state. */
+  readonly to?: RestoreMoment;
+  /** Default: all of the backup. */
+  readonly collections?: readonly string[];
+  /** Restores one collection under this name. */
+  readonly as?: string;
+  /** Reports what the restore would change, and changes nothing. */
+  readonly dryRun?: boolean;
+  /** Overwrites rows also if writes from before the moment may be missing. A dry run names them. */
+  readonly allowIncomplete?: boolean;
+}
+
+export interface RestoreMoment {
+  /** A time with its zone, such as `2026-12-20 14:05 UTC`, or one like `10 minutes ago`. */
+  readonly time?: string;
+  /** The snapshot of the backup, without its archive. */
+  readonly snapshot?: boolean;
+}
+
+export interface BackupScheduleStatus {
+  /** Left out if no schedule is set. */
+  readonly schedule?: BackupSchedule;
+  /** When the next backup begins. Left out while one runs. */
+  readonly nextAt?: string;
+  readonly running?: RunningBackup;
+  /** The last regular backup that has succeeded. */
+  readonly last?: LastBackup;
+  /** The last failure, until a backup succeeds. */
+  readonly failure?: BackupFailure;
+}
+
+export interface BackupSchedule {
+  /** The time from the start of one backup to the start of the next. */
+  readonly everyMs: number;
+  readonly keep: BackupRetention;
+  readonly target: string;
+  readonly verify: 'off' | 'files' | 'restore';
+  /** When it was set. */
+  readonly since: string;
+}
+
+/** A backup is kept if either limit keeps it. */
+export interface BackupRetention {
+  /** Keeps so many backups. */
+  readonly count?: number;
+  /** Keeps all that is needed to restore to any moment that is at most so old. */
+  readonly ageMs?: number;
+}
+
+export interface RunningBackup {
+  readonly step: 'backup' | 'verify';
+  readonly jobId: string;
+  readonly startedAt: string;
+}
+
+export interface LastBackup {
+  readonly backup: string;
+  readonly target: string;
+  readonly startedAt: string;
+  readonly finishedAt: string;
+}
+
+export interface BackupFailure {
+  readonly step: 'backup' | 'verify';
+  readonly code: string;
+  readonly detail: string;
+  readonly since: string;
+}
+
+export interface BackupScheduleRequest {
+  /** The time from the start of one backup to the start of the next. */
+  readonly everyMs: number;
+  readonly keep: BackupRetention;
+  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
+  readonly target?: string;
+  /** Checks the `files` of each backup, or also tries a `restore`. Default: `off`. */
+  readonly verify?: 'off' | 'files' | 'restore';
+}
+
+/** docs/guides/changes.md describes the other fields. */
+export interface ChangeData {
+  readonly id: string;
+  readonly op: 'upsert' | 'delete' | 'conflict';
+  readonly collection: string;
+  readonly key: string;
+  readonly shard: number;
+  readonly origin: string;
+  readonly committedAt: string;
+  readonly lsn: string;
+  readonly transaction: TransactionPlace;
+  readonly row?: Readonly<Record<string, unknown>> | null;
+  /** Columns that this change did not write, and that have the values of a later change. */
+  readonly laterColumns?: readonly string[];
+  readonly [field: string]: unknown;
+}
+
+/** The place of a change in its transaction. */
+export interface TransactionPlace {
+  /** Counts the changes of the transaction in this stream, from 0. */
+  readonly index: number;
+  readonly last: boolean;
+  /** Why the transaction does not come exactly as it was committed. */
+  readonly rowByRow?: 'size' | 'fetched' | 'incomplete';
+}
+
+export interface ReembedRequest {
+  /** A name in PGQUORUM_EMBEDDERS. Default: the only one. */
+  readonly endpoint?: string;
+  /** Default: the model that the settings name for the endpoint. */
+  readonly model?: string;
+  /** The field of the metadata that has the text. */
+  readonly field?: string;
+  /** Instead of `field`: the column that has the text. */
+  readonly column?: string;
+  /** Is put before the text of a row, as some models need. */
+  readonly passagePrefix?: string;
+  /** Is put before the text of a search. */
+  readonly queryPrefix?: string;
+  /** Asks the endpoint for shortened vectors. */
+  readonly dimensions?: number;
+  /** For an attached table: the new column. Default: the present name with the next number. */
+  readonly into?: string;
+  /** Switches even if rows lose their embedding by that. */
+  readonly allowMissing?: boolean;
+}
+
+export interface EmbedderEndpointPage {
+  readonly items: readonly EmbedderEndpoint[];
+  readonly nextCursor?: string;
+}
+
+export interface EmbedderEndpoint {
+  readonly name: string;
+  /** Its default model. */
+  readonly model?: string;
+}
+
+export interface DocumentRequest {
+  /** The name of the document, such as its path or its URL. */
+  readonly source: string;
+  /** A text without words removes the passages. */
+  readonly text: string;
+  /** Default: `markdown`. In both formats, a form feed begins a new page. */
+  readonly format?: 'markdown' | 'text';
+  /** Default: from the front matter, or the main heading. */
+  readonly title?: string;
+  /** Each passage gets these fields. */
+  readonly metadata?: Metadata;
+  /** The most model tokens of a passage, if the model reads them. Default: 256. */
+  readonly passageTokens?: number;
+}
+
+export interface WrittenDocument {
+  readonly source: string;
+  /** The number of passages that the text has. */
+  readonly passages: number;
+  /** The passages that were new, or had another place or other metadata. */
+  readonly written: number;
+  /** Those of them that the model had to embed. */
+  readonly embedded: number;
+  readonly removed: number;
+  /** False if the time did not suffice. The same request then continues. The clients send it. */
+  readonly done: boolean;
+  readonly consistency: Consistency;
+  /** A read or search with this token sees the write. Null if a node does not report its position. */
+  readonly token: string | null;
+}
+
+export interface DocumentQuery {
+  /** Only sources that begin with this text. */
+  readonly prefix?: string;
+  readonly limit?: number;
+  /** The `nextCursor` of the previous page. */
+  readonly cursor?: string;
+  /** The token from the answer to a write. The answer then includes that write. */
+  readonly token?: string;
+  /** How long the gateway tries before it fails with timeout. */
+  readonly timeoutMs?: number;
+}
+
+export interface DocumentPage {
+  readonly items: readonly ListedDocument[];
+  readonly nextCursor?: string;
+}
+
+export interface ListedDocument {
+  readonly source: string;
+  readonly passages: number;
+}
+
+/** The rows of an export can be imported unchanged. */
+export interface ImportItem {
+  readonly id: string | number;
+  /** Leave it out if the collection has an embedder, which makes it from the text in the metadata. */
+  readonly embedding?: EmbeddingInput | null;
+  readonly metadata?: Metadata;
+  /** New values for CRDT fields. Other fields do not change. */
+  readonly crdt?: Readonly<Record<string, unknown>>;
+  /** Ignored, because an import creates new versions. */
+  readonly version?: unknown;
+}
+
+export interface ImportReport {
+  /** Number of finished lines. To continue an interrupted import after them, pass this number as `from`. */
+  readonly line: number;
+  readonly written: number;
+  readonly failed: number;
+  /** The texts that were embedded, also for lines that are not finished. */
+  readonly embedded?: number;
+  /** The written rows whose text is longer than the model reads. Absent while there is none. */
+  readonly truncated?: number;
+  /** Rows per second. */
+  readonly rate: number;
+  /** Only in the last line, and only if the import has read the whole body. */
+  readonly done: boolean;
+  /** Lines that failed, counted from 1. At most the first hundred. */
+  readonly errors?: readonly { readonly line: number; readonly id: string | null; readonly error: Problem }[];
+  /**
+   * Only in the last line. A read with this token sees the whole import. Null if a node does not report its
+   * position.
+   */
+  readonly token?: string | null;
+  /** Estimated, if the request has a `content-length`. */
+  readonly secondsLeft?: number;
+  /** Why the import ended before the end of its body. */
+  readonly error?: Problem;
+}
+
+export interface ExportedVector {
+  readonly id: string;
+  readonly embedding: Embedding | null;
+  readonly metadata?: Metadata;
+  readonly crdt?: Readonly<Record<string, unknown>>;
+  readonly version?: Version;
+}
+
+/** The last line. If it is missing, the export is incomplete. */
+export interface ExportEnd {
+  readonly export: {
+    readonly complete: boolean;
+    /** Number of lines before this one. */
+    readonly rows: number;
+    readonly error?: Problem;
+  };
+}
+
+/** Searches near an embedding, or near the vector with this id. Send one of them, or only a text. */
+export type SearchRequest = {
+  readonly k?: number;
+  /** Leaves out this many of the best matches. */
+  readonly offset?: number;
+  /** Returns the best matches of the best groups. `k` and `offset` then count groups. */
+  readonly groupBy?: GroupBy;
+  readonly filter?: Readonly<Record<string, unknown>> | null;
+  readonly exact?: boolean;
+  /** The share of the nearest rows to find, on average. Default: 0.99. Less is faster, and 1 is exact. */
+  readonly recall?: number;
+  /** How many candidates `hnsw` keeps. The index `async` ignores it. */
+  readonly efSearch?: number;
+  readonly probes?: number;
+  /** How many rows a quantized `hnsw` finds, to be ranked by their whole vectors. At least `k`. */
+  readonly candidates?: number;
+  readonly include?: readonly ('embedding' | 'metadata' | 'version' | 'crdt')[];
+  /** Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table. */
+  readonly fields?: readonly string[];
+  readonly maxDistance?: number;
+  /**
+   * With an embedder, searches by the meaning of this text. With `textSearch`, searches for its words. With
+   * both, or with a vector, the ranks of both searches are combined.
+   */
+  readonly text?: string;
+  /** Default: a row needs any word of the text. With `all`, the text may also have quotes, `or` and `-`. */
+  readonly textMatch?: 'any' | 'all';
+  /** How much the text counts beside the vector. Default: 0.5. */
+  readonly textWeight?: number;
+  /** Lets a model sort the best matches again, by how well their texts answer the question. */
+  readonly rerank?: Rerank;
+  /** The answer then says how each node found its matches. */
+  readonly explain?: boolean;
+  /** With `all-shards`, the search fails if a shard is missing, even with `allowPartial`. */
+  readonly consistency?: 'one' | 'all-shards';
+  /** Searches only the shards with an available replica, instead of failing. */
+  readonly allowPartial?: boolean;
+  /** The token from the answer to a write. The answer then includes that write. */
+  readonly token?: string;
+} & (
+  | { readonly embedding: EmbeddingInput; readonly id?: never }
+  | { readonly embedding?: never; readonly id: string | number }
+  | {
+      readonly embedding?: never;
+      readonly id?: never;
+      /**
+       * With an embedder, searches by the meaning of this text. With `textSearch`, searches for its words. With
+       * both, or with a vector, the ranks of both searches are combined.
+       */
+      readonly text: string;
+    }
+);
+
+export interface GroupBy {
+  /** Named as in a filter. */
+  readonly field: string;
+  /** The most matches of one group. Default: 1. */
+  readonly size?: number;
+}
+
+export interface Rerank {
+  /** A name in PGQUORUM_RERANKERS. Default: the only one. */
+  readonly endpoint?: string;
+  /** Default: the model that the settings name for the endpoint. */
+  readonly model?: string;
+  /** How many of the best matches the reranker gets. Default: 30, or as many as the page needs. */
+  readonly candidates?: number;
+  /** The text of a row, named as in a filter. Default: that of the embedder, or of `textSearch`. */
+  readonly field?: string;
+  /** The question. Default: the `text` of the search. */
+  readonly text?: string;
+}
+
+export interface SearchAnswer {
+  readonly matches: readonly Match[];
+  readonly shardsSearched: number;
+  readonly shardsTotal: number;
+  readonly partial: boolean;
+  readonly nodes: readonly string[];
+  readonly explain?: readonly {
+    readonly node: string;
+    /**
+     * `nearest`: by a vector index. `index`: the same, until enough rows have passed the filter. `all`: all rows
+     * that pass were compared. `text`: by words.
+     */
+    readonly way: 'nearest' | 'index' | 'all' | 'text';
+    /** Estimated number of rows that match the filter. Null if no estimate was needed. */
+    readonly rowsMatching: number | null;
+    /** Set if a quantized index has found the candidates. */
+    readonly quantization?: 'halfvec' | 'binary';
+    /** With the index `async`: who has compared the codes. The node does while the gateway lacks them. */
+    readonly codes?: 'gateway' | 'node';
+    /** With the index `async`: how many keys the node was sent to rank. */
+    readonly candidates?: number;
+    readonly ms: number;
+  }[];
+}
+
+export interface Match {
+  readonly id: string;
+  /** Null if the row was found by its text, and the search or the row has no vector. */
+  readonly distance: number | null;
+  /** The score of a better match is greater. With `text`, it only compares the matches of one search. */
+  readonly score: number;
+  /** With `text` or `rerank`: the score that the vector alone would have. Use it for thresholds. */
+  readonly vectorScore?: number;
+  /** The value of the field of `groupBy`. */
+  readonly group?: unknown;
+  readonly embedding?: Embedding;
+  readonly metadata?: unknown;
+  /** The columns that `fields` names. Without it, a match has the column of the embedder. */
+  readonly columns?: unknown;
+  readonly crdt?: unknown;
+  readonly version?: Version | null;
+}
+
+export interface SearchBatchAnswer {
+  readonly results: readonly (SearchAnswer | FailedSearch)[];
+}
+
+export interface FailedSearch {
+  readonly error: Problem;
+}
+
+export interface BeginQuery {
+  readonly consistency?: Consistency;
+  /** The transaction is rolled back if it is still open after this time. */
+  readonly timeoutMs?: number;
+}
+
+export interface BegunTransaction {
+  readonly id: string;
+  readonly expiresAt: string;
+}
+
+/** One operation of a transaction. `op` decides which fields it has. */
+export interface OperationFields {
+  readonly op: 'upsert' | 'patch' | 'delete' | 'get' | 'check';
+  readonly collection: string;
+  /** For upsert. */
+  readonly vectors?: readonly VectorItem[];
+  /** For patch and check. */
+  readonly id?: string | number;
+  /** For delete and get. */
+  readonly ids?: readonly (string | number)[];
+  /** A JSON merge patch. */
+  readonly metadata?: Metadata;
+  readonly embedding?: EmbeddingInput | null;
+  readonly crdt?: Readonly<Record<string, CrdtOperation>>;
+  /** For patch and check: the version that the row must have. */
+  readonly ifMatch?: string;
+  readonly filter?: Readonly<Record<string, unknown>> | null;
+  /** Allows a filter that is missing or empty, and so means all rows. */
+  readonly all?: boolean;
+  /** For get: locks the ids, also those without a row. */
+  readonly forUpdate?: boolean;
+  /** For check: whether the id must have a row, or must have none. */
+  readonly exists?: boolean;
+}
+
+export interface OperationResult {
+  /** The number of rows that were written, deleted or found. */
+  readonly count: number;
+  /** For upsert, patch and delete. For a delete by filter, only if the caller may read the collection. */
+  readonly written?: readonly { readonly id: string; readonly version: Version }[];
+  /** For get. Ids without a row are left out. */
+  readonly vectors?: readonly TransactionVector[];
+}
+
+export interface TransactionVector {
+  readonly id: string;
+  readonly embedding: Embedding | null;
+  readonly metadata: unknown;
+  readonly version: Version | null;
+  readonly node: string;
+  readonly crdt?: unknown;
+}
+
+export interface CommittedTransaction {
+  readonly id: string;
+  readonly consistency: Consistency;
+  /** The nodes that have written. With several, the commit had two phases. */
+  readonly nodes: readonly string[];
+  /** By collection. A read or search with the token sees the rows of the transaction. */
+  readonly tokens: Readonly<Record<string, string>>;
+}
+
+export interface TransactionResults {
+  readonly id: string;
+  readonly consistency: Consistency;
+  /** The nodes that have written. With several, the commit had two phases. */
+  readonly nodes: readonly string[];
+  /** By collection. A read or search with the token sees the rows of the transaction. */
+  readonly tokens: Readonly<Record<string, string>>;
+  /** One for each operation. Empty in a repeat if the first answer was lost with its node. */
+  readonly results: readonly OperationResult[];
+}
+
+export interface TransactionList {
+  /** For more than a second. At most the oldest 200 of each node. */
+  readonly inDoubt: readonly TransactionInDoubt[];
+  readonly open: readonly OpenTransaction[];
+  /** Nodes that could not be asked. */
+  readonly unreachable: readonly string[];
+}
+
+export interface TransactionInDoubt {
+  /** The id of the transaction, up to its dot. */
+  readonly id: string;
+  readonly state: 'undecided' | 'aborting' | 'committing' | 'redoing';
+  readonly since: string;
+  readonly ageMs: number;
+  /** The nodes whose parts are not finished. */
+  readonly nodes: readonly string[];
+  readonly collections: readonly string[];
+  /** Why it is not finished, for people. */
+  readonly waitsFor: string;
+  /** Tells the operator the next step. */
+  readonly next: string;
+}
+
+export interface OpenTransaction {
+  /** The id of the transaction, up to its dot. */
+  readonly id: string;
+  readonly caller: string;
+  readonly since: string;
+  readonly ageMs: number;
+  readonly expiresAt: string;
+  /** The nodes on which it has a connection. */
+  readonly nodes: readonly string[];
+}
+
+export interface ResolvedTransaction {
+  /** The id of the transaction, up to its dot. */
+  readonly id: string;
+  readonly outcome: 'committed' | 'aborted';
+  /** If they have a part, they finish it when they are back. */
+  readonly unreachable: readonly string[];
 }

@@ -5,6 +5,7 @@
 import { Ajv2020, type ValidateFunction } from 'ajv/dist/2020.js';
 import { openApiDocument } from '#api/generate/openapi.ts';
 import addFormats from 'ajv-formats';
+import { allOperations } from './operations.ts';
 
 type Json = Record<string, unknown>;
 interface Operation {
@@ -14,7 +15,7 @@ interface Operation {
   readonly responses: Record<string, { readonly content?: Record<string, { readonly schema: Json }> }>;
 }
 
-export const document = openApiDocument();
+export const document = openApiDocument(allOperations);
 const paths = document['paths'] as Record<string, Record<string, Operation>>;
 
 const ajv = new Ajv2020({ strict: false, allErrors: true });

@@ -10,7 +10,7 @@ import { FaultyProxy } from './client/faulty-proxy.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 import { allOf } from '../imports/line-client.ts';
 import { operationOf } from '#testing/openapi-exchange.ts';
-import { allOperations } from '#api/catalog.ts';
+import { allOperations } from '#testing/operations.ts';
 
 let gateway: TestGateway;
 let proxy: FaultyProxy;

@@ -6,6 +6,7 @@ import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/cli
 import { makeTools } from '#api/tools.ts';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import { allOperations } from '#testing/operations.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 
@@ -214,7 +215,7 @@ test('the guide lists the tools, and their schemas need no references', () => {
   const listed = [...guide.matchAll(/^- `(read|write)`.*(\n .*)*/gm)].flatMap(([item, mode]) =>
     [...item.matchAll(/`(\w+)` \(`(\w+)`\)/g)].map(([, name, id]) => `${name} ${id} ${mode}`),
   );
-  const tools = makeTools();
+  const tools = makeTools(allOperations);
   expect(listed.toSorted()).toEqual(
     tools
       .map(({ name, operation, isReadOnly }) => `${name} ${operation.id} ${isReadOnly ? 'read' : 'write'}`)

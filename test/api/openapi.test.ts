@@ -7,7 +7,7 @@ import { freshGateway } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 import { exchangeProblem, operationOf } from '#testing/openapi-exchange.ts';
 import type { Operation } from '#api/operation.ts';
-import { allOperations } from '#api/catalog.ts';
+import { allOperations } from '#testing/operations.ts';
 import { openApiDocument } from '#api/generate/openapi.ts';
 
 let gateway: TestGateway;
@@ -31,7 +31,7 @@ test('the document has the routes that are served, and no other', () => {
 test('it is served, refers to nothing that it does not have, and names each operation once', async () => {
   const { status, body } = await gateway.send('GET', '/openapi.json');
   expect(status).toBe(200);
-  expect(body).toEqual(JSON.parse(JSON.stringify(openApiDocument())));
+  expect(body).toEqual(JSON.parse(JSON.stringify(openApiDocument(allOperations))));
   const { components } = body as { components: Record<string, Record<string, unknown>> };
   const references = [...JSON.stringify(body).matchAll(/"\$ref":"#\/components\/(\w+)\/(\w+)"/g)];
   expect(references.length).toBeGreaterThan(50);

@@ -2,7 +2,7 @@
  * An edge that cannot start writes the reason to its row in `pgquorum.source`. Status and health show it to operators.
  */
 import { expect, test } from '@jest/globals';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { runUnlimitedCopier } from '#testing/copier.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';

@@ -6,6 +6,7 @@ import { archiveStatus } from '#features/backup/problems/archive.ts';
 import type { Evidence } from '#core/health/problems/evidence.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { eventually } from '#testing/wait.ts';
+import type { BackupDetails } from '#features/backup/problems/details.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { Archiving, type Moment } from './archiving.ts';
 import { restoreInto } from './restoring.ts';
@@ -120,7 +121,7 @@ test('no moment is complete while a collection is in no backup', async () => {
   for (const request of [{ to: before }, { collections: ['docs'] }])
     expect(await plan(request)).toMatchObject({ complete: true });
   const nodes = [{ name: 'n1', details: { archives: await archiving.archives() } }];
-  const completeMs = Date.parse(archiveStatus({ nodes } as unknown as Evidence)!.completeAt!);
+  const completeMs = Date.parse(archiveStatus({ nodes } as unknown as Evidence<BackupDetails>)!.completeAt!);
   expect(completeMs).toBeGreaterThan(Date.parse(before));
   expect(completeMs).toBeLessThanOrEqual(Date.parse(created));
 });

@@ -8,7 +8,7 @@ import { afterAll, describe, expect, test } from '@jest/globals';
 import { holdBackup } from '#features/backup/targets/hold.ts';
 import { openTarget } from '#features/backup/targets/open.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { mebibyte, namesIn, newKey, sha256Of, targetContract, temporaryFolder } from './target-contract.ts';
 
 const all = temporaryFolder();

@@ -1,12 +1,13 @@
 /** Compares the commands with the API, with their own help, and with the documents. It starts no process. */
 import { expect, test } from '@jest/globals';
-import { allOperations } from '#api/catalog.ts';
+import { allOperations } from '#testing/operations.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { catalog } from '../../apps/cli/src/catalog.ts';
 import { nameOf, type Command } from '#host/cli/command.ts';
 import { commandHelp, firstSteps, programHelp } from '../../apps/cli/src/help.ts';
 import { parse } from '../../apps/cli/src/program.ts';
-import { forTerminal } from '#host/cli/text.ts';
+import { closest, forTerminal } from '#host/cli/text.ts';
+import { features } from '#features/index.ts';
 import { projectFiles, withoutComments } from '../tidy/tree.ts';
 
 const files = projectFiles(projectRoot);
@@ -42,7 +43,11 @@ const withoutCommand: Readonly<Record<string, string>> = {
 
 test('every operation is called by a command, or is listed with a reason', () => {
   const source = files
-    .filter(({ path }) => /^(apps\/cli\/src|libs\/files)\/.*(?<!\.test)\.ts$/.test(path))
+    .filter(({ path }) =>
+      /^(apps\/cli\/src\/|libs\/(files\/|host\/cli\/|features\/[^/]+\/(commands|cli\/))).*(?<!\.test)\.ts$/.test(
+        path,
+      ),
+    )
     .map(({ text }) => withoutComments(text).replaceAll(/\s+/g, ''))
     .join('\n');
   const uncalled = allOperations.filter(({ client }) => {
@@ -150,4 +155,14 @@ test('options stand before or after the command, and the words after -- belong t
   expect(() => parse(catalog, ['lease', 'run', 'r', 'ls', '--json'])).toThrow('must follow --');
   expect(() => parse(catalog, ['help', 'nodes', 'ad'])).toThrow('there is no command nodes ad');
   expect(() => parse(catalog, ['up', '--timeout', '1s'])).toThrow('takes no --timeout');
+});
+
+test('a command with two letters swapped is taken for that command', () => {
+  const names = Object.values(catalog).flatMap((group) => group.map(({ use }) => use.split(' ')[0]!));
+  expect(names).toEqual(expect.arrayContaining(['search', 'detach']));
+  for (const name of names)
+    for (let at = 1; at < name.length; at++) {
+      const word = name.slice(0, at - 1) + name[at]! + name[at - 1]! + name.slice(at + 1);
+      expect([word, closest(word, names)]).toEqual([word, name]);
+    }
 });

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { settingsTable } from '#core/platform/config/settings.ts';
+import { settingsTable } from '#testing/settings.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 import { jsonOfCli, runCli, startCli } from './run.ts';
 

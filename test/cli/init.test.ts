@@ -3,7 +3,7 @@ import { existsSync, mkdtempSync, readdirSync, readFileSync, writeFileSync } fro
 import { join } from 'node:path';
 import { stripVTControlCharacters } from 'node:util';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { withClient } from '#local-cluster/database.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';

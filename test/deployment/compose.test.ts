@@ -5,7 +5,7 @@ import { beforeAll, describe, expect, test } from '@jest/globals';
 import { parse } from 'yaml';
 import { originTrials } from '#core/postgres/rights.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { transactionsAtOnce } from '#core/postgres/connection-shares.ts';
 import { embeddedServerSettings } from '#local-cluster/server-settings.ts';
 import { officialImages } from '#testing/docker-images.ts';

@@ -16,12 +16,14 @@ import { writesFiles } from '#testing/variables.ts';
 import { catalog } from '../../apps/cli/src/catalog.ts';
 import { commandsDocument } from '../../apps/cli/src/reference.ts';
 import { projectFiles } from '../tidy/tree.ts';
-import { allOperations } from '#api/catalog.ts';
+import { allOperations } from '#testing/operations.ts';
 import { clientCalls, clientTypes } from '#api/generate/client.ts';
 import { operationsDocument } from '#api/generate/reference.ts';
 import { protoFiles } from '#api/generate/proto.ts';
 import { pythonFiles } from '#api/generate/python.ts';
+import { features } from '#features/index.ts';
 import { counterTriggers, plainTriggers } from './trigger-examples.ts';
+import { isProduct } from '../tidy/rooms.ts';
 
 const protoFolder = 'libs/core/proto/';
 const protos = protoFiles(
@@ -30,6 +32,7 @@ const protos = protoFiles(
       .filter((file) => file.endsWith('.proto'))
       .map((file) => [file, readFileSync(join(projectRoot, protoFolder, file), 'utf8')]),
   ),
+  allOperations,
 );
 
 const page = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
@@ -41,6 +44,7 @@ const pythons = pythonFiles(
       .filter((file) => file.endsWith('.py'))
       .map((file) => [`_async/${file}`, page(`${pythonFolder}_async/${file}`)]),
   ),
+  allOperations,
 );
 
 const outputOf = (script: string): string =>
@@ -48,13 +52,13 @@ const outputOf = (script: string): string =>
 
 test.each<[string, () => string]>([
   ['docs/reference/errors.md', errorsDocument],
-  ['docs/reference/settings.md', settingsDocument],
+  ['docs/reference/settings.md', () => settingsDocument(features)],
   ['docs/reference/commands.md', () => commandsDocument(catalog)],
-  ['docs/reference/operations.md', operationsDocument],
+  ['docs/reference/operations.md', () => operationsDocument(allOperations)],
   ['docs/internals/triggers/plain.sql', plainTriggers],
   ['docs/internals/triggers/counters.sql', counterTriggers],
-  ['libs/client/types.ts', clientTypes],
-  ['libs/client/calls.ts', clientCalls],
+  ['libs/client/types.ts', () => clientTypes(allOperations)],
+  ['libs/client/calls.ts', () => clientCalls(allOperations)],
   ...[...protos].map(([file, text]): [string, () => string] => [protoFolder + file, () => text]),
   ...[...pythons].map(([file, text]): [string, () => string] => [pythonFolder + file, () => text]),
   ['docs/images/benchmarks.svg', () => outputOf('bench-chart.mjs')],
@@ -130,8 +134,10 @@ test('the page of the interface names every route and every method', () => {
 test('the page of the metrics names every metric', () => {
   const text = page('docs/reference/metrics.md');
   const names = projectFiles(projectRoot)
-    .filter(({ path }) => /^apps\/.*metrics\.ts$|health\/metrics/.test(path))
-    .flatMap((file) => [...file.text.matchAll(/'pgquorum_(\w+)'/g)].map(([, name]) => name!));
+    .filter(({ path }) => isProduct(path))
+    .flatMap((file) =>
+      [...file.text.matchAll(/'pgquorum_(\w+)',\s+(?:help:|'[A-Z1])/g)].map(([, name]) => name!),
+    );
   expect(names.length).toBeGreaterThan(30);
   expect(names.filter((name) => !new RegExp(`^\\| \`${name}\\{`, 'm').test(text))).toEqual([]);
 });

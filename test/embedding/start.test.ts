@@ -10,7 +10,6 @@ import { Embedders } from '#features/embedding/embedders/embedders.ts';
 import { Holder, type HolderOptions } from '#features/embedding/embedders/holder.pg.ts';
 import { runEmbedder } from '#features/embedding/embedders/loop.pg.ts';
 import { dueSql, scanBatch } from '#features/embedding/embedders/queue.pg.ts';
-import { readReport } from '#core/health/status/report.pg.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { Schedule } from '#core/platform/loops.ts';
@@ -23,6 +22,8 @@ import { testDefinition } from '#testing/definition.ts';
 import { EmbeddingEndpoint, endpointKey } from '#testing/embedding-endpoint.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
+import { check } from '#features/embedding/health.ts';
+import type { EmbeddingState } from '#core/tables/index-state.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { concurrently } from '../merging/tables.ts';
 
@@ -116,7 +117,8 @@ test('a replicator finishes a pending start, and reports while a node holds it u
   await scanBatch(client, (await readCollection(client, 'stuck'))!.table);
   const replicator = () =>
     running((options, schedule) => runEmbedder({ ...options, cluster: cluster.name, ttlMs: 5000 }, schedule));
-  const report = async () => (await readReport(client, 'details')).details.embedding?.[0];
+  const report = async () =>
+    (await client.query<{ embedding: EmbeddingState[] }>(`select ${check.detailsSql}`)).rows[0]!.embedding[0];
   {
     await using user = await cluster.session(1);
     await user.query(`begin; insert into stuck (id) values ('k')`);

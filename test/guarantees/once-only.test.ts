@@ -1,6 +1,6 @@
 /** A request with an idempotency key takes effect once, whichever nodes are down when it is repeated. */
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
-import { allOperations } from '#api/catalog.ts';
+import { allOperations } from '#testing/operations.ts';
 import { batchRows } from '#core/rows/changer.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';

@@ -5,7 +5,7 @@
  */
 import { appendFileSync, existsSync, readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { readSettings } from '#core/platform/secrets/secrets.ts';
+import { readSettings } from '#testing/settings.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';

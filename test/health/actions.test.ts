@@ -1,7 +1,7 @@
 /** Advice must not name a command or a call that does not exist. */
 import { execFileSync } from 'node:child_process';
 import { expect, test } from '@jest/globals';
-import { allOperations } from '#api/catalog.ts';
+import { allOperations } from '#testing/operations.ts';
 import { parseInput } from '#api/input.ts';
 import { actions } from '#core/platform/errors/actions.ts';
 import { errorCodes } from '#core/platform/errors/codes.ts';

@@ -1,6 +1,6 @@
 /** Waits for what the health of a gateway says, and follows its advice. */
 import { expect } from '@jest/globals';
-import { allOperations } from '#api/catalog.ts';
+import { allOperations } from '#testing/operations.ts';
 import type { Action } from '#core/platform/errors/actions.ts';
 import type { Health, HealthProblem } from '#core/health/problems/problem.ts';
 import { eventually, longWait } from '#testing/wait.ts';

@@ -4,8 +4,7 @@ import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } fr
 import { Kafka, logLevel, type Admin } from 'kafkajs';
 import { codecs } from '#core/changelog/encoding/record-batch.ts';
 import type { ConflictRecord } from '#core/model/changes/change.ts';
-import { changeFormats } from '#core/platform/config/settings.ts';
-import { formatTopicName } from '#core/model/names.ts';
+import { changeFormats, formatTopicName } from '#core/model/names.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';

@@ -4,7 +4,7 @@ import { KafkaParser } from '@nestjs/microservices';
 import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
 import type { Change } from '#core/model/changes/change.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
-import { changeFormats } from '#core/platform/config/settings.ts';
+import { changeFormats } from '#core/model/names.ts';
 import {
   ChangeDeserializer,
   MemoryVersions,

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { type DnsServer, startDnsServer, useAsSystemDns, type TestRecord } from '#testing/dns-server.ts';
 import { Guard } from '#local-cluster/guard.ts';
 import { query } from '#testing/query.pg.ts';

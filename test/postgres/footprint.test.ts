@@ -58,7 +58,7 @@ test('the page has the names of all slots and origins', () => {
 
 test('the page has every name that the code gives to a connection', () => {
   const named = /(?:application(?::| =)|LockSession\.connect\([\w.]+,) ['`]pgquorum ([a-z_-]+)/g;
-  const words = globSync(['libs/core/**/*.ts', 'apps/*/src/**/*.ts'], { cwd: projectRoot })
+  const words = globSync(['libs/{core,features,host}/**/*.ts', 'apps/*/src/**/*.ts'], { cwd: projectRoot })
     .filter((path) => !path.endsWith('.test.ts'))
     .flatMap((path) => [...readFileSync(join(projectRoot, path), 'utf8').matchAll(named)])
     .map(([, word]) => word!);

@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
 import { exportJWK, SignJWT, UnsecuredJWT } from 'jose';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { eventually } from '#testing/wait.ts';
@@ -16,7 +16,7 @@ import { freshGateway } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
-import { operationOfRoute } from '#api/catalog.ts';
+import { operationCatalog } from '#testing/operations.ts';
 
 const secret = 'a-secret-of-at-least-32-characters';
 const hs256 = new TextEncoder().encode(secret);
@@ -136,7 +136,7 @@ describe('a secret', () => {
   });
 
   test('is asked for health as well, where nobody needs any', async () => {
-    const ready = operationOfRoute('GET', '/readyz');
+    const ready = operationCatalog.ofRoute('GET', '/readyz');
     const principal = async (headers: Record<string, string>) =>
       (await guard.identifyHttp(headers, ready)).principal;
     expect(await principal({})).toBe('anonymous');

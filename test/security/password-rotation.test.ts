@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Node } from '#core/nodes/index.pg.ts';
 import { Logins } from '#core/health/logins.pg.ts';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { passwordOf, withPassword } from '#core/platform/config/url-password.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { followPasswords } from '#core/postgres/passwords.ts';

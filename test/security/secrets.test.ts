@@ -3,7 +3,7 @@ import { createHash } from 'node:crypto';
 import grpc from '@grpc/grpc-js';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { SignJWT } from 'jose';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
 import { freshGateway } from '../harness/cluster.ts';

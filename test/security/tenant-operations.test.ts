@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { SignJWT } from 'jose';
-import { allOperations, type api } from '#api/catalog.ts';
+import { allOperations } from '#testing/operations.ts';
 import type { Operation } from '#api/operation.ts';
 import { batchRows } from '#core/rows/changer.pg.ts';
 import { windowKeys } from '#core/rows/page.pg.ts';
@@ -18,6 +18,7 @@ import { jsonOfCli } from '../cli/run.ts';
 import { allOf } from '../imports/line-client.ts';
 import { shardedCluster, type ShardedCluster } from '../shards/sharded.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
+import type { routes } from '../../libs/client/calls.ts';
 
 const secret = 'a secret that is long enough for HS256';
 /** Tenants whose keys sort right before and after the keys of acme. */
@@ -127,7 +128,7 @@ const outcome = (call: Promise<unknown>): Promise<unknown> =>
 type Step = (client: PgquorumClient, name: string) => Promise<unknown>;
 
 /** The steps run in this order. */
-const steps: Partial<Record<keyof typeof api, Step>> = {
+const steps: Partial<Record<keyof typeof routes, Step>> = {
   upsertVectors: ({ vectors }, name) =>
     vectors.upsert(name, [
       ...['a', 'b', 'c', 'd', 'acme/a', '../acm/a', '","a'].map((id, n) => row(id, n, { text: 'red' })),

@@ -7,7 +7,7 @@
  */
 import { rm } from 'node:fs/promises';
 import { expect, test } from '@jest/globals';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { freeze } from '../harness/faults/processes.ts';

@@ -1,6 +1,6 @@
 /** Runs a gateway inside the test's process, with a client that knows only HTTP. */
 import type pg from 'pg';
-import { readSettings } from '#core/platform/secrets/secrets.ts';
+import { readSettings } from '#testing/settings.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';

@@ -3,7 +3,8 @@ import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import protobuf from 'protobufjs';
-import { protoFileOf, services } from '#api/catalog.ts';
+import { protoFileOf } from '#api/catalog.ts';
+import { services } from '#testing/operations.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 
 /** The loaded .proto files are cached in `globalThis`, because Jest loads this module again for each test file. */

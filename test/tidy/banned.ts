@@ -52,7 +52,7 @@ const banned: readonly Banned[] = [
     what: 'private parts of grpc-js',
     pattern: /\b(call|server) as unknown\b|\bcall\._\w|from '@grpc\/grpc-js\//,
     instead: 'a function of grpc/private-parts.ts',
-    where: /^apps\/.*(?<!\.test)\.ts$/,
+    where: /^(apps|libs\/(host|features))\/.*(?<!\.test)\.ts$/,
     except: /grpc\/private-parts\.ts$/,
     broken: { path: 'apps/gateway/src/grpc/x.ts', text: 'const { decoder } = call as unknown as Inner;' },
   },
@@ -65,7 +65,7 @@ const banned: readonly Banned[] = [
     // The client, the fixtures and the console are not part of the server. The other exceptions deal with real
     // processes and networks.
     except:
-      /^(libs\/(testing|client|local-cluster|fixtures)|apps\/console)\/|\/(platform\/(runtime|faults\/delays)|cli\/src\/(watchdog|guarded-command))\.ts$/,
+      /^(libs\/(testing|client|local-cluster|fixtures)|apps\/console)\/|\/(platform\/(runtime|faults\/delays)|cli\/(watchdog|guarded-command))\.ts$/,
     broken: inProduct('const deadline = performance.now() + 1000;'),
   },
   {
@@ -112,7 +112,7 @@ const banned: readonly Banned[] = [
     // The other exceptions handle errors that `classify` cannot know: error classes of their own folder, file errors,
     // and errors of the client.
     except:
-      /\/(postgres\/(classify|sqlstate)|errors\/error|parking\/failure|wal\/catalog\.pg|targets\/folder|cli\/src\/failure)\.ts$/,
+      /\/(postgres\/(classify|sqlstate)|errors\/error|parking\/failure|wal\/catalog\.pg|targets\/folder|cli\/failure)\.ts$/,
     broken: inProduct('const isTransient = (cause: unknown): boolean => true;'),
   },
   {
@@ -169,7 +169,7 @@ const banned: readonly Banned[] = [
     where: product,
     except:
       // These two files of postgres/ follow the variables of libpq.
-      /libs\/(testing|local-cluster|fixtures)\/|apps\/[a-z]+\/src\/(main|process|settings)\.ts|supervisor\/applications\.ts|postgres\/(programs|passwords|dial\.pg)\.ts/,
+      /libs\/(testing|local-cluster|fixtures)\/|apps\/[a-z]+\/src\/(main|process|settings)\.ts|supervisor\/applications\.ts|cli\/guarded-command\.ts|postgres\/(programs|passwords|dial\.pg)\.ts/,
     broken: inProduct(`const level = process.env['LEVEL'];`),
   },
   {

@@ -1,5 +1,6 @@
 /** Counts the modes of the product, and compares them with the table in docs/internals/decisions.md. */
-import { settingsTable } from '#core/platform/config/settings.ts';
+import { settingsTable } from '#testing/settings.ts';
+import type { ProjectFile } from './tree.ts';
 
 export type ModeCounts = Readonly<Record<'settings' | 'fields' | 'loops', number>>;
 
@@ -10,12 +11,21 @@ function countFields(text: string, name: string): number {
   return countMatches(body, /^ {2}(readonly )?\w+\??:/gm);
 }
 
-export const countModes = (textOf: (path: string) => string): ModeCounts => ({
+const declaresLoops = ({ path }: ProjectFile): boolean =>
+  /^(apps\/replicator\/src\/loops|libs\/features\/[^/]+\/replicator)\.ts$/.test(path);
+
+export const countModes = (files: readonly ProjectFile[], textOf: (path: string) => string): ModeCounts => ({
   settings: Object.keys(settingsTable).length,
   fields:
     countFields(textOf('libs/core/src/tables/definition.ts'), 'CollectionDefinition') +
     countFields(textOf('libs/core/src/tables/conflict-rules.ts'), 'ConflictRules'),
-  loops: countMatches(textOf('apps/replicator/src/loops.ts'), /\bdoes:\s+['"`]/g),
+  loops: countMatches(
+    files
+      .filter(declaresLoops)
+      .map(({ text }) => text)
+      .join('\n'),
+    /\bdoes:\s+['"`]/g,
+  ),
 });
 
 /** A count must equal its number in the first row of the table, plus the changes in the rows below. */

@@ -7,6 +7,7 @@ import { bannedRules } from './banned.ts';
 import { loopRules } from './loops.ts';
 import { isDoorFile, roomRule } from './rooms.ts';
 import { importsOf, linesOf, matchingLines, target, type ProjectFile } from './tree.ts';
+import { featureRules } from './features.ts';
 
 export interface Rule {
   readonly name: string;
@@ -73,8 +74,10 @@ const drivers: Rule = {
       ? importsOf(file).flatMap(({ from, typeOnly }) => {
           const needed = kindOfDriver[from];
           const allowed = needed === undefined || file.path.includes(`.${needed}.`);
-          // Types do not exist at run time, so an application may import the type of an object that it only passes on.
-          return allowed || (typeOnly && file.path.startsWith('apps/'))
+          // Types do not exist at run time, so code that only connects parts may import the type of an object that it
+          // only passes on.
+          return allowed ||
+            (typeOnly && /^(apps\/|libs\/(host\/|features\/[^/]+\/replicator\.ts))/.test(file.path))
             ? []
             : [`${file.path}: imports ${from}`];
         })
@@ -85,10 +88,14 @@ const drivers: Rule = {
 /** The library runs the gateway and the replicator inside a user's program. */
 const isEmbedding = (path: string, to: string): boolean =>
   path.startsWith('apps/library/src/') &&
-  /^apps\/[a-z]+\/src\/(embedded|raft-transport|features\/[a-z-]+)\.ts$/.test(to);
+  /^apps\/[a-z]+\/src\/(embedded|raft-transport|controllers\/[a-z-]+)\.ts$/.test(to);
+
+const isFramework = (to: string): boolean => /^(@nestjs\/|rxjs|reflect-metadata|fastify|@grpc\/)/.test(to);
+const mayUseFrameworks = (path: string): boolean =>
+  !/^libs\/(?!host\/|features\/[^/]+\/gateway\/)/.test(path);
 
 const direction: Rule = {
-  name: 'core imports no application and no framework, applications no other one, and the product no test code',
+  name: 'libs import no application, applications no other one, and the product no test code',
   check: (file) => {
     const [, app] = /^apps\/([^/]+)\//.exec(file.path) ?? [];
     const product = /^(libs|apps)\//.test(file.path) && isScript(file.path) && !isTest(file.path);
@@ -96,9 +103,8 @@ const direction: Rule = {
       const to = target(file, from);
       const [, toApp] = /^apps\/([^/]+)\//.exec(to) ?? [];
       const why =
-        file.path.startsWith('libs/') &&
-        (toApp !== undefined || /^(@nestjs\/|rxjs|reflect-metadata|fastify|@grpc\/)/.test(to))
-          ? 'frameworks and applications stay in apps/'
+        file.path.startsWith('libs/') && toApp !== undefined
+          ? 'applications stay in apps/'
           : app !== undefined && toApp !== undefined && app !== toApp && !isEmbedding(file.path, to)
             ? 'applications share what is in libs/'
             : product && !isTesting(file.path) && (isTesting(to) || /^(test|bench)\//.test(to))
@@ -107,7 +113,16 @@ const direction: Rule = {
       return why === null ? [] : [`${file.path}: imports ${from}: ${why}`];
     });
   },
-  broken: { path: 'libs/core/src/replication/apply/x.ts', text: `import { Module } from '@nestjs/common';` },
+  broken: { path: 'libs/host/cli/x.ts', text: `import { a } from '../../../apps/cli/src/a.ts';` },
+};
+
+const frameworks: Rule = {
+  name: 'Nest and its servers stay in the applications, the host, and the folder gateway of a feature',
+  check: (file) =>
+    mayUseFrameworks(file.path)
+      ? []
+      : importsOf(file).flatMap(({ from }) => (isFramework(from) ? [`${file.path}: imports ${from}`] : [])),
+  broken: { path: 'libs/features/backup/take/x.ts', text: `import { Module } from '@nestjs/common';` },
 };
 
 const alone: Rule = {
@@ -154,6 +169,7 @@ const folders: Rule = {
 };
 
 const suffixes: readonly (readonly [where: RegExp, allowed: RegExp])[] = [
+  [/^libs\/(host|features\/[^/]+)\/gateway\//, /^(controller|filter|guard|module)$/],
   [/^libs\//, /^(d|pg|kafka|s3|testing|property)$/],
   [/^apps\//, /^(d|pg|controller|filter|guard|module|runner|server)$/],
   [/^bench\//, /^bench$/],
@@ -287,6 +303,8 @@ export const rules: readonly Rule[] = [
   pure,
   drivers,
   direction,
+  frameworks,
+  ...featureRules,
   alone,
   barrels,
   folders,

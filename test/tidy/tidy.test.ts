@@ -6,12 +6,14 @@ import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import { features } from '#features/index.ts';
 import { doorsOf, doorViolations, unusedOffers } from './doors.ts';
 import { longFunctions } from './functions.ts';
 import { countModes, modeViolations } from './modes.ts';
 import { circlesOfFiles, circlesOfFolders, rooms } from './rooms.ts';
 import { rules } from './rules.ts';
 import { importsOf, projectFiles, target, withoutComments } from './tree.ts';
+import { featureOf } from './features.ts';
 
 const files = projectFiles(projectRoot);
 const textOf = (path: string): string => files.find((file) => file.path === path)!.text;
@@ -148,7 +150,7 @@ describe('sizes', () => {
 
 describe('modes', () => {
   test('there are as many settings, fields of a definition and loops as was decided', () => {
-    expect(modeViolations(countModes(textOf), textOf('docs/internals/decisions.md'))).toEqual([]);
+    expect(modeViolations(countModes(files, textOf), textOf('docs/internals/decisions.md'))).toEqual([]);
   });
 
   test('one more needs a row with a reason, and one less leaves no room for another', () => {
@@ -277,6 +279,15 @@ describe('documents', () => {
   test('each room of the core has a README with its invariants', () => {
     const lacking = rooms.filter(
       (room) => !textOf(`libs/core/src/${room}/README.md`).includes('## Invariants'),
+    );
+    expect(lacking).toEqual([]);
+  });
+
+  test('each feature is in the list, and has a README with its invariants', () => {
+    const folders = new Set(files.flatMap(({ path }) => featureOf(path) ?? []));
+    expect(new Set(features.map(({ name }) => name))).toEqual(folders);
+    const lacking = [...folders].filter(
+      (name) => !textOf(`libs/features/${name}/README.md`).includes('## Invariants'),
     );
     expect(lacking).toEqual([]);
   });

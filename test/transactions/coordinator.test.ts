@@ -9,7 +9,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { collectGarbage } from '#testing/garbage.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
-import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
+import { openOperations, type Operations } from '../../apps/library/src/transactions.ts';
 import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 

@@ -8,10 +8,12 @@ import { Coordinator } from '#features/transactions/coordinator/coordinator.ts';
 import { Relay } from '#features/transactions/coordinator/relay.ts';
 import { ReplicaStates } from '#core/quorum/replica/postgres/replica-states.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { CoreModule } from '#host/gateway/core.module.ts';
 import { GatewayMetrics } from '#host/gateway/metrics.ts';
+import { operationCatalog } from '#testing/operations.ts';
+import { transactions } from '#features/transactions/feature.ts';
 import { openNodes } from '../../apps/gateway/src/open-nodes.ts';
 import { settingsFor, type NodeUrl } from '../support/gateway-fixture.ts';
+import { AppModule } from '../../apps/gateway/src/app.module.ts';
 
 export interface Relayed extends AsyncDisposable {
   readonly relay: Relay;
@@ -29,13 +31,17 @@ export async function openRelayed(
   const opened = await openNodes(settings, logger);
   const { nodes } = opened;
   const app = await NestFactory.createApplicationContext(
-    CoreModule.with({
-      settings,
-      nodes,
-      aliases: new Aliases(nodes),
-      logger,
-      metrics: new GatewayMetrics(cluster),
-    }),
+    await AppModule.with(
+      {
+        settings,
+        nodes,
+        aliases: new Aliases(nodes),
+        logger,
+        metrics: new GatewayMetrics(cluster),
+        operations: operationCatalog,
+      },
+      [transactions],
+    ),
     { logger: false, abortOnError: false },
   );
   const coordinator = app.get(Coordinator);

@@ -8,7 +8,7 @@ import { inspectNodes, preflight } from '#core/membership/preflight/preflight.pg
 import { preflightReport } from '#core/membership/preflight/preflight.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { FaultProxy } from '#local-cluster/fault-proxy.ts';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { needsOf } from '../../apps/cli/src/direct/doctor.ts';

@@ -1,11 +1,11 @@
 /** Ways to hold a transaction at a chosen step while the topology changes. */
 import type { Coordinator } from '#features/transactions/coordinator/coordinator.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { loadSettings } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
-import { openOperations } from '../../apps/gateway/src/embedded.ts';
+import { openOperations } from '../../apps/library/src/transactions.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 export const me = { principal: 'me', timeoutMs: 120_000 };

@@ -3,10 +3,11 @@
  * words as candidates.
  */
 import { Cli, type FrameOptions } from '#host/cli/cli.ts';
-import { nameOf, type Command } from '#host/cli/command.ts';
+import { nameOf, type Catalog, type Command } from '#host/cli/command.ts';
 import { namesOf } from '#host/cli/failure.ts';
-import { longOf, ownOptions, shown, type Catalog } from './help.ts';
+import { longOf, ownOptions, shown } from './help.ts';
 import { globalOptions } from '#host/cli/options.ts';
+import { readSettings } from './settings.ts';
 
 type Candidate = readonly [word: string, about?: string];
 
@@ -22,7 +23,7 @@ async function valuesOf(kind: string | undefined, url: string | undefined): Prom
   if (kind === 'shell') return [['bash'], ['zsh'], ['fish']];
   if (kind === 'transfer') return [[kind]];
   if (kind !== 'collection' && kind !== 'node') return [];
-  const cli = new Cli({ url } as FrameOptions, new AbortController().signal);
+  const cli = new Cli({ url } as FrameOptions, new AbortController().signal, readSettings);
   return (await namesOf(kind, cli)).map((name) => [name]);
 }
 

@@ -1,9 +1,8 @@
 /** The help of the program and of each command. Pure. */
-import { nameOf, type Command } from '#host/cli/command.ts';
+import { nameOf, type Catalog, type Command } from '#host/cli/command.ts';
 import { globalOptions, noWait, yes, type Option } from '#host/cli/options.ts';
 import { bold, folded } from '#host/cli/text.ts';
 
-export type Catalog = Readonly<Record<string, readonly Command[]>>;
 type NamedOption = readonly [name: string, option: Option<unknown>];
 
 export const ownOptions = ({ options, destroys, startsJob }: Command): NamedOption[] =>

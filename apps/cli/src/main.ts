@@ -54,8 +54,9 @@ async function run({ command, path, given }: Call): Promise<number> {
   endWithParent(command.serves === true);
   endOnSignalsAsFirstProcess();
   const { Cli } = await import('#host/cli/cli.ts');
+  const { readSettings } = await import('./settings.ts');
   const over = new AbortController();
-  const cli = new Cli(given, over.signal);
+  const cli = new Cli(given, over.signal, readSettings);
   const report = async (cause: unknown): Promise<number> => {
     debuglog('pgquorum')('%O', cause);
     const words = Object.values(given)

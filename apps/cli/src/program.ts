@@ -1,18 +1,9 @@
 /** Parses the arguments with commander, according to catalog.ts. Runs no command and prints nothing. */
 import { Command as Parser, CommanderError, Option as ParsedOption } from 'commander';
 import type { FrameOptions } from '#host/cli/cli.ts';
-import { nameOf, type Command } from '#host/cli/command.ts';
+import { nameOf, type Catalog, type Command } from '#host/cli/command.ts';
 import { usageError } from '#host/cli/exit.ts';
-import {
-  commandHelp,
-  flagsOf,
-  helpHint,
-  longOf,
-  ownOptions,
-  programHelp,
-  shown,
-  type Catalog,
-} from './help.ts';
+import { commandHelp, flagsOf, helpHint, longOf, ownOptions, programHelp, shown } from './help.ts';
 import { globalOptions, yes, type Option } from '#host/cli/options.ts';
 import { closest } from '#host/cli/text.ts';
 

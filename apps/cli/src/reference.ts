@@ -1,7 +1,7 @@
 /** Generates docs/reference/commands.md from the catalog. Pure. */
 import { wrapped } from '#core/platform/wrapped.ts';
-import { nameOf, type Command } from '#host/cli/command.ts';
-import { aboutOption, flagsOf, ownOptions, shown, type Catalog } from './help.ts';
+import { nameOf, type Catalog, type Command } from '#host/cli/command.ts';
+import { aboutOption, flagsOf, ownOptions, shown } from './help.ts';
 import { globalOptions, type Option } from '#host/cli/options.ts';
 
 /** Puts options and placeholders into backticks. Markdown would otherwise read `<name>` as an HTML tag. */

@@ -10,25 +10,28 @@ import {
 } from 'node:fs';
 import { parseDocument } from 'yaml';
 import { readSettings as readFrom, settingsFile } from '#core/platform/secrets/secrets.ts';
-import { loadSettings, settingsTable, type Settings } from '#core/platform/config/settings.ts';
+import { loadSettings, settingsTableWith, type Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { followPasswords } from '#core/postgres/passwords.ts';
 import { withoutPasswords } from '#host/cli/text.ts';
+import { features } from '#features/index.ts';
 
 export { settingsFile };
+
+const settingsTable = settingsTableWith(features);
 
 /** The settings as this process has first read them. */
 let first: Settings | undefined;
 
 export function readSettings(): Settings {
-  const settings = readFrom(process.env);
+  const settings = readFrom(settingsTable, process.env);
   if (first === undefined) followPasswords((first = settings));
   return settings;
 }
 
 /** Returns each setting with its value as text. If the settings are invalid, returns the mistakes and the defaults. */
 export function describeSettings() {
-  let settings = loadSettings({});
+  let settings = loadSettings(settingsTable, {});
   let mistakes = undefined as string | undefined;
   try {
     settings = readSettings();
@@ -70,12 +73,6 @@ export function changeSettingsFile(changes: Readonly<Record<string, unknown>>): 
   }
   renameSync(next, path);
 }
-
-/** The environment of this process with further variables, for a command of the user. */
-export const environmentWith = (more: Readonly<Record<string, string>>): NodeJS.ProcessEnv => ({
-  ...process.env,
-  ...more,
-});
 
 /**
  * Converts the settings to environment variables for child processes. Leaves out the secrets that this process has not

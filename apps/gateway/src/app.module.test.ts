@@ -2,19 +2,18 @@ import 'reflect-metadata';
 import { loadSync } from '@grpc/proto-loader';
 import { expect, test } from '@jest/globals';
 import { RequestMethod, type Type } from '@nestjs/common';
-import {
-  allOperations,
-  api,
-  operationOfMethod,
-  operationOfRoute,
-  protoFileOf,
-  services,
-} from '#api/catalog.ts';
-import { features } from './app.module.ts';
+import { allOperations, operationCatalog, services } from '#testing/operations.ts';
+import { protoFileOf } from '#api/catalog.ts';
+import { coreModules } from './app.module.ts';
 import { protoFolder } from '#host/gateway/grpc/message-types.ts';
+import { features } from '#features/index.ts';
+import { loadParts } from '#host/feature.ts';
 
 /** The methods of all controllers. */
-const handlers = features
+const handlers = [
+  ...coreModules,
+  ...(await loadParts(features, 'gateway')).map(({ FeatureModule }) => FeatureModule),
+]
   .flatMap((feature) => Reflect.getMetadata('controllers', feature) as Type[])
   .flatMap(({ prototype }) => Object.getOwnPropertyNames(prototype).map((name) => prototype[name] as object));
 
@@ -26,8 +25,8 @@ test('every route is declared, and every declared route is served once', () => {
       : [[RequestMethod[method], Reflect.getMetadata('path', handler) as string] as const];
   });
   expect(routes.length).toBeGreaterThan(30);
-  expect(routes.map((route) => String(operationOfRoute(...route)?.id)).toSorted()).toEqual(
-    Object.keys(api).toSorted(),
+  expect(routes.map((route) => String(operationCatalog.ofRoute(...route)?.id)).toSorted()).toEqual(
+    allOperations.map(({ id }) => id).toSorted(),
   );
 });
 
@@ -43,6 +42,8 @@ test('every gRPC method is declared, and every declared method is in a .proto fi
     .map(({ service, rpc }) => `${service}/${rpc}`);
   const declared = allOperations.flatMap(({ rpc }) => rpc ?? []).toSorted();
   expect(methods.length).toBeGreaterThan(30);
-  expect(methods.map((method) => String(operationOfMethod(method)?.rpc)).toSorted()).toEqual(declared);
+  expect(methods.map((method) => String(operationCatalog.ofMethod(method)?.rpc)).toSorted()).toEqual(
+    declared,
+  );
   expect(served.toSorted()).toEqual(declared);
 });

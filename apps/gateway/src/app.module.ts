@@ -1,10 +1,7 @@
-/** The application: a module for each feature, on top of the core. */
+/** The application: the modules that serve the operations of the core, and a module for each feature. */
 import { Module, type DynamicModule } from '@nestjs/common';
 import { CoreModule, type AppParts } from '#host/gateway/core.module.ts';
 import { AliasesModule } from './controllers/aliases.ts';
-import { AttachSchemasModule } from '#features/attach/gateway/module.ts';
-import { BackupScheduleModule } from '#features/backup/gateway/schedule.ts';
-import { BackupsModule } from '#features/backup/gateway/backups.ts';
 import { ClashesModule } from './controllers/clashes.ts';
 import { CollectionsModule } from './controllers/collections.ts';
 import { ConflictsModule } from './controllers/conflicts.ts';
@@ -12,42 +9,34 @@ import { ConsoleModule } from './controllers/console.ts';
 import { ControlModule } from './controllers/control.ts';
 import { DeadLettersModule } from './controllers/dead-letters.ts';
 import { EmbeddedNodesModule } from './controllers/embedded-nodes.ts';
-import { InDoubtModule } from '#features/transactions/gateway/in-doubt.ts';
 import { JobsModule } from './controllers/jobs.ts';
 import { LeasesModule } from './controllers/leases.ts';
-import { LinesModule } from '#features/import-export/gateway/module.ts';
 import { McpModule } from './controllers/mcp.ts';
 import { OverviewModule } from './controllers/overview.ts';
 import { ReplicationModule } from './controllers/replication.ts';
 import { SchemaChangesModule } from './controllers/schema-changes.ts';
 import { ShardsModule } from './controllers/shards.ts';
 import { StatusModule } from './controllers/status.ts';
-import { StreamsModule } from '#features/change-streams/gateway/module.ts';
-import { TransactionsModule } from '#features/transactions/gateway/transactions.ts';
+import { loadChecks, loadParts, type Feature } from '#host/feature.ts';
 import { VectorsModule } from './controllers/vectors/vectors.module.ts';
 import { VersionsModule } from './controllers/versions.ts';
+import { EventsModule } from './controllers/events/events.controller.ts';
 
-export const features = [
+export const coreModules = [
   CollectionsModule,
-  AttachSchemasModule,
   AliasesModule,
   SchemaChangesModule,
   VectorsModule,
-  LinesModule,
-  TransactionsModule,
-  InDoubtModule,
   ConflictsModule,
   ClashesModule,
   DeadLettersModule,
   ReplicationModule,
-  StreamsModule,
+  EventsModule,
   ControlModule,
   VersionsModule,
   EmbeddedNodesModule,
   LeasesModule,
   ShardsModule,
-  BackupsModule,
-  BackupScheduleModule,
   StatusModule,
   OverviewModule,
   JobsModule,
@@ -55,9 +44,11 @@ export const features = [
   McpModule,
 ];
 
-@Module({ imports: features })
+@Module({ imports: coreModules })
 export class AppModule {
-  static with(parts: AppParts): DynamicModule {
-    return { module: AppModule, imports: [CoreModule.with(parts)] };
+  static async with(parts: Omit<AppParts, 'checks'>, features: readonly Feature[]): Promise<DynamicModule> {
+    const core = CoreModule.with({ ...parts, checks: await loadChecks(features) });
+    const ofFeatures = (await loadParts(features, 'gateway')).map(({ FeatureModule }) => FeatureModule);
+    return { module: AppModule, imports: [core, ...ofFeatures] };
   }
 }

@@ -1,12 +1,11 @@
 /** The operations of the gateway without its servers, for a program that runs them in its own process. */
 import 'reflect-metadata';
 import { NestFactory } from '@nestjs/core';
-import { api, type Input } from '#api/catalog.ts';
+import type { Type } from '@nestjs/common';
+import { api, OperationCatalog, type Input } from '#api/catalog.ts';
 import { parseInput } from '#api/input.ts';
 import { RenewedLeases } from '#core/leases/index.ts';
-import { Coordinator } from '#features/transactions/coordinator/coordinator.ts';
 import { Aliases } from '#core/ddl/index.pg.ts';
-import { Relay } from '#features/transactions/coordinator/relay.ts';
 import { ReplicaStates } from '#core/quorum/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
@@ -20,12 +19,13 @@ import { StatusViews } from './controllers/status.ts';
 import { EventOperations } from './controllers/events/events.ts';
 import { VectorOperations } from './controllers/vectors/vectors.ts';
 import { GatewayMetrics } from '#host/gateway/metrics.ts';
+import { features } from '#features/index.ts';
+import { loadParts } from '#host/feature.ts';
 import { openNodes } from './open-nodes.ts';
 
 export interface Operations {
   readonly aliases: Aliases;
   readonly vectors: VectorOperations;
-  readonly transactions: Coordinator;
   readonly events: EventOperations;
   readonly status: StatusViews;
   readonly collections: CollectionsController;
@@ -35,6 +35,8 @@ export interface Operations {
   readonly replication: ReplicationController;
   /** Checks the fields of a request, as it is done for HTTP and gRPC. */
   readonly input: <Id extends keyof typeof api>(id: Id, fields: object) => Input<Id>;
+  /** Returns what the module of a feature provides. */
+  readonly get: <T>(part: Type<T>) => T;
   close(): Promise<void>;
 }
 
@@ -43,14 +45,17 @@ export async function openOperations(settings: Settings, logger: Logger): Promis
   const { nodes } = opened;
   try {
     const metrics = new GatewayMetrics(settings.cluster);
+    const operations = new OperationCatalog(await loadParts(features, 'contract'));
     const app = await NestFactory.createApplicationContext(
-      AppModule.with({ settings, nodes, aliases: new Aliases(nodes), metrics, logger }),
+      await AppModule.with(
+        { settings, nodes, aliases: new Aliases(nodes), metrics, logger, operations },
+        features,
+      ),
       { logger: false, abortOnError: false },
     );
     return {
       aliases: app.get(Aliases),
       vectors: app.get(VectorOperations),
-      transactions: app.get(Coordinator),
       events: app.get(EventOperations),
       status: app.get(StatusViews),
       collections: app.get(CollectionsController),
@@ -58,10 +63,10 @@ export async function openOperations(settings: Settings, logger: Logger): Promis
       shards: app.get(ShardsController),
       jobs: app.get(JobsController),
       replication: app.get(ReplicationController),
+      get: (part) => app.get(part),
       input: (id, fields) => parseInput(api[id], fields),
       close: async () => {
         await app.close();
-        await app.get(Relay).close();
         await Promise.all([app.get(ReplicaStates).close(), app.get(RenewedLeases).close()]);
         await opened.close();
       },

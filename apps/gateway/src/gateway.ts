@@ -9,23 +9,20 @@ import type { NestFastifyApplication } from '@nestjs/platform-fastify';
 import { RenewedLeases } from '#core/leases/index.ts';
 import { StatusBoard } from '#core/health/index.pg.ts';
 import { Aliases } from '#core/ddl/index.pg.ts';
-import { Relay } from '#features/transactions/coordinator/relay.ts';
 import { SqlPort } from '#core/writer/index.pg.ts';
-import { Coordinator } from '#features/transactions/coordinator/coordinator.ts';
 import { ReplicaStates } from '#core/quorum/index.pg.ts';
 import { secretsOf } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { followPasswords } from '#core/postgres/passwords.ts';
 import type { AskSupervisor } from '#local-cluster/channel.ts';
-import type { Access } from '#host/gateway/access/access.ts';
+import type { Access, Abandon } from '#host/gateway/access/access.ts';
 import { AuditLog } from '#host/gateway/access/audit.ts';
 import { checkBinding, Guard } from '#host/gateway/access/guard.ts';
 import { Limits } from '#host/gateway/access/limits.ts';
 import { TopologyGate } from '#host/gateway/access/topology-gate.ts';
 import { readCertificates, tlsOptions, type Certificates } from '#host/gateway/access/transport.ts';
 import { AppModule } from './app.module.ts';
-import { TransactionsController } from '#features/transactions/gateway/transactions.ts';
 import { ConflictsController } from './controllers/conflicts.ts';
 import { GrpcServer } from '#host/gateway/grpc/server.ts';
 import { createHttpAdapter, type ServedRoute } from '#host/gateway/http/server.ts';
@@ -33,6 +30,10 @@ import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { openNodes, type OpenNodes } from './open-nodes.ts';
 import { ErrorFilter } from '#host/gateway/serving/error.filter.ts';
 import { RightsGuard } from '#host/gateway/serving/rights.guard.ts';
+import { features as allFeatures } from '#features/index.ts';
+import { loadParts, type Feature } from '#host/feature.ts';
+import { OperationCatalog } from '#api/catalog.ts';
+import { ABANDON, Shutdown } from '#host/gateway/core.module.ts';
 
 export interface Gateway extends Pick<OpenNodes, 'tooOld'> {
   readonly host: string;
@@ -48,10 +49,15 @@ export interface Gateway extends Pick<OpenNodes, 'tooOld'> {
   close(options?: { readonly graceMs: number }): Promise<void>;
 }
 
+interface GatewayOptions {
+  readonly supervisor?: AskSupervisor | undefined;
+  readonly features?: readonly Feature[];
+}
+
 export async function createGateway(
   settings: Settings,
   logger: Logger,
-  supervisor?: AskSupervisor,
+  { supervisor, features = allFeatures }: GatewayOptions = {},
 ): Promise<Gateway> {
   checkBinding(settings);
   const certificates = readCertificates(settings);
@@ -60,7 +66,7 @@ export async function createGateway(
   stack.use(followPasswords(settings));
   const opened = await openNodes(settings, logger);
   try {
-    const gateway = await listen({ settings, logger, opened, certificates, supervisor });
+    const gateway = await listen({ settings, logger, opened, certificates, supervisor, features });
     const following = stack.move();
     return { ...gateway, close: (options) => gateway.close(options).finally(() => following.dispose()) };
   } catch (cause) {
@@ -75,6 +81,7 @@ interface ListenOptions {
   readonly opened: OpenNodes;
   readonly certificates: Certificates | null;
   readonly supervisor: AskSupervisor | undefined;
+  readonly features: readonly Feature[];
 }
 
 async function listen({
@@ -83,6 +90,7 @@ async function listen({
   opened,
   certificates,
   supervisor,
+  features,
 }: ListenOptions): Promise<Gateway> {
   const { nodes } = opened;
   const guard = new Guard(settings, {
@@ -91,7 +99,9 @@ async function listen({
   const aliases = new Aliases(nodes);
   const rights = new RightsGuard(guard, aliases);
   const nodeNames = () => [...nodes.all, ...nodes.waiting, ...nodes.witnesses].map(({ name }) => name);
+  const operations = new OperationCatalog(await loadParts(features, 'contract'));
   const access: Access = {
+    operations,
     guard,
     gate: new TopologyGate(nodeNames, () => aliases.collections()),
     audit: new AuditLog(logger),
@@ -99,8 +109,7 @@ async function listen({
     certificates,
     abandon: (transaction, identity) =>
       app
-        .get(TransactionsController)
-        .abandon(transaction, identity)
+        .get<Abandon>(ABANDON)(transaction, identity)
         .catch((err: unknown) =>
           logger.debug({ err }, 'a refused operation has no transaction to roll back'),
         ),
@@ -108,7 +117,10 @@ async function listen({
   const metrics = new GatewayMetrics(settings.cluster);
   const { adapter, sendError, routes } = createHttpAdapter({ settings, access, rights, metrics, logger });
   const app = await NestFactory.create<NestFastifyApplication>(
-    AppModule.with({ settings, nodes, aliases, metrics, logger, supervisor, keySet: guard.keySet }),
+    await AppModule.with(
+      { settings, nodes, aliases, metrics, logger, operations, supervisor, keySet: guard.keySet },
+      features,
+    ),
     adapter,
     { bodyParser: false, logger: false, abortOnError: false },
   );
@@ -142,9 +154,8 @@ async function listen({
 }
 
 async function closeAll(app: NestFastifyApplication, opened: OpenNodes, graceMs: number): Promise<void> {
-  await Promise.all([app.get(Coordinator).drain(graceMs), app.get(SqlPort).close()]);
-  await app.close();
-  await app.get(Relay).close();
+  app.get(Shutdown).graceMs = graceMs;
+  await Promise.all([app.get(SqlPort).close(), app.close()]);
   await Promise.all([app.get(ReplicaStates).close(), app.get(RenewedLeases).close()]);
   await opened.close();
 }

@@ -7,6 +7,9 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { setTimer } from '#core/platform/runtime.ts';
 import { supervisorOf } from '#local-cluster/channel.ts';
 import { limitGarbage } from '#core/platform/garbage.ts';
+import { settingsTableWith } from '#core/platform/config/settings.ts';
+import { features as allFeatures } from '#features/index.ts';
+import type { Feature } from '#host/feature.ts';
 import { createGateway } from './gateway.ts';
 import { startTracing } from './tracing.ts';
 
@@ -15,13 +18,13 @@ const closeTimeoutMs = 10_000;
 /** On shutdown, open transactions get this time to finish. It is part of `closeTimeoutMs`. */
 const graceMs = 5000;
 
-async function run(tuning: Partial<Tuning>): Promise<void> {
-  const settings = readSettings(process.env, { tuning });
+async function run(tuning: Partial<Tuning>, features: readonly Feature[]): Promise<void> {
+  const settings = readSettings(settingsTableWith(features), process.env, { tuning });
   const logger = createLogger({ app: 'gateway', level: settings.logLevel });
   const faults = armFaults(process.env);
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');
   const flushSpans = await startTracing(process.env, logger);
-  const gateway = await createGateway(settings, logger, supervisorOf(process));
+  const gateway = await createGateway(settings, logger, { supervisor: supervisorOf(process), features });
   const ports = { http: gateway.httpPort, grpc: gateway.grpcPort, sql: gateway.sqlPort };
   logger.info({ host: gateway.host, ...ports }, 'listening');
   process.send?.({ kind: 'listening', ...ports });
@@ -50,9 +53,9 @@ async function run(tuning: Partial<Tuning>): Promise<void> {
   process.on('disconnect', () => close('disconnect'));
 }
 
-export function runProcess(tuning: Partial<Tuning> = {}): void {
+export function runProcess(tuning: Partial<Tuning> = {}, features = allFeatures): void {
   limitGarbage();
-  run(tuning).catch((cause: unknown) => {
+  run(tuning, features).catch((cause: unknown) => {
     const known = isPgquorumError(cause);
     createLogger({ app: 'gateway', level: 'info' })[known ? 'fatal' : 'error'](
       { err: cause },

@@ -1,9 +1,10 @@
 /** The configuration for programs that embed replication. Converts it to the settings that the applications use. */
 import { readSettings } from '#core/platform/secrets/secrets.ts';
-import type { Settings } from '#core/platform/config/settings.ts';
+import { settingsTableWith, type Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createLogger, type Logger } from '#core/platform/observability/logger.ts';
 import { nodeMajorMin } from '#core/platform/node-version.ts';
+import { features } from '#features/index.ts';
 
 export interface ReplicaAddress {
   readonly name: string;
@@ -65,7 +66,11 @@ export function settingsOf(config: ReplicationConfig): Settings {
     PGQUORUM_REPLICATOR_NODES: config.serves?.join(','),
     PGQUORUM_LOG_LEVEL: config.logLevel ?? 'silent',
   };
-  return readSettings({ ...config.settings, ...withoutUndefined(variables) }, { file: null });
+  return readSettings(
+    settingsTableWith(features),
+    { ...config.settings, ...withoutUndefined(variables) },
+    { file: null },
+  );
 }
 
 const withoutUndefined = (variables: Readonly<Record<string, string | undefined>>): Record<string, string> =>

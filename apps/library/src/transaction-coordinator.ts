@@ -7,7 +7,7 @@ import type { CommitCall } from '#features/transactions/coordinator/coordinator.
 import { anonymous } from '#core/platform/access/rights.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
-import type { Operations } from '../../gateway/src/embedded.ts';
+import type { Operations } from './transactions.ts';
 import { PgquorumError as ClientError } from '../../../libs/client/error.ts';
 import {
   commit,
@@ -212,7 +212,7 @@ export class TransactionCoordinator {
   #open(): Promise<Operations> {
     this.#closed.signal.throwIfAborted();
     requireRuntime('TransactionCoordinator');
-    this.#opening ??= import('../../gateway/src/embedded.ts')
+    this.#opening ??= import('./transactions.ts')
       .then(({ openOperations }) =>
         openOperations(this.#settings, loggerOf('gateway', this.#config, this.#settings)),
       )

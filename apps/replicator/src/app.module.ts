@@ -12,7 +12,7 @@ import {
   type OnApplicationBootstrap,
 } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
-import { embeddersOf, secretsOf } from '#core/platform/secrets/secrets.ts';
+import { secretsOf } from '#core/platform/secrets/secrets.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
@@ -31,7 +31,7 @@ import { StatusServer } from './status.server.ts';
 import { REPLICATION, type Replication } from '#host/replicator/replication.ts';
 import { Supervisor } from './supervisor.ts';
 import { servedOf } from './loops.ts';
-import { Embedders } from '#features/embedding/embedders/embedders.ts';
+import { loadChecks, loadParts, type Feature } from '#host/feature.ts';
 
 @Injectable()
 class Loops implements OnApplicationBootstrap, BeforeApplicationShutdown {
@@ -96,13 +96,17 @@ function logMissing({ unreachable, waiting, removed }: OpenedCluster, logger: Lo
 }
 
 /** Starts all loops. `close` stops them after they have finished their work. */
-export async function startReplicator(settings: Settings, logger: Logger): Promise<INestApplicationContext> {
+export async function startReplicator(
+  settings: Settings,
+  logger: Logger,
+  features: readonly Feature[],
+): Promise<INestApplicationContext> {
   const log = settings.kafkaBrokers === undefined ? 'wal' : 'kafka';
-  if (log === 'wal' && settings.changeFormat !== 'protobuf')
-    throw new PgquorumError(
-      'settings_invalid',
-      `PGQUORUM_CHANGE_FORMAT=${settings.changeFormat} needs PGQUORUM_KAFKA_BROKERS`,
-    );
+  const metrics = new ReplicationMetrics(createRegistry({ app: 'replicator', cluster: settings.cluster }));
+  const parts = (await loadParts(features, 'replicator')).map(({ replicatorPart }) =>
+    replicatorPart(settings, metrics.registry),
+  );
+  const checks = await loadChecks(features);
   if (log === 'kafka') kafkaAddress(settings); // reports wrong Kafka settings before anything runs
   using stack = new DisposableStack();
   stack.use(secretsOf(settings).watch(logger));
@@ -118,13 +122,12 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   checkServed(settings.replicatorNodes ?? [], opened);
   logMissing(opened, logger);
   const served = servedOf(nodes, settings);
-  const metrics = new ReplicationMetrics(createRegistry({ app: 'replicator', cluster: settings.cluster }));
   const limiters = new Limiters(limitsOf(settings), () => monotonicMs());
   logger.info({ log, serves: served.map((node) => node.name) }, 'replicator started');
   const nodesChanged = (): void => supervisor.nodesChanged();
   const members: Replication['members'] = new Set();
   const tooOld: Replication['tooOld'] = Promise.withResolvers();
-  const view = new ClusterView({ nodes, topology, settings, members, nodesChanged, tooOld });
+  const view = new ClusterView({ nodes, topology, settings, checks, members, nodesChanged, tooOld });
   const replication: Replication = {
     settings,
     log,
@@ -141,7 +144,8 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     logger,
     metrics,
     limiters,
-    embedders: new Embedders(embeddersOf(settings), metrics.registry),
+    parts,
+    checks,
     nodesChanged,
     sources: new Map(),
     edgesChanged: () => supervisor.edgesChanged(),

@@ -1,11 +1,10 @@
-/** With Kafka: feeds a node's topic from its WAL, and publishes the topic in another format for other consumers. */
+/** With Kafka: feeds a node's topic from its WAL. */
 import { requireConfirmed } from '#core/changelog/index.pg.ts';
-import { runRepublish } from '#features/change-streams/formats/republish.pg.ts';
 import { beginFeed } from '#core/membership/index.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runResyncedFeed } from '#core/replication/index.pg.ts';
-import { openFormatWriter, openTopic, openWal, openWriter } from '#host/replicator/change-log.ts';
+import { openWal, openWriter } from '#host/replicator/change-log.ts';
 import type { Replication } from '#host/replicator/replication.ts';
 
 type NodeLoop = (schedule: Schedule, origin: ClusterNode) => Promise<void>;
@@ -35,24 +34,6 @@ export const feedTopic =
         onHealthy: healthy,
         sent: { onLost },
         onFed: (changes) => metrics.fed.inc({ origin: origin.name }, changes),
-      },
-      signal,
-    );
-  };
-
-export const publishTopic =
-  (r: Replication): NodeLoop =>
-  async ({ signal, healthy }, origin) => {
-    const format = r.settings.changeFormat;
-    if (format === 'protobuf') return; // the topic itself has this format
-    await runRepublish(
-      {
-        origin,
-        format,
-        openReader: (logId) => openTopic(r, origin, logId),
-        openWriter: (tableOf) => openFormatWriter(r, origin, { format, tableOf }),
-        onHealthy: healthy,
-        onPublished: (changes) => r.metrics.published.inc({ origin: origin.name, format }, changes),
       },
       signal,
     );

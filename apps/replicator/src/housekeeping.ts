@@ -3,7 +3,6 @@
  * the privileges that the database's owner needs for pg_dump, finds local tables with rows, and counts open conflicts.
  */
 import type pg from 'pg';
-import { limitAnchor } from '#features/change-streams/streams/anchor.pg.ts';
 import { reconcilePublication } from '#core/changelog/index.pg.ts';
 import { followPartitions, repartitioned } from '#core/tables/partitions.pg.ts';
 import { pruneMarkers } from '#core/two-phase/index.pg.ts';
@@ -26,10 +25,6 @@ import { endOversleptSessions, resetFutureTimes } from '#core/nodes/index.pg.ts'
 const pruneEveryMs = 60_000;
 /** The time between two rounds while the cluster is idle. */
 const idleEveryMs = 20_000;
-/** How long a node keeps WAL for change streams after the last stream has ended. */
-const changesUnusedMs = 24 * 3_600_000;
-/** After a move to Kafka, only gateways with the old settings still use that WAL. */
-const changesUnusedAfterMoveMs = 300_000;
 const connection = { application: 'pgquorum housekeeping', answerWithinMs: 60_000 };
 const jobsKept = { keptMs: 7 * 86_400_000, keptMax: 10_000 };
 
@@ -66,11 +61,6 @@ export const runHousekeeping =
         const records = await completeRecords(client);
         if (records > 0) logger.info({ records }, 'added new columns of the table to its conflict records');
         await updateConflictMetrics(r, client, name);
-        // Limits the WAL that is kept for change streams.
-        const keptBytes = r.settings.changesKeptBytes;
-        const unusedMs = knowsTime ? (r.isMoved ? changesUnusedAfterMoveMs : changesUnusedMs) : null;
-        if ((await limitAnchor(client, { keptBytes, unusedMs })) === 'dropped')
-          logger.info('dropped the slot for change streams, because no stream was open for a long time');
       });
     });
 

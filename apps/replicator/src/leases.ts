@@ -1,12 +1,10 @@
 /** The loops that work with leases, configured by the settings. */
 import { ownLeases, runLeaseReaper } from '#core/leases/index.pg.ts';
-import type { Settings } from '#core/platform/config/settings.ts';
 import { runWriter } from '#core/writer/index.pg.ts';
 import { ShardPlacement } from '#core/topology/index.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import type { Replication } from '#host/replicator/replication.ts';
-import { runEmbedder } from '#features/embedding/embedders/loop.pg.ts';
+import { ttlMsOf, type Replication } from '#host/replicator/replication.ts';
 
 export const endGoneLeases =
   ({ nodes, settings: { cluster } }: Replication) =>
@@ -14,12 +12,6 @@ export const endGoneLeases =
     await using store = ownLeases({ cluster, node, nodes });
     await runLeaseReaper(node, store, schedule);
   };
-
-/**
- * The TTL of the leases that the loops below hold. With less than three seconds, a busy machine would lose its leases
- * again and again.
- */
-const ttlMsOf = ({ failureTimeoutMs }: Settings): number => Math.max(3000, failureTimeoutMs);
 
 /**
  * Holds the writer leases of a node's shards. This loop keeps running when nodes join or leave, because a restart would
@@ -53,16 +45,6 @@ export const writeShards =
         writers: r.writers,
         logger: r.logger.child({ node: node.name }),
       },
-      schedule,
-    );
-  };
-
-export const embedRows =
-  ({ nodes, settings, embedders, logger }: Replication) =>
-  (schedule: Schedule, node: ClusterNode): Promise<void> => {
-    const lease = { cluster: settings.cluster, ttlMs: ttlMsOf(settings) };
-    return runEmbedder(
-      { ...lease, node, nodes, embedders, logger: logger.child({ node: node.name }) },
       schedule,
     );
   };

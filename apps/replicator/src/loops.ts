@@ -1,6 +1,6 @@
 /**
- * The list of everything that a replicator does continuously. `everyMs` is the pause between two rounds of an idle
- * loop; 0 means that the loop waits for changes instead. After an error a loop is restarted (supervisor.ts).
+ * The list of everything that the core of a replicator does continuously. Features add their own loops. After an error
+ * a loop is restarted (supervisor.ts).
  */
 import { watchSources } from '#core/topology/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -14,51 +14,32 @@ import { samplePeriodMs } from '#core/health/index.ts';
 import { watchReplication } from '#core/health/index.pg.ts';
 import { ShardPlacement, witnessesOf, type TopologyNode } from '#core/topology/index.ts';
 import { runCompactor, runReferenceChecks } from '#core/replication/index.pg.ts';
-import { scheduleBackups } from '#features/backup/replicator.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
-import { archiveChanges } from './archive.ts';
-import { feedTopic, publishTopic } from './feeds.ts';
+import { feedTopic } from './feeds.ts';
 import { runHousekeeping } from './housekeeping.ts';
-import { buildIndexes, checkIndexes, maintainIndexes } from '#features/search/replicator.ts';
-import { embedRows, endGoneLeases, writeShards } from './leases.ts';
 import {
   admitNodes,
+  buildIndexes,
   checkIdentity,
-  finishJoin,
-  runNodeJobs,
   fenceReturned,
+  finishJoin,
   keepShards,
   rebalanceShards,
-  serveNode,
-  serveWitness,
   reconcileTopology,
+  runNodeJobs,
+  serveNode,
   serveSchemaChanges,
+  serveWitness,
 } from './membership.ts';
+import { endGoneLeases, writeShards } from './leases.ts';
 import { applyLimits } from './throttle.ts';
-import type { Replication } from '#host/replicator/replication.ts';
+import type { Replication, Numbered, LoopKind } from '#host/replicator/replication.ts';
 import { verifyShards } from './verifying.ts';
 import { Clashes, runClashes, runResolvers } from '#core/conflicts/index.pg.ts';
 import { runSqlWaits } from '#core/writer/index.pg.ts';
 
-interface Numbered {
-  readonly name: string;
-  readonly number: number;
-}
-
-/** A kind of loop. `On` is what each loop of this kind works for: nothing, a node, a witness, or an edge. */
-interface Kind<On extends readonly Numbered[]> {
-  readonly name: string;
-  readonly everyMs: number | ((settings: Settings) => number);
-  readonly does: string;
-  /** Set if the loop does not depend on the list of all nodes. It then keeps running when other nodes join or leave. */
-  readonly alone?: true;
-  /** No loop of this kind is started if this function returns false. */
-  readonly when?: (r: Replication) => boolean;
-  readonly run: (r: Replication) => (schedule: Schedule, ...on: On) => Promise<void>;
-}
-
 /** One loop per process. */
-const ofProcess: readonly Kind<[]>[] = [
+const ofProcess: readonly LoopKind<[]>[] = [
   {
     name: 'clocks',
     everyMs: ({ heartbeatIntervalMs }) => Math.max(1000, heartbeatIntervalMs),
@@ -93,7 +74,7 @@ const ofProcess: readonly Kind<[]>[] = [
 ];
 
 /** One loop per served node. */
-const ofNode: readonly Kind<[ClusterNode]>[] = [
+const ofNode: readonly LoopKind<[ClusterNode]>[] = [
   {
     name: 'control',
     alone: true,
@@ -200,13 +181,6 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     run: feedTopic,
   },
   {
-    name: 'publish',
-    everyMs: 0,
-    does: 'republishes its topic in another format',
-    when: ({ log, settings }) => log === 'kafka' && settings.changeFormat !== 'protobuf',
-    run: publishTopic,
-  },
-  {
     name: 'parked',
     everyMs: 500,
     does: 'retries parked changes',
@@ -244,12 +218,6 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     run: rebalanceShards,
   },
   {
-    name: 'backups',
-    everyMs: 1000,
-    does: 'while the node leads: starts the backups of the schedule, and removes old ones',
-    run: scheduleBackups,
-  },
-  {
     name: 'joining',
     everyMs: 500,
     does: 'while the node joins: waits until it has all rows, then ends the joining',
@@ -276,13 +244,6 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     run: releaseWal,
   },
   {
-    name: 'archive',
-    alone: true,
-    everyMs: (settings) => Math.min(1000, settings.archiveIntervalMs),
-    does: 'copies its changes to the backup target, while it has the slot of a scheduled backup',
-    run: archiveChanges,
-  },
-  {
     name: 'housekeeping',
     alone: true,
     everyMs: 5000,
@@ -297,35 +258,16 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     run: verifyShards,
   },
   {
-    name: 'embedder',
-    everyMs: 1000,
-    does: 'finds the rows that wait for an embedding; while it holds the lease, embeds those of all nodes',
-    run: embedRows,
-  },
-  {
-    name: 'indexer',
-    alone: true,
-    everyMs: 1000,
-    does: 'makes the codes of the vector indexes async, and deletes outdated ones',
-    run: maintainIndexes,
-  },
-  {
     name: 'index-builds',
     alone: true,
     everyMs: 1000,
     does: 'builds the indexes that other nodes have created concurrently',
     run: buildIndexes,
   },
-  {
-    name: 'indexes',
-    everyMs: (settings) => settings.indexCheckIntervalMs,
-    does: 'checks vector indexes after each vacuum, rebuilds those that miss rows, and notices SQL that needs one',
-    run: checkIndexes,
-  },
 ];
 
 /** One loop per served witness. */
-const ofWitness: readonly Kind<[TopologyNode]>[] = [
+const ofWitness: readonly LoopKind<[TopologyNode]>[] = [
   {
     name: 'control',
     alone: true,
@@ -336,7 +278,7 @@ const ofWitness: readonly Kind<[TopologyNode]>[] = [
 ];
 
 /** One loop per served node and peer. */
-const ofEdge: readonly Kind<[origin: ClusterNode, target: ClusterNode]>[] = [
+const ofEdge: readonly LoopKind<[origin: ClusterNode, target: ClusterNode]>[] = [
   { name: 'edge', alone: true, everyMs: 0, does: "applies the origin's change log", run: applyChanges },
   { name: 'resync', alone: true, everyMs: 1000, does: 'copies what the edge has missed', run: copyMissed },
 ];
@@ -369,7 +311,7 @@ export function wantedLoops(r: Replication): Map<string, LoopOptions> {
   const witnesses = servedOf(witnessesOf(r.topology), r.settings).map((witness): [TopologyNode] => [witness]);
   return new Map([
     ...loopsOf(r, ofProcess, [[]]),
-    ...loopsOf(r, ofNode, ownNodes),
+    ...loopsOf(r, [...ofNode, ...r.parts.flatMap(({ loops = [] }) => loops)], ownNodes),
     ...loopsOf(r, ofWitness, witnesses),
     ...edges,
   ]);
@@ -390,7 +332,7 @@ async function untilCommitting(
 
 const loopsOf = <On extends readonly Numbered[]>(
   r: Replication,
-  kinds: readonly Kind<On>[],
+  kinds: readonly LoopKind<On>[],
   places: readonly On[],
 ): [string, LoopOptions][] =>
   kinds.flatMap(({ name, everyMs, does, alone, when, run }) => {

@@ -17,7 +17,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks, shardSettings } from './job-works.ts';
 import type { Replication } from '#host/replicator/replication.ts';
 import { controlSettings, runControlMember } from '#core/topology/index.pg.ts';
-import { runNodeReconciler, serveSchemaAsks } from '#core/ddl/index.pg.ts';
+import { runIndexBuilds, runNodeReconciler, serveSchemaAsks } from '#core/ddl/index.pg.ts';
 
 type ProcessLoop = (r: Replication) => (schedule: Schedule) => Promise<void>;
 type NodeLoop = (r: Replication) => (schedule: Schedule, node: ClusterNode) => Promise<void>;
@@ -156,3 +156,15 @@ export const runNodeJobs: NodeLoop = (r) => {
   return (schedule, home) =>
     runJobs({ home, nodes, works, atOnceMax, awaited, ofApplications, logger }, schedule);
 };
+
+export const buildIndexes =
+  ({ logger, metrics }: Replication) =>
+  (schedule: Schedule, { name: node, address }: ClusterNode): Promise<void> =>
+    runIndexBuilds(
+      {
+        node: address,
+        logger: logger.child({ node }),
+        onCount: (unbuilt) => metrics.unbuiltIndexes.set({ node }, unbuilt),
+      },
+      schedule,
+    );

@@ -11,6 +11,9 @@ import { setTimer } from '#core/platform/runtime.ts';
 import { limitGarbage } from '#core/platform/garbage.ts';
 import { startReplicator } from './app.module.ts';
 import { REPLICATION, type Replication } from '#host/replicator/replication.ts';
+import { settingsTableWith } from '#core/platform/config/settings.ts';
+import { features as allFeatures } from '#features/index.ts';
+import type { Feature } from '#host/feature.ts';
 
 /**
  * On shutdown, the process ends after this time, even if loops still run. The apply workers (lanes) need at most 10 s
@@ -18,12 +21,12 @@ import { REPLICATION, type Replication } from '#host/replicator/replication.ts';
  */
 const stopWithinMs = 30_000;
 
-async function main(tuning: Partial<Tuning>): Promise<void> {
-  const settings = readSettings(process.env, { tuning });
+async function main(tuning: Partial<Tuning>, features: readonly Feature[]): Promise<void> {
+  const settings = readSettings(settingsTableWith(features), process.env, { tuning });
   const logger = createLogger({ app: 'replicator', level: settings.logLevel });
   const faults = armFaults(process.env);
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');
-  const replicator = await startReplicator(settings, logger);
+  const replicator = await startReplicator(settings, logger, features);
   let stopping = false;
   const stop = (signal: string, exitCode = 0): void => {
     if (stopping) return;
@@ -52,9 +55,9 @@ async function main(tuning: Partial<Tuning>): Promise<void> {
   process.send?.({ kind: 'started' });
 }
 
-export function runProcess(tuning: Partial<Tuning> = {}): void {
+export function runProcess(tuning: Partial<Tuning> = {}, features = allFeatures): void {
   limitGarbage();
-  main(tuning).catch((error: unknown) => {
+  main(tuning, features).catch((error: unknown) => {
     process.stderr.write(`${error instanceof Error ? error.message : String(error)}\n`);
     process.exit(1);
   });

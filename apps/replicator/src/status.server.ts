@@ -29,7 +29,7 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
   async onApplicationBootstrap(): Promise<void> {
     const { settings, logger } = this.#replication;
     if (settings.metricsPort === undefined) return;
-    const health = new HealthMetrics(this.#replication.metrics.registry);
+    const health = new HealthMetrics(this.#replication.metrics.registry, this.#replication.checks);
     const server = createServer((request, response) => {
       this.#answer(request, response, health).catch((err: unknown) => {
         logger.error({ err, path: request.url }, 'a request for the status of this process failed');

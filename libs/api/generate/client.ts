@@ -3,7 +3,6 @@
  * routes and the methods. Prettier lays them out. Pure.
  */
 import type { z } from 'zod';
-import { allOperations } from '../catalog.ts';
 import type { Operation } from '../operation.ts';
 import { Components, namedSchemas } from './openapi.ts';
 
@@ -45,14 +44,12 @@ interface Alternatives {
   readonly orOnly?: string;
 }
 
-export function clientTypes(): string {
-  const schemas = Object.entries(namedSchemas() as Record<string, Schema>);
+export function clientTypes(operations: readonly Operation[]): string {
+  const schemas = Object.entries(namedSchemas(operations) as Record<string, Schema>);
   return `/**
  * Types of requests and answers. Answers may have more fields than listed here, and callers without \`topology:read\`
  * get no fields that name nodes. 64-bit integers are texts. \`npm run generate\` makes this file from libs/api.
  */
-import type { Embedding, EmbeddingInput } from './embedding.ts';
-import type { Problem } from './error.ts';
 
 ${schemas
   .filter(([name]) => ownTypes[name] === undefined)
@@ -60,8 +57,8 @@ ${schemas
   .join('\n')}`;
 }
 
-export function clientCalls(): string {
-  const generated = allOperations.flatMap((operation) => {
+export function clientCalls(operations: readonly Operation[]): string {
+  const generated = operations.flatMap((operation) => {
     const { client } = operation;
     const name =
       typeof client === 'string' ? client : client !== null && 'itemsOf' in client ? client.itemsOf : null;
@@ -76,12 +73,12 @@ export function clientCalls(): string {
       text: `export class ${type} extends Calls {${methods.map(({ text }) => text).join('\n')}}`,
     };
   });
-  const routes = allOperations.map(
+  const routes = operations.map(
     ({ id, method, path, repeatable = method === 'get' }) =>
       `${id}: { method: '${method.toUpperCase()}', path: '${path}', repeatable: ${repeatable} },`,
   );
   return `/** The routes, and the methods that follow from them. \`npm run generate\` makes this file from libs/api. */
-import { Calls, requestTo, type CallOptions, type Transport } from './transport.ts';
+import { Calls, requestTo, type Transport } from './transport.ts';
 import type * as Api from './types.ts';
 
 export const routes = {\n${routes.join('\n')}} as const;

@@ -1,6 +1,5 @@
 /** Makes the OpenAPI document from the declarations. */
 import { z } from 'zod';
-import { allOperations } from '../catalog.ts';
 import type { Answer, Operation } from '../operation.ts';
 import { nodeFields, problem } from '../schemas.ts';
 
@@ -21,9 +20,9 @@ export class Components {
 }
 
 /** All schemas of the API that have a name. */
-export function namedSchemas(): Json {
+export function namedSchemas(operations: readonly Operation[]): Json {
   const components = new Components();
-  for (const { query, body, answers } of allOperations)
+  for (const { query, body, answers } of operations)
     for (const schema of [query, body, ...Object.values(answers).map((answer) => answer.schema)])
       if (schema !== undefined) components.schemaOf(schema);
   return components.schemas;
@@ -82,7 +81,7 @@ function operationOf(route: Operation, components: Components): Json {
   };
 }
 
-export function openApiDocument(routes: readonly Operation[] = allOperations): Json {
+export function openApiDocument(routes: readonly Operation[]): Json {
   const components = new Components();
   const paths: Record<string, Json> = {};
   for (const route of routes)

@@ -8,7 +8,7 @@
  */
 import protobuf, { type Field, type Root, type Service, type Type } from 'protobufjs';
 import { z } from 'zod';
-import { allOperations, protoFileOf, protoPackage } from '../catalog.ts';
+import { protoFileOf, protoPackage } from '../catalog.ts';
 import type { Operation } from '../operation.ts';
 import {
   formOf,
@@ -61,7 +61,7 @@ interface Message {
 /** `before` has the texts of all .proto files, by their paths. Returns the new texts of those that have a service. */
 export function protoFiles(
   before: ReadonlyMap<string, string>,
-  operations: readonly Operation[] = allOperations,
+  operations: readonly Operation[],
 ): Map<string, string> {
   const schema = new Schema(before);
   const served = operations.filter(({ rpc }) => rpc !== undefined);

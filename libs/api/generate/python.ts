@@ -4,10 +4,8 @@
  */
 import type { z } from 'zod';
 import { errorCodes } from '#core/platform/errors/codes.ts';
-import { allOperations } from '../catalog.ts';
-import { documentTimeoutMs } from '#features/embedding/contract.ts';
+import { documentTimeoutMs, waitMs } from '../schemas.ts';
 import type { Operation } from '../operation.ts';
-import { waitMs } from '../schemas.ts';
 import type { Schema } from './client.ts';
 import { Components, namedSchemas } from './openapi.ts';
 import { docstring, fitted, pascalCase, PythonTypes, snakeCase } from './python-types.ts';
@@ -53,9 +51,12 @@ const ownHeaders: Readonly<Record<string, Partial<Argument>>> = {
 const notice = '# `npm run generate` makes this file from';
 
 /** `written` holds the hand-written files of the folder `_async`. All paths are relative to the package's folder. */
-export function pythonFiles(written: ReadonlyMap<string, string>): Map<string, string> {
-  const types = new PythonTypes(namedSchemas() as Record<string, Schema>);
-  const calls = callsModule(types);
+export function pythonFiles(
+  written: ReadonlyMap<string, string>,
+  operations: readonly Operation[],
+): Map<string, string> {
+  const types = new PythonTypes(namedSchemas(operations) as Record<string, Schema>);
+  const calls = callsModule(types, operations);
   const sources = new Map([...written, ['_async/calls.py', calls]]);
   return new Map([
     ['types.py', typesModule(types)],
@@ -117,8 +118,8 @@ ${own.map((name) => `from ._error import ${name} as ${name}\n`).join('')}
 ${classes.join('\n\n')}`;
 }
 
-function callsModule(types: PythonTypes): string {
-  const methods = allOperations.flatMap((operation) => {
+function callsModule(types: PythonTypes, operations: readonly Operation[]): string {
+  const methods = operations.flatMap((operation) => {
     const { client, answers } = operation;
     const [group, name] = (
       typeof client === 'string' ? client : (Object.values(client ?? {})[0] ?? '')

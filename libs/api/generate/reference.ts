@@ -1,12 +1,19 @@
 /** Makes docs/reference/operations.md from the declarations. Pure. */
 import { type z } from 'zod';
-import { allOperations } from '../catalog.ts';
 import type { Operation } from '../operation.ts';
 
-export function operationsDocument(): string {
-  const sections = [...Map.groupBy(allOperations, ({ tag }) => tag)].map(
-    ([tag, all]) => `## ${tag[0]!.toUpperCase()}${tag.slice(1)}\n\n${all.map(sectionOf).join('\n')}`,
-  );
+/** The sections about rows come first, whether the core or a feature has them. */
+const firstTags = ['collections', 'aliases', 'vectors', 'documents', 'search', 'transactions'];
+const rankOf = ({ tag }: Operation): number =>
+  firstTags.includes(tag) ? firstTags.indexOf(tag) : firstTags.length;
+
+export function operationsDocument(operations: readonly Operation[]): string {
+  const sections = [
+    ...Map.groupBy(
+      operations.toSorted((a, b) => rankOf(a) - rankOf(b)),
+      ({ tag }) => tag,
+    ),
+  ].map(([tag, all]) => `## ${tag[0]!.toUpperCase()}${tag.slice(1)}\n\n${all.map(sectionOf).join('\n')}`);
   return `# Operations
 
 \`npm run generate\` makes this page from libs/api. [HTTP and gRPC](api.md) says what all operations have in common.

@@ -1,7 +1,6 @@
 /** Collections and their tables. */
 import { z } from 'zod';
-import { attachRequest, changeRequest, definitionRequest, detachRequest } from '#core/ddl/index.ts';
-import type { AttachPreview } from '#features/attach/table/attach.pg.ts';
+import { changeRequest, definitionRequest } from '#core/ddl/index.ts';
 import { crdtFieldsSchema, strategies, conflictRulesSchema } from '#core/tables/conflict-rules.ts';
 import {
   metricSchema,
@@ -11,19 +10,8 @@ import {
 } from '#core/tables/definition.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { operations } from '../operation.ts';
-import {
-  accepted,
-  answer,
-  briefJob,
-  named,
-  nothing,
-  shortPage,
-  shortPageQuery,
-  shows,
-  time,
-} from '../schemas.ts';
+import { answer, briefJob, named, nothing, shortPage, shortPageQuery, shows, time } from '../schemas.ts';
 import { httpOnly, wire } from '../wire.ts';
-import { embedderFields } from '#core/tables/embedder.ts';
 
 const embedder = z
   .object({
@@ -180,38 +168,6 @@ const sizedCollection = z
   })
   .meta({ id: 'SizedCollection' });
 
-export const attachedTable = z
-  .object({
-    job: briefJob,
-    created: z.array(z.string()).describe('Nodes on which the table was created.'),
-    warnings: z.array(z.string()),
-  })
-  .meta({ id: 'AttachedTable' });
-
-export const attachPreview = shows<AttachPreview>()(
-  z
-    .object({
-      created: z.array(z.string()),
-      warnings: z.array(z.string()),
-      rows: z
-        .object({
-          nodes: z.array(
-            z.object({
-              node: z.string(),
-              rows: z.int(),
-              onlyHere: z.int().describe('Number of rows that only this node has.'),
-              wins: z.int().describe('Number of different rows for which the row of this node would win.'),
-            }),
-          ),
-          shared: z.int().describe('Number of keys that several nodes have.'),
-          differing: z.int().describe('How many of these have different rows.'),
-          samples: z.array(z.object({ key: z.string(), nodes: z.array(z.string()), winner: z.string() })),
-        })
-        .nullable(),
-    })
-    .meta({ id: 'AttachPreview' }),
-);
-
 const putResult = z.object({
   created: z.boolean().describe('False if it existed with this definition.'),
   collection,
@@ -219,7 +175,7 @@ const putResult = z.object({
 
 // Over gRPC, in a request that changes a collection, an empty `textSearch` or `embedder` removes that feature.
 // Elsewhere, an empty value counts as left out.
-const unlessEmpty = (sent: object) => (Object.keys(sent).length === 0 ? undefined : sent);
+export const unlessEmpty = (sent: object) => (Object.keys(sent).length === 0 ? undefined : sent);
 wire(changeRequest.shape.textSearch, { read: (sent: object) => unlessEmpty(sent) ?? null });
 wire(changeRequest.shape.embedder, { read: (sent: object) => unlessEmpty(sent) ?? null });
 // A gRPC message cannot distinguish an empty list from a missing one, so the list is wrapped in a message.
@@ -246,11 +202,10 @@ for (const field of [
   consistency,
   writes,
   coordinator,
-  detachRequest.shape.losers,
 ])
   wire(field, { read: unlessEmpty });
 
-const endpointPage = shortPage(
+export const endpointPage = shortPage(
   z
     .object({ name: z.string(), model: z.string().optional().describe('Its default model.') })
     .meta({ id: 'EmbedderEndpoint' }),
@@ -325,50 +280,6 @@ export const collectionOperations = operations('collections', {
       202: { description: 'The changed collection. A job builds its indexes.', schema: changedCollection },
     },
   },
-  reembedCollection: {
-    summary:
-      'Moves a collection to another model. A job embeds all rows into a new column, and then switches to it.',
-    guide: 'guides/new-model.md',
-    http: 'POST /v1/collections/{name}/reembed',
-    rpc: 'Collections/Reembed',
-    client: 'collections.reembed',
-    needs: ['collections:admin'],
-    on: 'name',
-    audit: { action: 'collections.reembed', fields: ['name', 'model'] },
-    params: named,
-    body: z
-      .strictObject({
-        ...embedderFields,
-        into: z
-          .string()
-          .regex(/^[a-z_][a-z0-9_]{0,62}$/, 'must have lower-case letters, digits and underscores')
-          .optional()
-          .describe('For an attached table: the new column. Default: the present name with the next number.'),
-        allowMissing: z.boolean().optional().describe('Switches even if rows lose their embedding by that.'),
-      })
-      .meta({ id: 'ReembedRequest' }),
-    answers: accepted,
-  },
-  listEmbedders: {
-    summary: 'The endpoints that the embedder of a collection can name.',
-    guide: 'guides/embedding.md',
-    http: 'GET /v1/embedders',
-    rpc: 'Collections/ListEmbedders',
-    client: { itemsOf: 'collections.embedders' },
-    needs: 'any key',
-    query: shortPageQuery,
-    answers: answer('By name.', endpointPage),
-  },
-  listRerankers: {
-    summary: 'The endpoints that a search can name as its reranker.',
-    guide: 'guides/search.md#reranking',
-    http: 'GET /v1/rerankers',
-    rpc: 'Collections/ListRerankers',
-    client: { itemsOf: 'collections.rerankers' },
-    needs: 'any key',
-    query: shortPageQuery,
-    answers: answer('By name.', endpointPage),
-  },
   dropCollection: {
     summary: 'Drops a collection with its rows.',
     http: 'DELETE /v1/collections/{name}',
@@ -378,39 +289,6 @@ export const collectionOperations = operations('collections', {
     on: 'name',
     audit: { action: 'collections.drop', fields: ['name'] },
     params: named,
-    answers: nothing,
-  },
-  attachTable: {
-    summary: 'Makes an existing table a collection. A job copies its rows to all nodes.',
-    guide: 'guides/existing-tables.md',
-    http: 'POST /v1/collections/{name}/attach',
-    rpc: 'Collections/Attach',
-    client: { byHand: 'collections.attach' },
-    needs: ['collections:admin'],
-    on: 'name',
-    audit: { action: 'collections.attach', fields: ['name'] },
-    params: named,
-    body: attachRequest.meta({ id: 'AttachRequest' }),
-    answers: {
-      200: { description: 'With dryRun: what the request would do.', schema: attachPreview },
-      202: {
-        description: 'The table is now a collection. A job copies its rows to all nodes.',
-        schema: attachedTable,
-      },
-    },
-  },
-  detachTable: {
-    summary:
-      'Detaches a table once all nodes have the same rows. First resolve open conflicts, or name a table for losers.',
-    http: 'POST /v1/collections/{name}/detach',
-    rpc: 'Collections/Detach',
-    client: { byHand: 'collections.detach' },
-    needs: ['collections:admin'],
-    on: 'name',
-    audit: { action: 'collections.detach', fields: ['name'] },
-    params: named,
-    body: detachRequest.meta({ id: 'DetachRequest' }),
-    bodyOptional: true,
     answers: nothing,
   },
 });

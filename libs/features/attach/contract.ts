@@ -1,8 +1,12 @@
-/** Operations that attach all tables of one or more Postgres schemas as collections. */
+/** The operations that attach existing tables and whole schemas, and that detach them. */
 import { z } from 'zod';
 import { schemaRequest, tableActions, type SchemaPlan } from './schema/request.ts';
-import { operations } from '#api/operation.ts';
-import { accepted, answer, nothing, shows } from '#api/schemas.ts';
+import { operations, type InputOf, type ResultOf } from '#api/operation.ts';
+import { accepted, answer, briefJob, named, nothing, shows } from '#api/schemas.ts';
+import { attachRequest, detachRequest } from '#core/ddl/index.ts';
+import { wire } from '#api/wire.ts';
+import { unlessEmpty } from '#api/operations/collections.ts';
+import type { AttachPreview } from './table/attach.pg.ts';
 
 const plannedTable = z
   .object({
@@ -52,7 +56,7 @@ const shared = {
   body: schemaRequest.meta({ id: 'SchemaRequest' }),
 } as const;
 
-export const attachSchemaOperations = operations('collections', {
+const schemaOperations = operations('collections', {
   planSchemas: {
     summary: 'What attaching these schemas would do to each table, and what is in the way. Changes nothing.',
     http: 'POST /v1/attach/plan',
@@ -95,3 +99,78 @@ export const attachSchemaOperations = operations('collections', {
     answers: nothing,
   },
 });
+
+export const attachedTable = z
+  .object({
+    job: briefJob,
+    created: z.array(z.string()).describe('Nodes on which the table was created.'),
+    warnings: z.array(z.string()),
+  })
+  .meta({ id: 'AttachedTable' });
+
+export const attachPreview = shows<AttachPreview>()(
+  z
+    .object({
+      created: z.array(z.string()),
+      warnings: z.array(z.string()),
+      rows: z
+        .object({
+          nodes: z.array(
+            z.object({
+              node: z.string(),
+              rows: z.int(),
+              onlyHere: z.int().describe('Number of rows that only this node has.'),
+              wins: z.int().describe('Number of different rows for which the row of this node would win.'),
+            }),
+          ),
+          shared: z.int().describe('Number of keys that several nodes have.'),
+          differing: z.int().describe('How many of these have different rows.'),
+          samples: z.array(z.object({ key: z.string(), nodes: z.array(z.string()), winner: z.string() })),
+        })
+        .nullable(),
+    })
+    .meta({ id: 'AttachPreview' }),
+);
+
+wire(detachRequest.shape.losers, { read: unlessEmpty });
+
+const tableOperations = operations('collections', {
+  attachTable: {
+    summary: 'Makes an existing table a collection. A job copies its rows to all nodes.',
+    guide: 'guides/existing-tables.md',
+    http: 'POST /v1/collections/{name}/attach',
+    rpc: 'Collections/Attach',
+    client: { byHand: 'collections.attach' },
+    needs: ['collections:admin'],
+    on: 'name',
+    audit: { action: 'collections.attach', fields: ['name'] },
+    params: named,
+    body: attachRequest.meta({ id: 'AttachRequest' }),
+    answers: {
+      200: { description: 'With dryRun: what the request would do.', schema: attachPreview },
+      202: {
+        description: 'The table is now a collection. A job copies its rows to all nodes.',
+        schema: attachedTable,
+      },
+    },
+  },
+  detachTable: {
+    summary:
+      'Detaches a table once all nodes have the same rows. First resolve open conflicts, or name a table for losers.',
+    http: 'POST /v1/collections/{name}/detach',
+    rpc: 'Collections/Detach',
+    client: { byHand: 'collections.detach' },
+    needs: ['collections:admin'],
+    on: 'name',
+    audit: { action: 'collections.detach', fields: ['name'] },
+    params: named,
+    body: detachRequest.meta({ id: 'DetachRequest' }),
+    bodyOptional: true,
+    answers: nothing,
+  },
+});
+
+export const api = { ...tableOperations, ...schemaOperations };
+
+export type Input<Id extends keyof typeof api> = InputOf<(typeof api)[Id]>;
+export type Result<Id extends keyof typeof api> = ResultOf<(typeof api)[Id]>;

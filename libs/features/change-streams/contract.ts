@@ -1,12 +1,9 @@
-/** Streams of events and of changes. */
+/** The stream of the changes of a collection. */
 import { z } from 'zod';
-import { eventTypes } from '#core/jobs/events/event.ts';
 import { operations } from '#api/operation.ts';
-import { inCollection, seesCluster, time } from '#api/schemas.ts';
+import { inCollection, time } from '#api/schemas.ts';
+import { lastEventId, stream } from '#api/operations/events.ts';
 
-export const eventData = z
-  .looseObject({ type: z.enum(eventTypes).meta({ id: 'EventType' }), at: time, node: z.string() })
-  .meta({ id: 'EventData', description: 'Each type of event has additional fields.' });
 export const changeData = z
   .looseObject({
     id: z.string(),
@@ -35,40 +32,7 @@ export const changeData = z
   })
   .meta({ id: 'ChangeData', description: 'docs/guides/changes.md describes the other fields.' });
 
-/** `schema` describes the data of one event. */
-const stream = (description: string, schema: z.ZodType) => ({
-  200: { description, schema, type: 'text/event-stream' },
-});
-const lastEventId = z.object({
-  'Last-Event-ID': z.string().optional().describe('Continues after the event with this id.'),
-});
-
-export const streamOperations = operations('streams', {
-  streamEvents: {
-    summary: 'Events of the cluster.',
-    guide: 'operating/health.md#events',
-    http: 'GET /v1/events',
-    rpc: 'Replication/Events',
-    ownMessages: {
-      request: 'EventsRequest',
-      response: 'stream Event',
-      comment:
-        'Streams the events of the cluster, from now on or after a given event. The stream ends when the ' +
-        'gateway stops.',
-    },
-    client: { byHand: 'events' },
-    needs: seesCluster,
-    topology: true,
-    stream: true,
-    headers: lastEventId,
-    query: z.strictObject({
-      types: z
-        .string()
-        .optional()
-        .describe(`Comma-separated list of ${eventTypes.join(', ')}.`),
-    }),
-    answers: stream('Server-sent events with this data.', eventData),
-  },
+export const api = operations('streams', {
   streamChanges: {
     summary: 'Every committed change of a collection.',
     guide: 'guides/changes.md',

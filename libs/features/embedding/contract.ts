@@ -1,24 +1,27 @@
-/** Documents: texts that the gateway splits into passages. */
+/** The operations on documents and on the embedders of collections. */
 import { z } from 'zod';
 import type { ListedDocument, WrittenDocument } from './documents/documents.pg.ts';
 import { passageTokensDefault, passageTokensMin } from './documents/split.ts';
 import { sourceBytesMax } from './documents/passage-id.ts';
 import { checkedByCollection } from '#api/input.ts';
-import { operations } from '#api/operation.ts';
+import { operations, type InputOf, type ResultOf } from '#api/operation.ts';
 import {
+  accepted,
   answer,
   inCollection,
   integer,
   leaseHeader,
   metadata,
+  named,
   page,
   pageQuery,
+  shortPageQuery,
   shows,
 } from '#api/schemas.ts';
 import { timeoutMs, token, writeQuery, writtenWith } from '#api/operations/vectors.ts';
+import { embedderFields } from '#core/tables/embedder.ts';
+import { endpointPage } from '#api/operations/collections.ts';
 
-/** The default of `timeoutMs`. A put ends after about a third of it, so before proxies close a silent connection. */
-export const documentTimeoutMs = 60_000;
 const textLengthMax = 8 * 1024 * 1024;
 
 const partOfId = z
@@ -59,7 +62,7 @@ const ofCollection = {
 } as const;
 const writes = { ...ofCollection, needs: ['vectors:write'], fenced: true, headers: leaseHeader } as const;
 
-export const documentOperations = operations('documents', {
+const documentOperations = operations('documents', {
   putDocument: {
     summary: 'Splits a text into passages, which replace those of its source. Embeds only what has changed.',
     http: 'PUT /v1/collections/{collection}/documents',
@@ -123,3 +126,45 @@ export const documentOperations = operations('documents', {
     answers: answer('What the call has changed.', writtenDocument),
   },
 });
+
+const embedderOperations = operations('collections', {
+  reembedCollection: {
+    summary:
+      'Moves a collection to another model. A job embeds all rows into a new column, and then switches to it.',
+    guide: 'guides/new-model.md',
+    http: 'POST /v1/collections/{name}/reembed',
+    rpc: 'Collections/Reembed',
+    client: 'collections.reembed',
+    needs: ['collections:admin'],
+    on: 'name',
+    audit: { action: 'collections.reembed', fields: ['name', 'model'] },
+    params: named,
+    body: z
+      .strictObject({
+        ...embedderFields,
+        into: z
+          .string()
+          .regex(/^[a-z_][a-z0-9_]{0,62}$/, 'must have lower-case letters, digits and underscores')
+          .optional()
+          .describe('For an attached table: the new column. Default: the present name with the next number.'),
+        allowMissing: z.boolean().optional().describe('Switches even if rows lose their embedding by that.'),
+      })
+      .meta({ id: 'ReembedRequest' }),
+    answers: accepted,
+  },
+  listEmbedders: {
+    summary: 'The endpoints that the embedder of a collection can name.',
+    guide: 'guides/embedding.md',
+    http: 'GET /v1/embedders',
+    rpc: 'Collections/ListEmbedders',
+    client: { itemsOf: 'collections.embedders' },
+    needs: 'any key',
+    query: shortPageQuery,
+    answers: answer('By name.', endpointPage),
+  },
+});
+
+export const api = { ...embedderOperations, ...documentOperations };
+
+export type Input<Id extends keyof typeof api> = InputOf<(typeof api)[Id]>;
+export type Result<Id extends keyof typeof api> = ResultOf<(typeof api)[Id]>;

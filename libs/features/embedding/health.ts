@@ -2,23 +2,56 @@
  * Finds rows that wait for their embedding. All replicas have the same rows, so a collection gets one problem. Pure.
  */
 import { actions, advise } from '#core/platform/errors/actions.ts';
-import { otherwise } from '#core/health/problems/causes.ts';
-import type { Evidence } from '#core/health/problems/evidence.ts';
-import type { Finding, Health } from '#core/health/problems/problem.ts';
+import { otherwise, type Evidence, type Finding, type Health, type HealthCheck } from '#core/health/index.ts';
+import { rowsSql } from '#core/postgres/expressions.ts';
+import { embeddingStateColumns, type EmbeddingState } from '#core/tables/index-state.ts';
+import { Gauge } from '#core/platform/observability/metrics.ts';
 
 type State = NonNullable<Health['embedding']>[number];
 
 /** How long a row may wait before that is a problem. The time is shorter if the last attempt has failed. */
 const patienceMs = { usual: 300_000, afterFailure: 10_000 };
 
-export const embeddingOf = ({ nodes }: Evidence): State[] =>
+interface Details {
+  /** The collections with rows that wait for their embedding, or have failed. */
+  readonly embedding?: readonly (EmbeddingState & { readonly collection: string })[];
+}
+
+const embeddingSql = `select i.collection, ${embeddingStateColumns} from pgquorum.embedding_state i
+  where i.waiting > 0 or i.failed > 0 or not i.is_scanned and i.problem is not null order by i.collection`;
+
+const embeddingOf = ({ nodes }: Evidence<Details>): State[] =>
   nodes.flatMap(({ name, details }) => (details?.embedding ?? []).map((state) => ({ node: name, ...state })));
 
-export const embeddingFindings = (evidence: Evidence): Finding[] =>
-  [...Map.groupBy(embeddingOf(evidence), ({ collection }) => collection).values()].flatMap((states) => [
-    ...behind(states),
-    ...failed(states.toSorted((a, b) => b.failed - a.failed)[0]!),
-  ]);
+export const check: HealthCheck<Details> = {
+  detailsSql: `${rowsSql(embeddingSql)} as embedding`,
+
+  findings: (evidence) =>
+    [...Map.groupBy(embeddingOf(evidence), ({ collection }) => collection).values()].flatMap((states) => [
+      ...behind(states),
+      ...failed(states.toSorted((a, b) => b.failed - a.failed)[0]!),
+    ]),
+
+  status(evidence) {
+    const embedding = embeddingOf(evidence);
+    return embedding.length > 0 ? { embedding } : {};
+  },
+
+  gauges(registry) {
+    const unembedded = new Gauge({
+      name: 'pgquorum_unembedded_rows',
+      help: 'Rows that have a text and no embedding, by state: waiting or failed. No value if there is none.',
+      labelNames: ['node', 'collection', 'state'],
+      registers: [registry],
+    });
+    return ({ embedding = [] }) => {
+      unembedded.reset();
+      for (const { node, collection, ...counts } of embedding)
+        for (const state of ['waiting', 'failed'] as const)
+          unembedded.set({ node, collection, state }, counts[state]);
+    };
+  },
+};
 
 function behind(states: readonly State[]): Finding[] {
   const troubled = states.find(

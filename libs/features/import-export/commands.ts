@@ -1,9 +1,10 @@
 import type { Stats } from 'node:fs';
-import { command } from '#host/cli/command.ts';
+import { command, type Catalog } from '#host/cli/command.ts';
 import { CommandError, exitCodes, usageError } from '#host/cli/exit.ts';
 import type { Cli } from '#host/cli/cli.ts';
 import { choice, consistency, flag, names, text, type Given } from '#host/cli/options.ts';
 import { counted, countText, oneLine } from '#host/cli/text.ts';
+import { filter, patient } from '#host/cli/shared-options.ts';
 import type { Collection } from '../../client/index.ts';
 import type { FileProgress } from '../../files/import.ts';
 import type { Source } from '../../files/source.ts';
@@ -41,7 +42,7 @@ type ImportOptions = Given<typeof options> & {
   readonly file: readonly string[];
 };
 
-export const importFiles = command({
+const importFiles = command({
   use: 'import <collection> <file...>',
   about: 'Import a folder of documents, or files with documents or tables',
   details:
@@ -250,3 +251,33 @@ async function write(args: ImportOptions, files: readonly DataFile[], cli: Cli):
   );
   return failed === 0 ? exitCodes.done : exitCodes.failed;
 }
+
+const exportRows = command({
+  use: 'export <collection>',
+  about: 'Print the rows as lines of JSON, which import reads',
+  details: 'If a connection breaks, the export goes on. It is complete only if the exit code is 0.',
+  options: { filter, versions: flag('Also print the version of each row') },
+  examples: [
+    'pgquorum export docs > docs.ndjson',
+    `pgquorum export docs --filter '{"lang": "en"}' | gzip > en.ndjson.gz`,
+  ],
+  run: async ({ collection, versions, ...args }, cli) => {
+    const { vectors } = cli.client;
+    const chosen = { filter: args.filter };
+    // Checks first that the gateway answers, because the export would retry for a long time.
+    await cli.client.alive();
+    const hasBar = process.stderr.isTTY && !process.stdout.isTTY;
+    const total = hasBar ? (await vectors.count(collection, chosen, patient)).count : null;
+    using bar = cli.progress('export');
+    const include = ['crdt', ...(versions ? (['version'] as const) : [])] as const;
+    let done = 0;
+    for await (const line of vectors.exportLines(collection, { ...chosen, include, signal: cli.signal })) {
+      await cli.streamJson(line);
+      if (!process.stdout.isTTY) bar.update({ done: ++done, total, unit: 'rows' });
+    }
+  },
+});
+
+export const commands: Catalog = {
+  Data: [importFiles, exportRows],
+};

@@ -1,10 +1,8 @@
 /** Import and export. Their bodies and answers are NDJSON, and each schema below describes one line. */
 import { z } from 'zod';
-import { operations } from '#api/operation.ts';
-import { embedding, inCollection, itemProblem, metadata, version } from '#api/schemas.ts';
+import { operations, type ResultOf } from '#api/operation.ts';
+import { embedding, inCollection, itemProblem, linesType, metadata, version } from '#api/schemas.ts';
 import { key, retryHeaders, token, vectorItem, writeQuery } from '#api/operations/vectors.ts';
-
-export const linesType = 'application/x-ndjson';
 
 export const importReport = z
   .object({
@@ -75,7 +73,7 @@ export const exportEnd = z
   })
   .meta({ id: 'ExportEnd', description: 'The last line. If it is missing, the export is incomplete.' });
 
-export const lineOperations = operations('streams', {
+export const api = operations('streams', {
   importVectors: {
     summary:
       'Writes one vector per line. There is no limit on the number of lines. Accepts `content-encoding: gzip`. ' +
@@ -146,3 +144,5 @@ export const lineOperations = operations('streams', {
     },
   },
 });
+
+export type Result<Id extends keyof typeof api> = ResultOf<(typeof api)[Id]>;

@@ -1,50 +1,94 @@
-/** Invalid indexes, and the problems of the index `async` on the nodes and in this gateway. A build is none. Pure. */
+/** The problems of the index `async` on the nodes and in this gateway. A build is none. Pure. */
 import { indexDimensionMax } from '#core/tables/definition.ts';
-import type {
-  CodesInMemory,
-  IndexState,
-  PlainSearches,
-  SearchMemoryState,
+import {
+  indexStateColumns,
+  type CodesInMemory,
+  type IndexState,
+  type PlainSearches,
+  type SearchMemoryState,
 } from '#core/tables/index-state.ts';
 import { opclassOf } from '#core/tables/indexes.ts';
-import { searchMemoryLimitBytes } from '#core/platform/config/settings.ts';
 import { actions, advise, type Advice } from '#core/platform/errors/actions.ts';
-import { isSilent } from '#core/health/status/status.ts';
-import { explain, noReplicator, otherwise } from '#core/health/problems/causes.ts';
-import type { Evidence, ExaminedNode, HealthLimits } from '#core/health/problems/evidence.ts';
-import type { Finding, Health } from '#core/health/problems/problem.ts';
+import {
+  explain,
+  isSilent,
+  noReplicator,
+  otherwise,
+  type ExaminedNode,
+  type Finding,
+  type HealthCheck,
+  type HealthLimits,
+} from '#core/health/index.ts';
+import { rowsSql } from '#core/postgres/expressions.ts';
+import { Gauge, type Registry } from '#core/platform/observability/metrics.ts';
+import { indexedRowsMin } from '#core/tables/vector-index.ts';
+import { searchMemoryLimitBytes } from './settings.ts';
+import { plainSearchesSql } from './indexer/plain-searches.pg.ts';
 
 type Index = IndexState & { readonly collection: string };
 
-export const vectorIndexesOf = ({ nodes }: Evidence): NonNullable<Health['vectorIndexes']> =>
-  nodes.flatMap(({ name, details }) =>
-    (details?.vectorIndexes ?? []).map((index) => ({ node: name, ...index })),
-  );
+export interface Details {
+  /** The asynchronous vector indexes that lack their codes, or have a build or a problem. */
+  readonly vectorIndexes?: readonly (IndexState & { readonly collection: string })[];
+  readonly plainSearches?: readonly PlainSearches[];
+  /** The collections that have an edition of the index `async`. */
+  readonly withCodes?: readonly string[];
+}
 
-export const indexFindings = ({ nodes, limits, searchMemory }: Evidence): Finding[] => [
-  ...nodes.flatMap((node) =>
-    (node.details?.vectorIndexes ?? []).flatMap((index) => failed(node, index, limits)),
-  ),
-  ...nodes.flatMap(invalid),
-  ...plainSearchFindings(nodes),
-  ...(searchMemory === undefined ? [] : memoryFindings(searchMemory, nodes)),
-];
+/** A small collection needs no codes, so it is not listed for lacking them. */
+const vectorIndexesSql = `select i.collection, ${indexStateColumns} from pgquorum.vector_index i
+  where i.build_progress is not null or i.problem is not null
+    or i.quantization is null and i.rows >= ${indexedRowsMin} order by i.collection`;
 
-const invalid = ({ name: node, details }: ExaminedNode): Finding[] =>
-  (details?.schemas?.invalidIndexes ?? []).map(({ name, problem }) => ({
-    code: 'index_invalid',
-    node,
-    what: `index ${name} is invalid on node ${node}, so queries do not use it, and it may admit duplicates`,
-    ...(problem === null
-      ? otherwise(
-          `a statement with "concurrently" has failed on node ${node}`,
-          `as the migration role, run "drop index concurrently ${name}" there, and create it again if you need it`,
-        )
-      : otherwise(
-          `node ${node} cannot build the index: ${problem}`,
-          `remove the cause on node ${node}, such as a duplicate row; its replicator tries again within ten minutes`,
-        )),
-  }));
+export const check: HealthCheck<Details, SearchMemoryState> = {
+  detailsSql: `${rowsSql(vectorIndexesSql)} as "vectorIndexes", ${rowsSql(plainSearchesSql)} as "plainSearches",
+    array(select g.collection from pgquorum.index_edition g where g.collection is not null) as "withCodes"`,
+
+  findings: ({ nodes, limits }, _ofCore, memory) => [
+    ...nodes.flatMap((node) =>
+      (node.details?.vectorIndexes ?? []).flatMap((index) => failed(node, index, limits)),
+    ),
+    ...plainSearchFindings(nodes),
+    ...(memory === undefined ? [] : memoryFindings(memory, nodes)),
+  ],
+
+  status({ nodes }, searchMemory) {
+    const vectorIndexes = nodes.flatMap(({ name, details }) =>
+      (details?.vectorIndexes ?? []).map((index) => ({ node: name, ...index })),
+    );
+    return {
+      ...(vectorIndexes.length > 0 && { vectorIndexes }),
+      ...(searchMemory !== undefined && searchMemory.collections.length > 0 && { searchMemory }),
+    };
+  },
+
+  gauges(registry) {
+    const { unindexed, build } = indexGauges(registry);
+    return ({ vectorIndexes = [] }) => {
+      unindexed.reset();
+      build.reset();
+      for (const { node, collection, quantization, rows, buildProgress } of vectorIndexes) {
+        if (quantization === null) unindexed.set({ node, collection }, rows);
+        if (buildProgress !== null) build.set({ node, collection }, buildProgress);
+      }
+    };
+  },
+};
+
+const indexGauges = (registry: Registry): Record<'unindexed' | 'build', Gauge<'node' | 'collection'>> => ({
+  unindexed: new Gauge({
+    name: 'pgquorum_unindexed_rows',
+    help: 'The rows of a large collection whose index async has no codes yet. No value otherwise.',
+    labelNames: ['node', 'collection'],
+    registers: [registry],
+  }),
+  build: new Gauge({
+    name: 'pgquorum_index_build_ratio',
+    help: 'How far the build of an index async is, from 0 to 1. No value while none is built.',
+    labelNames: ['node', 'collection'],
+    registers: [registry],
+  }),
+});
 
 function failed(
   { name: node, facts }: ExaminedNode,
@@ -65,7 +109,7 @@ function failed(
 }
 
 /** One finding for a collection, because one command helps on all nodes. */
-function plainSearchFindings(nodes: readonly ExaminedNode[]): Finding[] {
+function plainSearchFindings(nodes: readonly ExaminedNode<Details>[]): Finding[] {
   const all = nodes.flatMap(({ name, details }) =>
     (details?.plainSearches ?? []).map((searches) => ({ node: name, ...searches })),
   );
@@ -95,7 +139,7 @@ function plainSearchAdvice({ collection, definition, table, column, isPartitione
 }
 
 /** The memory still lists a collection for some minutes after it was dropped, or got another index. */
-function memoryFindings(memory: SearchMemoryState, nodes: readonly ExaminedNode[]): Finding[] {
+function memoryFindings(memory: SearchMemoryState, nodes: readonly ExaminedNode<Details>[]): Finding[] {
   const withCodes = new Set(nodes.flatMap(({ details }) => details?.withCodes ?? []));
   const collections = memory.collections.filter(({ collection }) => withCodes.has(collection));
   return collections.flatMap((codes) => [

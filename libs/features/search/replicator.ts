@@ -22,40 +22,59 @@ import {
   type VectorIndex,
 } from './queries/index-check.pg.ts';
 import { PlainSearchWatch } from './indexer/plain-searches.pg.ts';
-import { runIndexBuilds } from '#core/ddl/index.pg.ts';
 import { runIndexer } from './indexer/indexer.pg.ts';
-import type { Replication } from '#host/replicator/replication.ts';
+import type { Replication, MakeReplicatorPart } from '#host/replicator/replication.ts';
+import { Counter } from '#core/platform/observability/metrics.ts';
+
+type Rebuilds = Counter<'node' | 'collection'>;
+
+export const replicatorPart: MakeReplicatorPart = (_settings, registry) => {
+  const rebuilds: Rebuilds = new Counter({
+    name: 'pgquorum_index_rebuilds_total',
+    help: 'Editions of the vector index async that were built, and HNSW indexes that were repaired.',
+    labelNames: ['node', 'collection'],
+    registers: [registry],
+  });
+  return {
+    loops: [
+      {
+        name: 'indexer',
+        alone: true,
+        everyMs: 1000,
+        does: 'makes the codes of the vector indexes async, and deletes outdated ones',
+        run: (r) => maintainIndexes(r, rebuilds),
+      },
+      {
+        name: 'indexes',
+        everyMs: (settings) => settings.indexCheckIntervalMs,
+        does: 'checks vector indexes after each vacuum, rebuilds those that miss rows, and notices SQL that needs one',
+        run: (r) => checkIndexes(r, rebuilds),
+      },
+    ],
+  };
+};
 
 const connection = { application: 'pgquorum indexes' };
 const afterFailureMs = 3_600_000;
 /** The TTL of the lease for a rebuild. It is long, because a rebuild that loses its lease is cancelled. */
 const rebuildTtlMs = 60_000;
 
-export const maintainIndexes =
-  ({ logger, metrics }: Replication) =>
+const maintainIndexes =
+  ({ logger }: Replication, rebuilds: Rebuilds) =>
   (schedule: Schedule, { name: node, address }: ClusterNode): Promise<void> =>
     runIndexer(
       {
         node: address,
         logger: logger.child({ node }),
-        onBuilt: (collection) => metrics.indexRebuilds.inc({ node, collection }),
+        onBuilt: (collection) => rebuilds.inc({ node, collection }),
       },
       schedule,
     );
 
-export const buildIndexes =
-  ({ logger, metrics }: Replication) =>
-  (schedule: Schedule, { name: node, address }: ClusterNode): Promise<void> =>
-    runIndexBuilds(
-      {
-        node: address,
-        logger: logger.child({ node }),
-        onCount: (unbuilt) => metrics.unbuiltIndexes.set({ node }, unbuilt),
-      },
-      schedule,
-    );
-
-export function checkIndexes(r: Replication): (schedule: Schedule, node: ClusterNode) => Promise<void> {
+function checkIndexes(
+  r: Replication,
+  rebuilds: Rebuilds,
+): (schedule: Schedule, node: ClusterNode) => Promise<void> {
   /** For each index whose check or rebuild has failed: the time of the next attempt. The key is `<node> <index>`. */
   const later = new Map<string, number>();
   return (schedule, node) =>
@@ -69,7 +88,7 @@ export function checkIndexes(r: Replication): (schedule: Schedule, node: Cluster
         await lock.check();
         // Opens a new connection for each check, because a permanent connection would be idle most of the time.
         await withConnection(node.address, connection, (client) =>
-          new IndexCheck(r, { node, client, later }).run(schedule.signal),
+          new IndexCheck(r, { node, client, later, rebuilds }).run(schedule.signal),
         );
         isFirst = false;
       });
@@ -80,6 +99,7 @@ interface Place {
   readonly node: ClusterNode;
   readonly client: pg.Client;
   readonly later: Map<string, number>;
+  readonly rebuilds: Rebuilds;
 }
 
 class IndexCheck {
@@ -146,7 +166,7 @@ class IndexCheck {
   }
 
   async #rebuildAlone(index: VectorIndex, signal: AbortSignal): Promise<void> {
-    const { logger, metrics } = this.#replication;
+    const { logger } = this.#replication;
     const { node, client } = this.#place;
     const { collection } = index;
     const startedAt = monotonicMs();
@@ -159,7 +179,7 @@ class IndexCheck {
     }
     const state = await this.#check({ ...index, state: 'rebuilding' });
     const ms = Math.round(monotonicMs() - startedAt);
-    metrics.indexRebuilds.inc({ node: node.name, collection });
+    this.#place.rebuilds.inc({ node: node.name, collection });
     const whole = state === 'whole';
     await emitEvent(client, 'index', { happened: 'rebuilt', collection, index: index.index, whole, ms });
     logger.info({ ...this.#about(index), ms }, 'rebuilt a vector index');

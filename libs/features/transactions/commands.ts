@@ -1,6 +1,6 @@
 import { parseLossless, repetitionIn } from '#core/platform/requests/lossless-json.ts';
 import type { TransactionOperation } from '../../client/index.ts';
-import { command, group } from '#host/cli/command.ts';
+import { command, group, type Catalog } from '#host/cli/command.ts';
 import { usageError } from '#host/cli/exit.ts';
 import { choice, consistency, readIndirect, text } from '#host/cli/options.ts';
 import { bold, counted, durationText, oneLine } from '#host/cli/text.ts';
@@ -102,8 +102,12 @@ const run = command({
   },
 });
 
-export const transactions = group('transactions', 'Run a transaction, or list and resolve those in doubt', [
+const transactions = group('transactions', 'Run a transaction, or list and resolve those in doubt', [
   list,
   resolve,
   run,
 ]);
+
+export const commands: Catalog = {
+  Data: [transactions],
+};

@@ -12,7 +12,6 @@ import { PgquorumClient, type Job, type StartedJob } from '../../client/index.ts
 import { CommandError, exitCodes, Finished, usageError } from './exit.ts';
 import type { Given, globalOptions } from './options.ts';
 import { eraseBar, Progress } from './progress.ts';
-import { readSettings } from '../../../apps/cli/src/settings.ts';
 import { readClusterFile } from './cluster-file.ts';
 import { colored, widthOfStream } from './terminal.ts';
 import { forTerminal, jsonLine, oneLine, tableText, withoutPasswords, yellow, type Columns } from './text.ts';
@@ -39,16 +38,18 @@ export class Cli {
   jobId: string | undefined;
   /** How long the command may clean up after `--timeout` has expired, before the process exits. */
   graceMs = 1000;
+  readonly #readSettings: () => Settings;
   #settings: Settings | undefined;
   #client: PgquorumClient | undefined;
 
-  constructor(options: FrameOptions, signal: AbortSignal) {
+  constructor(options: FrameOptions, signal: AbortSignal, readSettings: () => Settings) {
+    this.#readSettings = readSettings;
     this.options = options;
     this.signal = signal;
   }
 
   get settings(): Settings {
-    return (this.#settings ??= readSettings());
+    return (this.#settings ??= this.#readSettings());
   }
 
   /**
@@ -99,7 +100,7 @@ export class Cli {
 
   /** Returns a `Cli` with the same options, for the gateway of another cluster. */
   withGateway(url: string, signal: AbortSignal): Cli {
-    return new Cli({ ...this.options, url, tenant: undefined }, signal);
+    return new Cli({ ...this.options, url, tenant: undefined }, signal, this.#readSettings);
   }
 
   /** Prints a result: `value` as one line of JSON with `--json`, otherwise `text`. */

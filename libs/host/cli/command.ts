@@ -1,9 +1,8 @@
 /**
  * How a command is declared. Parsing, help, completion and docs/reference/commands.md follow from the declaration.
  *
- * Every file in commands/ is loaded at each start, so such a file may import only code that loads quickly: the files of
- * this folder, and types. `run` imports everything else when it needs it, with `await import(…)`. catalog.ts lists the
- * commands.
+ * Every file that declares commands is loaded at each start, so it may import only code that loads quickly: the files
+ * of this folder, and types. `run` imports everything else when it needs it, with `await import(…)`.
  */
 import type { Collection } from '../../client/index.ts';
 import type { Cli } from './cli.ts';
@@ -73,3 +72,9 @@ export function group(use: string, about: string, commands: readonly Command[]):
 }
 
 export const nameOf = ({ use }: Command): string => use.split(' ')[0]!;
+
+/** Commands by the title of their section in the help. */
+export type Catalog = Readonly<Record<string, readonly Command[]>>;
+
+/** Adds subcommands to the group of this name, which the core declares in the same section. */
+export const extension = (use: string, commands: readonly Command[]): Command => group(use, '', commands);

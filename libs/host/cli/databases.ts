@@ -1,11 +1,8 @@
 /** Finds the cluster that a command works on. */
-import { PostgresLeaseNetwork, processHolder } from '#core/leases/index.pg.ts';
-import { LeaseStore } from '#core/leases/index.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
 import { dataFolderPaths } from '#local-cluster/data-folder.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { readSettings } from '../../../apps/cli/src/settings.ts';
 import { readClusterFile } from './cluster-file.ts';
 import { requireVersionOn } from '#core/nodes/index.pg.ts';
 
@@ -33,14 +30,4 @@ export async function writableNodesOf(settings: Settings): Promise<readonly Node
   const nodes = await nodesOf(settings);
   await requireVersionOn(nodes);
   return nodes;
-}
-
-/**
- * Opens a lease store that connects to the databases directly, without a gateway. It needs no API key, and its leases
- * end when this process ends.
- */
-export async function openLeaseStore(ttlMs?: number): Promise<LeaseStore> {
-  const settings = readSettings();
-  const network = new PostgresLeaseNetwork(settings.cluster, await writableNodesOf(settings));
-  return new LeaseStore(network, { holder: processHolder(), ttlMs });
 }

@@ -97,3 +97,9 @@ async function watch(command: CommandProcesses, permit: Permit, exited: Promise<
   await closed;
   return hasExpired;
 }
+
+/** The environment of this process with further variables, for a command of the user. */
+export const environmentWith = (more: Readonly<Record<string, string>>): NodeJS.ProcessEnv => ({
+  ...process.env,
+  ...more,
+});

@@ -1,7 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { catalog } from '../../../apps/cli/src/catalog.ts';
 import {
-  closest,
   forTerminal,
   jsonLine,
   progressText,
@@ -58,14 +56,4 @@ test('passwords are taken out of URLs, and ports stay', () => {
   expect(withoutPasswords('at postgres://u:p@ss/w@db:5432/x?password=s3&a=b or http://h:80/a@b')).toBe(
     'at postgres://u:***@db:5432/x?password=***&a=b or http://h:80/a@b',
   );
-});
-
-test('a command with two letters swapped is taken for that command', () => {
-  const names = Object.values(catalog).flatMap((group) => group.map(({ use }) => use.split(' ')[0]!));
-  expect(names).toEqual(expect.arrayContaining(['search', 'detach']));
-  for (const name of names)
-    for (let at = 1; at < name.length; at++) {
-      const word = name.slice(0, at - 1) + name[at]! + name[at - 1]! + name.slice(at + 1);
-      expect([word, closest(word, names)]).toEqual([word, name]);
-    }
 });

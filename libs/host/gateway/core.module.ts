@@ -1,5 +1,5 @@
 /**
- * Provides the classes of libs/core that several features use. They do not depend on Nest, so this file constructs
+ * Provides the classes of libs/core that several controllers use. They do not depend on Nest, so this file constructs
  * them.
  */
 import {
@@ -17,22 +17,27 @@ import { Nodes } from '#core/nodes/index.pg.ts';
 import { ShardPlacement } from '#core/topology/index.ts';
 import { Aliases, CollectionDirectory } from '#core/ddl/index.pg.ts';
 import { ConflictStore, resolverCheck } from '#core/conflicts/index.pg.ts';
-import { JobBoard } from '#core/health/index.pg.ts';
-import { postgresTransactions } from '#features/transactions/coordinator/replica.pg.ts';
-import { Relay } from '#features/transactions/coordinator/relay.ts';
+import { JobBoard, StatusBoard } from '#core/health/index.pg.ts';
 import { ReplicaRouter, ReplicaStates } from '#core/quorum/index.pg.ts';
-import { SearchMemory } from '#features/search/codes/memory.pg.ts';
-import { Coordinator, type TransactionEnd } from '#features/transactions/coordinator/coordinator.ts';
-import { Embedders } from '#features/embedding/embedders/embedders.ts';
-import { Rerankers } from '#features/search/reranking/rerankers.ts';
-import { Fencing, QuorumReplicator, Writer } from '#core/quorum/index.ts';
-import { embeddersOf, rerankersOf } from '#core/platform/secrets/secrets.ts';
+import {
+  Fencing,
+  LevelReader,
+  noTextEmbedder,
+  QuorumReplicator,
+  Reader,
+  Writer,
+  type TextEmbedder,
+} from '#core/quorum/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
-import { connectionShares, transactionsAtOnce } from '#core/postgres/connection-shares.ts';
+import { connectionShares } from '#core/postgres/connection-shares.ts';
 import type { AskSupervisor } from '#local-cluster/channel.ts';
+import { RowScanner } from '#core/rows/index.pg.ts';
+import { OperationCatalog } from '#api/catalog.ts';
+import type { HealthCheck } from '#core/health/index.ts';
 import type { KeySet } from './access/key-set.ts';
 import { GatewayMetrics } from './metrics.ts';
+import type { Abandon } from './access/access.ts';
 
 export interface AppParts {
   readonly settings: Settings;
@@ -40,6 +45,8 @@ export interface AppParts {
   readonly aliases: Aliases;
   readonly metrics: GatewayMetrics;
   readonly logger: Logger;
+  readonly operations: OperationCatalog;
+  readonly checks: readonly HealthCheck[];
   readonly keySet?: KeySet | null;
   /**
    * Asks `pgquorum up` to list, stop or start the embedded nodes. Set only if `pgquorum up` runs this gateway beside
@@ -55,6 +62,17 @@ export const SETTINGS: ProviderKey<Settings> = Symbol('settings');
 export const LOGGER: ProviderKey<Logger> = Symbol('logger');
 export const SUPERVISOR: ProviderKey<AskSupervisor | null> = Symbol('supervisor');
 export const KEY_SET: ProviderKey<KeySet | null> = Symbol('key set');
+const HEALTH_CHECKS: ProviderKey<readonly HealthCheck[]> = Symbol('health checks');
+/** Inject this to embed texts. It is `OFFERED_EMBEDDER` if a global module provides that, and else embeds nothing. */
+export const TEXT_EMBEDDER: ProviderKey<TextEmbedder> = Symbol('text embedder');
+export const OFFERED_EMBEDDER = Symbol('offered embedder');
+/** The module that serves operations with `inTransaction` provides this. */
+export const ABANDON: ProviderKey<Abandon> = Symbol('abandon');
+
+/** Tells the shutdown hooks of modules how long their open work may go on. */
+export class Shutdown {
+  graceMs = 0;
+}
 
 /** Declares a Nest provider. The compiler checks the parameters of the factory against what is injected. */
 export const provide = <T, const Parts extends readonly unknown[]>(
@@ -104,37 +122,30 @@ const shared = [
     (router, replicator) => new Writer({ router, replicator }),
   ),
   provide(
-    Coordinator,
-    [SETTINGS, ReplicaRouter, QuorumReplicator, ReplicaStates, RenewedLeases, GatewayMetrics],
-    (settings, router, replicator, states, { reader: leases }, metrics) => {
-      const onEnd = (end: TransactionEnd): void => metrics.countTransaction(end);
-      const replicas = postgresTransactions(router, states, transactionsAtOnce(settings));
-      return metrics.watchTransactions(
-        new Coordinator({ settings, router, replicator, replicas, leases, onEnd }),
-      );
-    },
+    LevelReader,
+    [ReplicaRouter, QuorumReplicator],
+    (router, replicator) => new LevelReader({ router, replicator }),
   ),
-  provide(Relay, [Coordinator, Nodes, LOGGER], (coordinator, nodes, logger) => {
-    const onError = (err: unknown) => logger.error({ err }, 'a request from another gateway has failed');
-    return new Relay({ coordinator, nodes, onError });
-  }),
+  provide(
+    Reader,
+    [ReplicaRouter, LevelReader, GatewayMetrics],
+    (router, levels, metrics) =>
+      new Reader({ router, levels, onSecondRead: (read) => metrics.countSecondRead(read) }),
+  ),
+  provide(RowScanner, [ReplicaRouter], (router) => new RowScanner(router)),
+  {
+    provide: TEXT_EMBEDDER,
+    inject: [{ token: OFFERED_EMBEDDER, optional: true }],
+    useFactory: (offered: TextEmbedder = noTextEmbedder) => offered,
+  },
+  provide(
+    StatusBoard,
+    [Nodes, SETTINGS, HEALTH_CHECKS, SqlPort, KEY_SET],
+    (nodes, settings, checks, sqlPort, keySet) =>
+      new StatusBoard(nodes, settings, { checks, sqlPort, keySet }),
+  ),
   provide(ConflictStore, [Nodes], (nodes) => new ConflictStore(nodes)),
   provide(JobBoard, [Nodes, SETTINGS], (nodes, settings) => new JobBoard(nodes, settings)),
-  provide(
-    Embedders,
-    [SETTINGS, GatewayMetrics],
-    (settings, { registry }) => new Embedders(embeddersOf(settings), registry),
-  ),
-  provide(
-    Rerankers,
-    [SETTINGS, GatewayMetrics],
-    (settings, { registry }) => new Rerankers(rerankersOf(settings), registry),
-  ),
-  provide(SearchMemory, [SETTINGS, LOGGER, GatewayMetrics], ({ searchMemoryBytesMax }, logger, metrics) => {
-    const memory = new SearchMemory(searchMemoryBytesMax, logger);
-    metrics.watchSearchMemory(memory);
-    return Object.assign(memory, { onApplicationShutdown: () => memory[Symbol.dispose]() });
-  }),
   provide(
     SqlPort,
     [Nodes, RenewedLeases, SETTINGS, GatewayMetrics, LOGGER],
@@ -147,7 +158,8 @@ const shared = [
 @Global()
 @Module({})
 export class CoreModule {
-  static with({ settings, nodes, aliases, metrics, logger, supervisor, keySet }: AppParts): DynamicModule {
+  static with(parts: AppParts): DynamicModule {
+    const { settings, nodes, aliases, metrics, logger, operations, checks, supervisor, keySet } = parts;
     const providers = [
       { provide: SETTINGS, useValue: settings },
       { provide: LOGGER, useValue: logger },
@@ -156,6 +168,9 @@ export class CoreModule {
       { provide: Nodes, useValue: nodes },
       { provide: Aliases, useValue: aliases },
       { provide: GatewayMetrics, useValue: metrics },
+      { provide: OperationCatalog, useValue: operations },
+      { provide: HEALTH_CHECKS, useValue: checks },
+      Shutdown,
       ...shared,
     ];
     return { module: CoreModule, providers, exports: providers };

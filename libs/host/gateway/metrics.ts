@@ -2,8 +2,6 @@
 import type { SecondRead } from '#core/nodes/index.ts';
 import type { Nodes } from '#core/nodes/index.pg.ts';
 import { peersOf } from '#core/topology/index.ts';
-import type { SearchMemory } from '#features/search/codes/memory.pg.ts';
-import type { TransactionEnd } from '#features/transactions/coordinator/coordinator.ts';
 import {
   HealthMetrics,
   replicaStatuses,
@@ -29,8 +27,6 @@ export class GatewayMetrics {
   readonly #writes: Counter<'collection' | 'outcome'>;
   readonly #secondReads: Counter<'node' | 'outcome'>;
   readonly #leaseCalls: Counter<'call' | 'outcome'>;
-  readonly #transactions: Counter<'outcome' | 'reason'>;
-  readonly #commits: Histogram<'phases'>;
 
   constructor(cluster: string) {
     this.registry = createRegistry({ app: 'gateway', cluster });
@@ -70,36 +66,6 @@ export class GatewayMetrics {
       labelNames: ['call', 'outcome'],
       registers,
     });
-    this.#transactions = new Counter({
-      name: 'pgquorum_transactions_total',
-      help: 'Ended transactions by outcome: committed, rolled-back, aborted with a reason, failed or unknown.',
-      labelNames: ['outcome', 'reason'],
-      registers,
-    });
-    this.#commits = new Histogram({
-      name: 'pgquorum_transaction_commit_seconds',
-      help: 'Commits by their number of phases, without the wait for replicas. For run, with its operations.',
-      labelNames: ['phases'],
-      buckets: latencyBuckets,
-      registers,
-    });
-  }
-
-  countTransaction(end: TransactionEnd): void {
-    this.#transactions.inc({ outcome: end.kind, reason: end.kind === 'aborted' ? end.reason : '' });
-    if (end.kind !== 'committed') return;
-    this.#commits.observe({ phases: end.phases }, end.tookMs / 1000);
-    for (const { collection, keys } of end.rows) this.countWrite(collection, 'ok', keys.length);
-  }
-
-  watchTransactions<T extends { readonly openCount: number }>(coordinator: T): T {
-    const open = new Gauge({
-      name: 'pgquorum_open_transactions',
-      help: 'Transactions that this gateway has begun, and that have not ended.',
-      registers: [this.registry],
-      collect: (): void => open.set(coordinator.openCount),
-    });
-    return coordinator;
   }
 
   countLeaseCall(call: string, outcome: string): void {
@@ -124,7 +90,7 @@ export class GatewayMetrics {
 
   watch(nodes: Nodes, board: StatusBoard): void {
     const state = new StatusMetrics(this.registry);
-    const health = new HealthMetrics(this.registry);
+    const health = new HealthMetrics(this.registry, board.checks);
     const pool = new Gauge({
       name: 'pgquorum_pool_connections',
       help: 'Connections by node and state, without those for probes, and requests that wait for one.',
@@ -174,33 +140,6 @@ export class GatewayMetrics {
         requests.set({ state: 'waiting' }, queue.waiting);
       },
     });
-  }
-
-  watchSearchMemory(memory: SearchMemory): void {
-    const registers = [this.registry];
-    const used = new Gauge({
-      name: 'pgquorum_search_memory_bytes',
-      help: 'The memory of this gateway that holds the codes of a collection.',
-      labelNames: ['collection'],
-      registers,
-      collect: (): void => {
-        used.reset();
-        for (const { collection, bytes } of memory.state.collections) used.set({ collection }, bytes);
-      },
-    });
-    const budget = new Gauge({
-      name: 'pgquorum_search_memory_max_bytes',
-      help: 'The most memory that this gateway uses for the codes of all collections.',
-      registers,
-    });
-    budget.set(memory.state.bytesMax);
-    const searches = new Counter({
-      name: 'pgquorum_code_searches_total',
-      help: 'Searches of a node through the index async, by who compared the codes: gateway, or node, which is slower.',
-      labelNames: ['collection', 'codes'],
-      registers,
-    });
-    memory.onSearch = (collection, codes) => searches.inc({ collection, codes });
   }
 
   watchLeases(leases: { readonly held: number }): void {

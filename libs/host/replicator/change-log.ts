@@ -10,9 +10,8 @@ import {
   type ReplicaFallbackOptions,
   type SourceState,
 } from '#core/changelog/index.pg.ts';
-import { changeFormats } from '#core/platform/config/settings.ts';
+import { changeFormats, formatTopicName, topicName, type LogKind } from '#core/model/names.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { DebeziumEncoder, type DebeziumOptions } from '#features/change-streams/formats/debezium.ts';
 import { lsnText, type ChangeLogReader, type ChangeLogWriter } from '#core/changelog/index.ts';
 import { kafkaAddress, kafkaProblem } from '#core/changelog/kafka/address.ts';
 import {
@@ -33,7 +32,6 @@ import {
   type TopicApplied,
 } from '#core/replication/index.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { formatTopicName, topicName, type LogKind } from '#core/model/names.ts';
 import type { Position } from '#core/model/changes/change.ts';
 import type { Replication } from './replication.ts';
 
@@ -83,7 +81,7 @@ const elsewhereOf = (
     ),
 });
 
-const kafkaOf = ({ settings }: Replication) => kafkaAddress(settings);
+export const kafkaOf = ({ settings }: Replication) => kafkaAddress(settings);
 
 /**
  * Identifies the row of pgquorum.source in which a Kafka failure is stored. The health report reads the failure there.
@@ -94,7 +92,7 @@ interface Source {
   readonly log: 'kafka' | 'capture';
 }
 
-function observerOf({ logger }: Replication, doing: string, source?: Source): KafkaObserver {
+export function observerOf({ logger }: Replication, doing: string, source?: Source): KafkaObserver {
   let isStored = false;
   const store = (problem: string | null): void => {
     if (source === undefined || (problem === null && !isStored)) return;
@@ -200,49 +198,6 @@ export function notePosition(
 
 export const topicEndOf = (replication: Replication, origin: ClusterNode): ReturnType<typeof topicEnd> =>
   topicEnd(kafkaOf(replication), topicName(replication.settings.cluster, origin.name));
-
-/** Opens a reader of the origin's Kafka topic, to publish its changes again in another format. */
-export function openTopic(
-  replication: Replication,
-  origin: ClusterNode,
-  logId: string | null,
-): KafkaLogReader {
-  return new KafkaLogReader({
-    kafka: kafkaOf(replication),
-    topic: topicName(replication.settings.cluster, origin.name),
-    origin: origin.number,
-    codec: changeCodec(),
-    logId,
-    wholeBytesMax: replication.settings.wholeTransactionBytesMax,
-    observer: observerOf(replication, 'publishing'),
-  });
-}
-
-type JsonFormat = Exclude<Replication['settings']['changeFormat'], 'protobuf'>;
-
-export function openFormatWriter(
-  replication: Replication,
-  origin: ClusterNode,
-  { format, tableOf }: { format: JsonFormat; tableOf: DebeziumOptions['tableOf'] },
-): Promise<ChangeLogWriter> {
-  const { settings } = replication;
-  const { cluster } = settings;
-  return KafkaLogWriter.open({
-    kafka: kafkaOf(replication),
-    topic: formatTopicName(cluster, origin.name, format),
-    origin: origin.number,
-    originName: origin.name,
-    settings: { usesAllPartitions: true, replication: settings.kafkaReplication },
-    codec: new DebeziumEncoder({
-      name: topicName(cluster, origin.name),
-      cluster,
-      withSchema: format === 'debezium-schema',
-      tableOf,
-    }),
-    compression: settings.compression,
-    observer: observerOf(replication, 'publishing'),
-  });
-}
 
 /** Resolves when the other nodes have applied everything in the topic of `node`. */
 export async function readTopicToEnd(

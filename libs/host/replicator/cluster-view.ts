@@ -6,11 +6,13 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { StatusBoard } from '#core/health/index.pg.ts';
+import type { HealthCheck } from '#core/health/index.ts';
 
 interface ViewOptions {
   readonly nodes: readonly ClusterNode[];
   readonly topology: NodeTopology;
   readonly settings: Settings;
+  readonly checks: readonly HealthCheck[];
   /** The Raft members that this process runs now. */
   readonly members: ReadonlySet<ControlMember>;
   /** Called when the nodes of the cluster change. */
@@ -24,7 +26,7 @@ export class ClusterView {
 
   /** The clock of the `previous` view goes on, because it remembers wrong clocks, and loops hold on to it. */
   constructor(
-    { nodes, topology, settings, members, nodesChanged, tooOld }: ViewOptions,
+    { nodes, topology, settings, checks, members, nodesChanged, tooOld }: ViewOptions,
     previous?: ClusterView,
   ) {
     this.nodes = new Nodes(nodes, {
@@ -46,7 +48,10 @@ export class ClusterView {
     this.nodes.onChange(nodesChanged);
     // Reading the status of all nodes is the most expensive query. Several loops need that status, so they share one
     // result for almost two heartbeat intervals.
-    this.board = new StatusBoard(this.nodes, settings, { keptMs: 1.8 * settings.heartbeatIntervalMs });
+    this.board = new StatusBoard(this.nodes, settings, {
+      keptMs: 1.8 * settings.heartbeatIntervalMs,
+      checks,
+    });
   }
 
   close(): Promise<void> {

@@ -8,18 +8,14 @@ export class ReplicationMetrics {
   readonly batchSeconds: Histogram<'origin' | 'target'>;
   readonly sqlWaitSeconds: Histogram<'node' | 'level'>;
   readonly fed: Counter<'origin'>;
-  readonly archived: Counter<'node'>;
-  readonly published: Counter<'origin' | 'format'>;
   readonly resolved: Counter<'node' | 'collection'>;
   readonly clashesResolved: Counter<'collection'>;
   readonly resolverFailures: Counter<'node' | 'collection'>;
-  readonly indexRebuilds: Counter<'node' | 'collection'>;
   readonly unbuiltIndexes: Gauge<'node'>;
   readonly rowsChanged: Counter<'collection' | 'action'>;
   readonly resyncing: Gauge<'origin' | 'target'>;
   readonly edge: ReturnType<typeof edgeMetrics>;
   readonly verify: ReturnType<typeof verifyMetrics>;
-  readonly backups: ReturnType<typeof backupScheduleMetrics>;
   readonly merged: Counter<'origin' | 'target'>;
   readonly recovered: Counter<'outcome'>;
   readonly schemaAsks: Counter<'node' | 'need' | 'outcome'>;
@@ -57,10 +53,8 @@ export class ReplicationMetrics {
       labelNames: ['origin'],
       registers,
     });
-    this.archived = archivedCounter(registry);
     this.schemaAsks = schemaAsksCounter(registry);
     this.recovered = recoveredCounter(registry);
-    this.published = publishedCounter(registry);
     this.resolved = new Counter({
       name: 'pgquorum_conflicts_resolved_total',
       help: 'Conflicts resolved by custom resolvers.',
@@ -74,13 +68,11 @@ export class ReplicationMetrics {
       labelNames: ['node', 'collection'],
       registers,
     });
-    this.indexRebuilds = indexRebuildsCounter(registry);
     this.unbuiltIndexes = unbuiltIndexesGauge(registry);
     this.rowsChanged = rowsChangedCounter(registry);
     this.resyncing = resyncingGauge(registry);
     this.edge = edgeMetrics(registry);
     this.verify = verifyMetrics(registry);
-    this.backups = backupScheduleMetrics(registry);
     this.running = new Gauge({
       name: 'pgquorum_loop_running',
       help: '1 while a loop of this process runs.',
@@ -99,27 +91,11 @@ const mergedCounter = (registry: Registry): Counter<'origin' | 'target'> =>
     registers: [registry],
   });
 
-const publishedCounter = (registry: Registry): Counter<'origin' | 'format'> =>
-  new Counter({
-    name: 'pgquorum_changes_published_total',
-    help: 'Changes of an origin that were republished in another format.',
-    labelNames: ['origin', 'format'],
-    registers: [registry],
-  });
-
 const unbuiltIndexesGauge = (registry: Registry): Gauge<'node'> =>
   new Gauge({
     name: 'pgquorum_indexes_unbuilt',
     help: 'Indexes that another node has created concurrently, and that are not valid here; counted between builds.',
     labelNames: ['node'],
-    registers: [registry],
-  });
-
-const indexRebuildsCounter = (registry: Registry): Counter<'node' | 'collection'> =>
-  new Counter({
-    name: 'pgquorum_index_rebuilds_total',
-    help: 'Editions of the vector index async that were built, and HNSW indexes that were repaired.',
-    labelNames: ['node', 'collection'],
     registers: [registry],
   });
 
@@ -184,14 +160,6 @@ function edgeMetrics(registry: Registry) {
   };
 }
 
-const archivedCounter = (registry: Registry): Counter<'node'> =>
-  new Counter({
-    name: 'pgquorum_archive_bytes_total',
-    help: 'Compressed bytes of changes that were written to the backup target.',
-    labelNames: ['node'],
-    registers: [registry],
-  });
-
 const recoveredCounter = (registry: Registry): Counter<'outcome'> =>
   new Counter({
     name: 'pgquorum_transaction_parts_recovered_total',
@@ -217,21 +185,6 @@ const sqlWaitHistogram = (registry: Registry): Histogram<'node' | 'level'> =>
     buckets: [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 5],
     registers: [registry],
   });
-
-const backupScheduleMetrics = (registry: Registry) => ({
-  happened: new Counter({
-    name: 'pgquorum_scheduled_backups_total',
-    help: 'Backups of the schedule that this process has seen started, finished or failed, or has removed.',
-    labelNames: ['happened'] as const,
-    registers: [registry],
-  }),
-  lastAt: new Gauge({
-    name: 'pgquorum_last_backup_timestamp_seconds',
-    help: 'When the last good backup of the schedule began; 0 = none yet. Only the leader has a value.',
-    labelNames: ['node'] as const,
-    registers: [registry],
-  }),
-});
 
 /** Metrics of anti-entropy. */
 function verifyMetrics(registry: Registry) {

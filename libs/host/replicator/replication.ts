@@ -1,4 +1,4 @@
-/** The shared dependencies of all loops, and the symbol under which they are injected. */
+/** The shared dependencies of all loops, how a loop is declared, and what a feature adds to a replicator. */
 import type { ControlMember, WantedSource } from '#core/topology/index.pg.ts';
 import type { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
@@ -11,7 +11,10 @@ import type { RaftMemory } from '#core/raft/storage.pg.ts';
 import type { NodeTopology } from '#core/topology/index.ts';
 import type { ClusterView } from './cluster-view.ts';
 import type { ReplicationMetrics } from './metrics.ts';
-import type { Embedders } from '#features/embedding/embedders/embedders.ts';
+import type { Schedule } from '#core/platform/loops.ts';
+import type { JobWorks } from '#core/jobs/job.ts';
+import type { Registry } from '#core/platform/observability/metrics.ts';
+import type { HealthCheck } from '#core/health/index.ts';
 
 export const REPLICATION = Symbol('replication');
 
@@ -23,7 +26,9 @@ export interface Replication {
   readonly isMoved: boolean;
   readonly logger: Logger;
   readonly metrics: ReplicationMetrics;
-  readonly embedders: Embedders;
+  /** What the features add. */
+  readonly parts: readonly ReplicatorPart[];
+  readonly checks: readonly HealthCheck[];
   /** The bandwidth limits of this process's edges. */
   readonly limiters: Limiters;
   /** The Raft members that this process runs now. */
@@ -60,3 +65,36 @@ export interface Replication {
   waiting: readonly WaitingNode[];
   view: ClusterView;
 }
+
+export interface Numbered {
+  readonly name: string;
+  readonly number: number;
+}
+
+/** A kind of loop. `On` is what each loop of this kind works for: nothing, a node, a witness, or an edge. */
+export interface LoopKind<On extends readonly Numbered[]> {
+  readonly name: string;
+  /** The pause between two rounds of an idle loop. 0 means that the loop waits for changes instead. */
+  readonly everyMs: number | ((settings: Settings) => number);
+  readonly does: string;
+  /** Set if the loop does not depend on the list of all nodes. It then keeps running when other nodes join or leave. */
+  readonly alone?: true;
+  /** No loop of this kind is started if this function returns false. */
+  readonly when?: (r: Replication) => boolean;
+  readonly run: (r: Replication) => (schedule: Schedule, ...on: On) => Promise<void>;
+}
+
+/**
+ * The TTL of the leases that loops hold. With less than three seconds, a busy machine would lose its leases
+ * again and again.
+ */
+export const ttlMsOf = ({ failureTimeoutMs }: Settings): number => Math.max(3000, failureTimeoutMs);
+
+export interface ReplicatorPart {
+  /** Each of these runs once for each served node. */
+  readonly loops?: readonly LoopKind<[ClusterNode]>[];
+  readonly jobs?: (r: Replication) => JobWorks;
+}
+
+/** Called once, before the cluster is opened. It may register metrics, and throw `settings_invalid`. */
+export type MakeReplicatorPart = (settings: Settings, registry: Registry) => ReplicatorPart;

@@ -1,6 +1,6 @@
 /** Invalid requests: valid ones with a change, and random bytes. The same seed creates the same requests. */
 import type { Prng } from '../../simulation/prng.ts';
-import { allOperations } from '#api/catalog.ts';
+import { allOperations } from '#testing/operations.ts';
 
 export interface HttpRequest {
   readonly method: string;

@@ -1,64 +1,19 @@
 /** The commands that create, change and remove collections. */
-import type { AttachJob } from '#features/attach/table/attach-progress.ts';
-import type { Refusal } from '#core/ddl/index.ts';
 import type {
-  AttachPreview,
-  AttachRequest,
   Collection,
   CollectionChange,
   CollectionRequest,
-  ConflictRules,
   PgquorumError,
   VectorIndexState,
+  EmbeddingState,
 } from '../../../../libs/client/index.ts';
 import { typeText } from '../../../../libs/files/type-text.ts';
-import { attachSchemas, attachWithFixes, qualified } from '#features/attach/cli/schemas.ts';
 import type { Cli } from '#host/cli/cli.ts';
 import { command, group } from '#host/cli/command.ts';
-import { CommandError, usageError } from '#host/cli/exit.ts';
-import {
-  choice,
-  consistency,
-  duration,
-  flag,
-  integer,
-  json,
-  names,
-  repeated,
-  text,
-  type Given,
-} from '#host/cli/options.ts';
-import { bytesText, counted, countText, fieldsText } from '#host/cli/text.ts';
-import {
-  embed,
-  embedders,
-  embeddingStatesText,
-  endpoint,
-  reembed,
-  rerankers,
-} from '#features/embedding/cli/embedders.ts';
-
-const metric = choice('The distance (default: cosine)', [
-  'cosine',
-  'l2',
-  'inner-product',
-  'l1',
-  'hamming',
-  'jaccard',
-]);
-const strategy = choice('How concurrent writes are decided', ['lww', 'vector-clock', 'crdt', 'custom']);
-
-const merging = {
-  counters: names(`The columns whose concurrent changes add up; '' for none`),
-  mergeColumns: choice('Concurrent updates of different columns both stay', ['on', 'off']),
-  together: repeated(names(`Merged columns that change as one; '' for none`)),
-};
-
-const mergingOf = ({ counters, mergeColumns, together }: Given<typeof merging>): ConflictRules => ({
-  ...(counters && { counters }),
-  ...(mergeColumns && { merge: mergeColumns === 'on' ? 'columns' : 'rows' }),
-  ...(together && { together: together.filter(({ length }) => length > 0) }),
-});
+import { usageError } from '#host/cli/exit.ts';
+import { choice, consistency, flag, integer, json, names, text, type Given } from '#host/cli/options.ts';
+import { bytesText, counted, fieldsText } from '#host/cli/text.ts';
+import { endpoint, merging, mergingOf, metric, strategy } from '#host/cli/shared-options.ts';
 
 const changeable = {
   index: choice('Default: async, or hnsw for sparse vectors. Plain SQL uses only hnsw', [
@@ -141,6 +96,14 @@ const indexStatesText = (states: readonly VectorIndexState[], cli: Cli): string 
     ROWS: (state) => state.rows,
     BUILD: ({ buildProgress }) => (buildProgress === null ? null : `${Math.floor(100 * buildProgress)} %`),
     PROBLEM: (state) => state.problem,
+  });
+
+const embeddingStatesText = (states: readonly EmbeddingState[], cli: Cli): string =>
+  cli.table(states, {
+    NODE: (state) => state.node,
+    'WITHOUT EMBEDDING': (state) => state.waiting,
+    FAILED: (state) => state.failed,
+    PROBLEM: (state) => state.problem ?? (state.error && `row ${state.failedKey}: ${state.error}`),
   });
 
 const show = command({
@@ -289,218 +252,5 @@ export const collections = group('collections', 'List, create, change and drop c
   show,
   create,
   change,
-  embed,
-  reembed,
-  embedders,
-  rerankers,
   drop,
 ]);
-
-function rowsText(rows: NonNullable<AttachPreview['rows']>, cli: Cli): string {
-  const nodes = cli.table(rows.nodes, {
-    NODE: (node) => node.node,
-    ROWS: (node) => node.rows,
-    'ONLY HERE': (node) => node.onlyHere,
-    'WOULD WIN': (node) => node.wins,
-  });
-  const sum = `Keys on several nodes: ${countText(rows.shared)}, of which ${countText(rows.differing)} differ.`;
-  const samples = cli.table(rows.samples, {
-    KEY: (sample) => sample.key,
-    NODES: (sample) => sample.nodes,
-    WINNER: (sample) => sample.winner,
-  });
-  return [nodes, sum, ...(rows.samples.length === 0 ? [] : [samples])].join('\n');
-}
-
-/**
- * The gateway's advice names fields of the request. This function replaces the field names with the command's options.
- */
-const withOptions = (advice: string): string =>
-  advice
-    .replace('send allow.uniqueConstraints: true', 'add --allow-unique-constraints')
-    .replace('send allow.sequences: true', 'add --allow-sequences')
-    .replace(/allow\.triggers: \[(".*")\]/, '--allow-trigger $1')
-    .replace(/send merge: "(.*?)"(.*?)"all"/, 'add --merge $1$2--merge all')
-    .replace('send fix: true', 'add --fix')
-    .replace('send {"force": true}', 'add --force');
-
-/** Formats the refusals of an attach: each reason once, and below it each remedy with the nodes that need it. */
-export function refusalsText(refusals: readonly Refusal[]): string {
-  const lines = [...Map.groupBy(refusals, ({ reason }) => reason)].flatMap(([reason, alike]) => [
-    reason,
-    ...[...Map.groupBy(alike, ({ wayOut }) => wayOut)].map(([wayOut, same]) => {
-      const nodes = same.flatMap(({ node }) => node ?? []).join(', ');
-      return `  ${nodes === '' ? '' : `on ${nodes}: `}${withOptions(wayOut)}`;
-    }),
-  ]);
-  return lines.join('\n');
-}
-
-/** Prints the details of a failed attach, and throws. The advice names command options instead of request fields. */
-function explainAttach(cause: PgquorumError, cli: Cli): never {
-  const refusals = cause.code === 'attach_refused' ? cause.body['refusals'] : undefined;
-  if (Array.isArray(refusals) && !cli.options.json) {
-    cli.note(refusalsText(refusals as Refusal[]));
-    throw new CommandError(cause.code, 'the table cannot be attached as it is, and nothing was changed', {
-      hint: 'Follow the advice for each reason above, and repeat the command.',
-    });
-  }
-  if (cause.code !== 'rows_differ') throw cause;
-  const rows = cause.body['rows'] as NonNullable<AttachPreview['rows']>;
-  if (!cli.options.json) cli.note(rowsText(rows, cli));
-  throw new CommandError(cause.code, 'several nodes have rows, and nothing was changed', {
-    hint: '--merge all keeps all rows, and losers as conflicts. --merge only:<node> keeps the rows of one node.',
-    more: { rows },
-  });
-}
-
-/** A long deadline, because the gateway compares all rows before it answers. */
-const slowly = { deadlineMs: 3_600_000 };
-
-async function previewAttach(name: string, request: AttachRequest, cli: Cli): Promise<void> {
-  const preview = await cli.client.collections
-    .previewAttach(name, request, slowly)
-    .catch((cause: PgquorumError) => explainAttach(cause, cli));
-  for (const warning of preview.warnings) cli.warn(warning);
-  const lines = [
-    `${request.table} would become the collection ${name}`,
-    ...(preview.created.length === 0 ? [] : [`The table would be created on ${preview.created.join(', ')}.`]),
-    ...(preview.rows === null ? [] : [rowsText(preview.rows, cli)]),
-  ];
-  cli.print(preview, lines.join('\n'));
-}
-
-export const attach = command({
-  use: 'attach [table]',
-  about: 'Make an existing table a collection, or all tables of a schema',
-  options: {
-    schema: repeated(text('name', 'All tables of this schema; other nodes get what they lack')),
-    exclude: repeated(text('table', 'With --schema: this table is declared local')),
-    from: text('node', 'With --schema: the node whose objects the others get'),
-    fix: flag('Prepare sequences and keys as the plan says'),
-    as: text('name', 'The name of the collection (default: that of the table)'),
-    dryRun: flag('Show what would happen, and change nothing'),
-    merge: text('all|only:node', 'Which rows stay if several nodes have some'),
-    updatedAt: text('column', 'The column whose time decides between such rows'),
-    embedding: text('column', 'The column with the vectors, if there are several'),
-    metadata: text('column', 'The jsonb column that filters use'),
-    tenantColumn: text('column', 'Each row belongs to the tenant in this first column of the key'),
-    metric,
-    shards: integer('The number of shards', 1),
-    conflicts: strategy,
-    ...merging,
-    allowUniqueConstraints: flag('Accept unique constraints beside the primary key'),
-    allowSequences: flag('Accept sequences that give the same numbers on several nodes'),
-    allowTrigger: repeated(text('name', 'Accept this trigger')),
-  },
-  destroys: true,
-  startsJob: true,
-  examples: [
-    'pgquorum attach --schema public --fix',
-    'pgquorum attach public.papers --merge all --updated-at updated_at --dry-run',
-  ],
-  run: async (args, cli) => {
-    if ((args.schema !== undefined || args.fix) && Object.keys(mergingOf(args)).length > 0)
-      throw usageError(
-        '--counters, --merge-columns and --together do not go with --schema or --fix',
-        'Attach the schema first. Then use pgquorum collections change for each such table.',
-      );
-    if (args.schema !== undefined) return attachSchemas({ ...args, schema: args.schema }, cli, refusalsText);
-    if (args.table === undefined || args.exclude !== undefined || args.from !== undefined)
-      throw usageError('name a table, or a schema with --schema', '--exclude and --from need --schema.');
-    if (args.fix) return attachWithFixes({ ...args, table: args.table }, cli, refusalsText);
-    const { merge, embedding, metadata, shards } = args;
-    const table = args.table.includes('.') ? args.table : `public.${args.table}`;
-    const name = args.as ?? table.slice(table.indexOf('.') + 1);
-    const conflicts = { strategy: args.conflicts, ...mergingOf(args) };
-    const allow = {
-      uniqueConstraints: args.allowUniqueConstraints,
-      sequences: args.allowSequences,
-      triggers: args.allowTrigger,
-    };
-    const request = {
-      table,
-      merge,
-      embedding,
-      metadata,
-      shards,
-      conflicts,
-      allow,
-      metric: args.metric,
-      updatedAtColumn: args.updatedAt,
-      tenant: args.tenantColumn === undefined ? undefined : { column: args.tenantColumn },
-    };
-    const { client } = cli;
-    if (args.dryRun) return previewAttach(name, request, cli);
-    if (merge?.startsWith('only:') === true)
-      await cli.confirm(
-        `This deletes the rows of ${table} on all nodes except ${merge.slice('only:'.length)}.`,
-      );
-    const started = await client.collections
-      .attach(name, request, slowly)
-      .catch((cause: PgquorumError) => explainAttach(cause, cli));
-    for (const warning of started.warnings) cli.warn(warning);
-    const done = await cli.follow<AttachJob['result']>(started);
-    const lost = done.conflicts
-      ? `\n${counted(done.conflicts, 'conflict')}: pgquorum conflicts list --collection ${name}`
-      : '';
-    cli.print(done, `${table} is the collection ${name} now${lost}`);
-  },
-});
-
-/**
- * Asks for confirmation if the collection has an index of type `async`. That index is stored in pgquorum's schema, so
- * the plain table is left without a vector index.
- */
-async function confirmLossOfIndex(name: string, cli: Cli): Promise<void> {
-  const found = (await cli.client.collections.list()).find((collection) => collection.name === name);
-  if (found?.definition.index.type !== 'async') return;
-  const remedy =
-    found.definition.attached === undefined
-      ? `pgquorum collections change ${name} --index hnsw`
-      : 'create index … using hnsw (…), as a migration or on each node';
-  await cli.confirm(
-    `This removes the vector index async of ${name}. To have the index of pgvector, first run: ${remedy}`,
-  );
-}
-
-export const keepLocal = command({
-  use: 'keep-local <tables...>',
-  about: 'Declare that each node may have its own rows in these tables',
-  options: { undo: flag('Take the declaration back') },
-  examples: ['pgquorum keep-local public.cache', 'pgquorum keep-local public.cache --undo'],
-  run: async ({ undo, ...args }, cli) => {
-    const tables = qualified(args.tables, ['public'])!;
-    await cli.client.collections.declareLocal({ tables, undo });
-    cli.print(
-      { tables, isDeclared: !undo },
-      `${undo ? 'Not declared local now' : 'Declared local'}: ${args.tables.join(', ')}`,
-    );
-  },
-});
-
-export const detach = command({
-  use: 'detach <collection>',
-  about: 'End the replication of a collection, and leave a plain table on each node',
-  options: {
-    losers: text('schema.table', 'Keep the losing rows of open conflicts in this new table'),
-    wait: duration('How long to wait for changes that are on their way (default: 20s)'),
-    force: flag('Detach even if the nodes differ; each keeps the rows that it has'),
-  },
-  destroys: true,
-  examples: ['pgquorum detach papers --losers public.papers_losers'],
-  run: async ({ collection, losers, wait, force }, cli) => {
-    if (cli.options.yes !== true) await confirmLossOfIndex(collection, cli);
-    if (force) await cli.confirm(`Changes of ${collection} that are on their way will never arrive.`);
-    await cli.client.collections
-      .detach(collection, { losers, waitMs: wait, force, deadlineMs: 3_600_000 })
-      .catch((cause: PgquorumError) => {
-        if (cause.code !== 'detach_refused') throw cause;
-        throw new CommandError(cause.code, withOptions(cause.detail), {
-          hint: 'Nothing was changed.',
-          more: cause.body,
-        });
-      });
-    cli.print({ detached: collection }, `${collection} is a plain table now: each write stays on its node`);
-  },
-});

@@ -8,7 +8,8 @@ import { command, group } from '#host/cli/command.ts';
 import { exitCodes, usageError } from '#host/cli/exit.ts';
 import { choice, flag, option, pageOptions, readDuration, text, type Given } from '#host/cli/options.ts';
 import { agoText, counted, fieldsText, yellow } from '#host/cli/text.ts';
-import { embedding, metadata } from './vectors.ts';
+import { embedding } from '#host/cli/shared-options.ts';
+import { metadata } from './vectors.ts';
 
 /** An option for a point in time. A duration means "that long ago". Other texts go to the gateway unchanged. */
 const moment = (about: string) =>

@@ -1,6 +1,5 @@
 /** The commands that work on the databases themselves, without a gateway. Their code is in direct/. */
 import { command } from '#host/cli/command.ts';
-import { usageError } from '#host/cli/exit.ts';
 import { flag, integer, text } from '#host/cli/options.ts';
 
 export const doctor = command({
@@ -49,33 +48,6 @@ export const preparePgUpgrade = command({
   examples: ['pgquorum prepare-pg-upgrade n1', 'pgquorum prepare-pg-upgrade n1 --cancel'],
   run: async ({ node, cancel, waitMs = 60_000 }, cli) =>
     (await import('../direct/pg-upgrade.ts')).prepareNode({ node, cancel, waitMs }, cli),
-});
-
-export const uninstall = command({
-  use: 'uninstall',
-  about: 'Compare all nodes, remove pgquorum from them, and leave plain tables',
-  options: {
-    dryRun: flag('Show what would happen, and change nothing'),
-    cancel: flag('Open the nodes to writes again, after an uninstall that did not finish'),
-    force: flag('Do not compare the nodes: each keeps the rows that it has'),
-    waitMs: integer('How long to wait for changes that are on their way'),
-  },
-  destroys: true,
-  examples: ['pgquorum uninstall --dry-run', 'pgquorum uninstall --yes'],
-  run: async ({ dryRun, cancel, force, waitMs }, cli) => {
-    if ([dryRun, cancel, cli.options.yes].filter(Boolean).length > 1)
-      throw usageError('--dry-run, --cancel and --yes exclude each other');
-    if (cancel && force) throw usageError('--cancel cannot be forced');
-    if (!dryRun && !cancel)
-      await cli.confirm(
-        'This ends replication for good, and removes the vector indexes async. --dry-run shows what would happen, ' +
-          'and how to get the index of pgvector first.',
-      );
-    return (await import('#features/attach/cli/uninstall.ts')).uninstallCluster(
-      { dryRun, cancel, force, waitMs },
-      cli,
-    );
-  },
 });
 
 export const dumpSchema = command({

@@ -1,26 +1,22 @@
 /** The commands for all rows that pass a filter. */
-import type { ChangedRows, ChosenRows, Metadata, StartedJob } from '../../../../libs/client/index.ts';
+import type { ChangedRows, ChosenRows, StartedJob } from '../../../../libs/client/index.ts';
 import type { Cli } from '#host/cli/cli.ts';
 import { command, group } from '#host/cli/command.ts';
 import { usageError } from '#host/cli/exit.ts';
 import {
   consistency,
   flag,
-  json,
+  integer,
   pageOptions,
   required,
-  type Given,
-  integer,
   withDefault,
+  type Given,
 } from '#host/cli/options.ts';
 import { counted } from '#host/cli/text.ts';
-import { contentText, fields, metadata } from './vectors.ts';
+import { contentText, fields, filter, patient } from '#host/cli/shared-options.ts';
+import { metadata } from './vectors.ts';
 
-const filter = json<Metadata>('Only rows whose metadata passes this filter, or @file');
 const changeOptions = { filter, all: flag('All rows of the collection'), consistency };
-
-/** Long timeouts, because a count reads the whole table unless an index serves the filter. */
-const patient = { timeoutMs: 300_000, deadlineMs: 310_000 };
 
 const list = command({
   use: 'list <collection>',
@@ -146,29 +142,3 @@ export const rows = group('rows', 'List, count, delete or patch rows by a filter
   remove,
   patch,
 ]);
-
-export const exportRows = command({
-  use: 'export <collection>',
-  about: 'Print the rows as lines of JSON, which import reads',
-  details: 'If a connection breaks, the export goes on. It is complete only if the exit code is 0.',
-  options: { filter, versions: flag('Also print the version of each row') },
-  examples: [
-    'pgquorum export docs > docs.ndjson',
-    `pgquorum export docs --filter '{"lang": "en"}' | gzip > en.ndjson.gz`,
-  ],
-  run: async ({ collection, versions, ...args }, cli) => {
-    const { vectors } = cli.client;
-    const chosen = { filter: args.filter };
-    // Checks first that the gateway answers, because the export would retry for a long time.
-    await cli.client.alive();
-    const hasBar = process.stderr.isTTY && !process.stdout.isTTY;
-    const total = hasBar ? (await vectors.count(collection, chosen, patient)).count : null;
-    using bar = cli.progress('export');
-    const include = ['crdt', ...(versions ? (['version'] as const) : [])] as const;
-    let done = 0;
-    for await (const line of vectors.exportLines(collection, { ...chosen, include, signal: cli.signal })) {
-      await cli.streamJson(line);
-      if (!process.stdout.isTTY) bar.update({ done: ++done, total, unit: 'rows' });
-    }
-  },
-});

@@ -1,8 +1,6 @@
 /** The commands that prepare a cluster, and those that write pgquorum.yaml. */
-import { planText, qualified } from '#features/attach/cli/schemas.ts';
 import { command, group } from '#host/cli/command.ts';
-import { flag, option, readIndirect, readPair, repeated, required, text } from '#host/cli/options.ts';
-import { refusalsText } from './collections.ts';
+import { option, readIndirect, readPair, repeated, text } from '#host/cli/options.ts';
 
 export const init = command({
   use: 'init',
@@ -33,32 +31,6 @@ export const init = command({
   ],
   run: async ({ node, zone, role, admin }, cli) =>
     (await import('../setup/init.ts')).init({ node, zone, role, admin }, cli),
-});
-
-export const rehearse = command({
-  use: 'rehearse [command...]',
-  about: 'Try attach and a migration on a throwaway copy of a database',
-  details:
-    'It only reads the database. It prints every refusal, the tables that stay local, and what is unsafe with ' +
-    'several writers. Write -- before a migration command, which must connect to DATABASE_URL. The exit code is 1 ' +
-    'if something is in the way.',
-  options: {
-    from: required(option('url', 'The database; the URL may be @file', readIndirect)),
-    schema: repeated(text('name', 'A schema to attach (default: public)')),
-    exclude: repeated(text('table', 'A table that stays local')),
-    rows: flag('Copy the rows too'),
-  },
-  destroys: true,
-  examples: [
-    'pgquorum rehearse --from @shop.url',
-    'pgquorum rehearse --from @shop.url --rows -- python manage.py migrate',
-  ],
-  run: async ({ schema: schemas = ['public'], exclude, ...args }, cli) =>
-    (await import('#features/attach/cli/rehearse.ts')).rehearse(
-      { ...args, schemas, exclude: qualified(exclude, schemas) },
-      cli,
-      { plan: (plan) => planText(plan, true, cli), refusals: refusalsText },
-    ),
 });
 
 const load = () => import('../setup/keys.ts');

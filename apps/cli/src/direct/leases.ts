@@ -8,10 +8,12 @@ import { integerParameter } from '#core/platform/requests/fields.ts';
 import type { Cli } from '#host/cli/cli.ts';
 import { usageError } from '#host/cli/exit.ts';
 import { failureOf } from '#host/cli/failure.ts';
-import { runGuarded } from '#host/cli/guarded-command.ts';
-import { environmentWith } from '../settings.ts';
+import { environmentWith, runGuarded } from '#host/cli/guarded-command.ts';
 import { jsonLine, oneLine } from '#host/cli/text.ts';
-import { openLeaseStore } from '#host/cli/databases.ts';
+import { PostgresLeaseNetwork, processHolder } from '#core/leases/index.pg.ts';
+import { LeaseStore } from '#core/leases/index.ts';
+import { writableNodesOf } from '#host/cli/databases.ts';
+import { readSettings } from '../settings.ts';
 
 const limit = 1000;
 
@@ -71,4 +73,14 @@ export async function runWithLease(
     detail,
   });
   return 1;
+}
+
+/**
+ * Opens a lease store that connects to the databases directly, without a gateway. It needs no API key, and its leases
+ * end when this process ends.
+ */
+export async function openLeaseStore(ttlMs?: number): Promise<LeaseStore> {
+  const settings = readSettings();
+  const network = new PostgresLeaseNetwork(settings.cluster, await writableNodesOf(settings));
+  return new LeaseStore(network, { holder: processHolder(), ttlMs });
 }

@@ -3,8 +3,7 @@ import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
 import { whileQuiesced, type QuiesceOptions } from '#core/ddl/index.pg.ts';
 import type { Cli } from '#host/cli/cli.ts';
-import { runGuarded } from '#host/cli/guarded-command.ts';
-import { environmentWith } from '../settings.ts';
+import { environmentWith, runGuarded } from '#host/cli/guarded-command.ts';
 import { jsonLine } from '#host/cli/text.ts';
 import { writableNodesOf } from '#host/cli/databases.ts';
 

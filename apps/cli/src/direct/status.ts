@@ -9,6 +9,8 @@ import { StatusBoard } from '#core/health/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Status } from '../status-text.ts';
 import { nodesOf } from '#host/cli/databases.ts';
+import { features } from '#features/index.ts';
+import { loadChecks } from '#host/feature.ts';
 
 export async function readStatus(settings: Settings): Promise<Status> {
   const listed = await nodesOf(settings);
@@ -19,7 +21,7 @@ export async function readStatus(settings: Settings): Promise<Status> {
   });
   const pools = new Nodes(known, { poolMax: 1, application: 'pgquorum cli', topology });
   try {
-    const board = new StatusBoard(pools, settings);
+    const board = new StatusBoard(pools, settings, { checks: await loadChecks(features) });
     const [health, status] = await Promise.all([board.health(), board.read()]);
     const lagsMs = status.edges.flatMap(({ ms }) => ms ?? []);
     return {

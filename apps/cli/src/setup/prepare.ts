@@ -19,7 +19,7 @@ import { findProgram, findPrograms } from '#core/postgres/programs.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import type { Cli } from '#host/cli/cli.ts';
 import { needsOf } from '../direct/doctor.ts';
-import { environmentWith } from '../settings.ts';
+import { environmentWith } from '#host/cli/guarded-command.ts';
 import { withoutPasswords } from '#host/cli/text.ts';
 
 export const hostsAt = (url: string) => hostsOf(url, environmentWith({}));

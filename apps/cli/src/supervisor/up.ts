@@ -4,7 +4,13 @@
  * first the gateway, then the replicators, then the nodes and the broker of `--kafka`.
  */
 import { roundTripsOf } from '#core/platform/config/round-trips.ts';
-import { settingsTable, type NodeAddress, type Settings } from '#core/platform/config/settings.ts';
+import {
+  settingsTable,
+  type EmbedderEndpoint,
+  type ModelEndpoint,
+  type NodeAddress,
+  type Settings,
+} from '#core/platform/config/settings.ts';
 import { serverAccount } from '#local-cluster/account.ts';
 import { EmbeddedCluster, zones } from '#local-cluster/cluster.pg.ts';
 import { openDataFolder, type DataFolder } from '#local-cluster/data-folder.ts';
@@ -55,6 +61,8 @@ import { ProcessRecord } from './leftovers.ts';
 import { StatusBoard } from '#core/health/index.pg.ts';
 import { programVersions } from '#core/platform/config/versions.ts';
 import { prepareLocalModel, type LocalModel } from '#local-cluster/local-model.ts';
+import { features } from '#features/index.ts';
+import { loadChecks } from '#host/feature.ts';
 
 export interface UpOptions {
   /** The number of embedded nodes. */
@@ -68,8 +76,15 @@ export interface UpOptions {
   readonly isJson: boolean;
 }
 
+/** `up` gives values to three settings of features: a folder for backups, and the endpoints of its local model. */
+type SettingsOfUp = Settings & {
+  readonly backupTarget?: string | undefined;
+  readonly embedders?: EmbedderEndpoint[] | undefined;
+  readonly rerankers?: ModelEndpoint[] | undefined;
+};
+
 export async function up(options: UpOptions): Promise<number> {
-  const settings = options.forTests ? settingsForTests(readSettings()) : readSettings();
+  const settings: SettingsOfUp = options.forTests ? settingsForTests(readSettings()) : readSettings();
   if (options.nodes !== undefined && namesNodes(settings))
     throw usageError('--nodes is for embedded nodes, but the settings name your own databases');
   if (options.forTests && namesNodes(settings))
@@ -122,11 +137,11 @@ function withFarElections(settings: Settings): Settings {
  * the embedded nodes. Their role may use the SQL port, unless the user has chosen an address to listen on.
  */
 const completed = (
-  settings: Settings,
+  settings: SettingsOfUp,
   folder: DataFolder,
   servers: EmbeddedCluster | undefined,
   model: LocalModel | undefined,
-): Settings => ({
+): SettingsOfUp => ({
   ...settings,
   backupTarget: settings.backupTarget ?? folder.backups,
   ...servers?.programs,
@@ -292,7 +307,7 @@ async function serve(
   const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
   try {
     // If replication is stuck, write cluster.json early: the commands that repair it need the node addresses.
-    const board = new StatusBoard(starting, settings, { keptMs: 100 });
+    const board = new StatusBoard(starting, settings, { keptMs: 100, checks: await loadChecks(features) });
     await applications.waitUntilReady(board, stop.signal, () => writeAddresses(nodes));
   } finally {
     await starting.close();

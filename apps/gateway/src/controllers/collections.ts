@@ -4,17 +4,7 @@ import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { newReplicas, ShardPlacement } from '#core/topology/index.ts';
 import { shardsFrom } from '#core/model/placement/partitioning.ts';
-import { attachJob } from '#features/attach/table/attach-progress.ts';
-import {
-  indexesToBuild,
-  parseAttach,
-  parseChange,
-  parseDefinition,
-  parseDetach,
-  type DefinitionDefaults,
-} from '#core/ddl/index.ts';
-import { attachCollection, previewAttach } from '#features/attach/table/attach.pg.ts';
-import { detachCollection } from '#features/attach/table/detach.pg.ts';
+import { indexesToBuild, parseChange, parseDefinition, type DefinitionDefaults } from '#core/ddl/index.ts';
 import { CollectionDirectory, indexJob, sizesOf, statesOf, type IndexArguments } from '#core/ddl/index.pg.ts';
 import { RenewedLeases } from '#core/leases/index.ts';
 import { changeFactorJob } from '#core/rebalancing/index.ts';
@@ -22,11 +12,8 @@ import { readWriters } from '#core/writer/index.pg.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import type { CollectionDefinition } from '#core/tables/definition.ts';
-import { defaultTimeoutMs } from '#core/quorum/index.ts';
-import { Embedders } from '#features/embedding/embedders/embedders.ts';
-import { Rerankers } from '#features/search/reranking/rerankers.ts';
+import { defaultTimeoutMs, probeWithinMs, type TextEmbedder } from '#core/quorum/index.ts';
 import { parseRowFilter } from '#core/rows/index.ts';
-import { planReembed, reembedJob } from '#features/embedding/embedders/reembed.ts';
 import { JobBoard } from '#core/health/index.pg.ts';
 import { ReplicaRouter } from '#core/quorum/index.pg.ts';
 import { RowScanner } from '#core/rows/index.pg.ts';
@@ -35,16 +22,12 @@ import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { SETTINGS } from '#host/gateway/core.module.ts';
+import { SETTINGS, TEXT_EMBEDDER } from '#host/gateway/core.module.ts';
 import type { Call } from '#host/gateway/serving/caller.ts';
 import { Serves } from '#host/gateway/serving/decorators.ts';
 import { parseEmbedder, type EmbedderRequest } from '#core/tables/embedder.ts';
 
 const openWithinMs = 5000;
-/**
- * The time limit for testing an embedder. It is long, because the embedding server may have to load the model first.
- */
-const probeWithinMs = 25_000;
 
 const view = ({ name, definition, createdAt, table }: CollectionRow) => ({
   name,
@@ -72,8 +55,7 @@ export class CollectionsController {
     @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(RenewedLeases) private readonly leases: RenewedLeases,
     @Inject(ReplicaRouter) private readonly router: ReplicaRouter,
-    @Inject(Embedders) private readonly embedders: Embedders,
-    @Inject(Rerankers) private readonly rerankers: Rerankers,
+    @Inject(TEXT_EMBEDDER) private readonly embedders: TextEmbedder,
   ) {}
 
   @Serves(api.putCollection)
@@ -217,29 +199,6 @@ export class CollectionsController {
     return { ...measured, ...(await statesOf(this.nodes, found)) };
   }
 
-  @Serves(api.reembedCollection)
-  async reembed(
-    { name, into, allowMissing = false, ...request }: Input<'reembedCollection'>,
-    { principal: by }: Call,
-  ): Promise<Result<'reembedCollection'>> {
-    const collection = await this.directory.refresh(name, deadlineIn(defaultTimeoutMs));
-    const { embedder: before, nextEmbedder } = collection.definition;
-    const embedder = parseEmbedder(request, this.embedders.known, nextEmbedder ?? before);
-    const dimension = await this.embedders.dimensionOf(embedder, deadlineIn(probeWithinMs));
-    const planned = planReembed(collection, { embedder, dimension, into });
-    return { job: await this.jobs.start(reembedJob.request({ ...planned, allowMissing, by })) };
-  }
-
-  @Serves(api.listRerankers)
-  listRerankers(query: Input<'listRerankers'>): Promise<Result<'listRerankers'>> {
-    return Promise.resolve(pageOf(this.rerankers.known, query, ({ name }) => name));
-  }
-
-  @Serves(api.listEmbedders)
-  listEmbedders(query: Input<'listEmbedders'>): Promise<Result<'listEmbedders'>> {
-    return Promise.resolve(pageOf(this.embedders.known, query, ({ name }) => name));
-  }
-
   @Serves(api.listCollections)
   async list(query: Input<'listCollections'>, call: Call): Promise<Result<'listCollections'>> {
     const known = (await this.directory.list(deadlineIn(defaultTimeoutMs))).filter((row) =>
@@ -259,32 +218,6 @@ export class CollectionsController {
     const sizes = call.tenant === null ? await sizesOf(this.nodes, known, deadline) : undefined;
     const items = known.map((row) => ({ ...viewFor(call, row), size: sizes?.get(row.name) }));
     return pageOf(items, query, ({ name }) => name);
-  }
-
-  @Serves(api.attachTable)
-  async attach(
-    { name, ...body }: Input<'attachTable'>,
-    { principal: by }: Call,
-  ): Promise<Result<'attachTable'>> {
-    checkCollectionName(name);
-    const request = parseAttach(body, {
-      shards: this.settings.numShards,
-      strategy: this.settings.conflictResolution,
-    });
-    if (request.dryRun) return this.directory.changing(name, (place) => previewAttach({ ...place, request }));
-    const { created, warnings } = await this.directory.changing(name, (place) =>
-      attachCollection({ ...place, request, by }),
-    );
-    return { job: await this.jobs.startOnce(attachJob.request({ collection: name })), created, warnings };
-  }
-
-  @Serves(api.detachTable)
-  async detach(
-    { name, ...request }: Input<'detachTable'>,
-    { principal }: Call,
-  ): Promise<Result<'detachTable'>> {
-    const detach = { ...parseDetach(request), by: principal };
-    await this.directory.changing(name, (place) => detachCollection({ ...place, ...detach }));
   }
 
   @Serves(api.dropCollection)

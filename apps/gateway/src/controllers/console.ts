@@ -1,9 +1,9 @@
 /** Serves the files that scripts/bundle-console.mjs has built, and reports the rights of a caller. */
 import { readFile } from 'node:fs/promises';
 import { extname, join } from 'node:path';
-import { Controller, Module, Param, Req, Res } from '@nestjs/common';
+import { Controller, Inject, Module, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { allOperations, api, type Result } from '#api/catalog.ts';
+import { api, OperationCatalog, type Result } from '#api/catalog.ts';
 import { anonymous } from '#core/platform/access/rights.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
@@ -53,13 +53,15 @@ async function read(file: string): Promise<Buffer> {
 
 @Controller()
 class ConsoleController {
+  constructor(@Inject(OperationCatalog) private readonly operations: OperationCatalog) {}
+
   @Route(api.getAccess)
   access(@Req() request: FastifyRequest): Result<'getAccess'> {
     const identity = identityOf(request);
     const { principal, rights } = identity;
     if (identity === nobody) return { needsKey: true, principal: null, operations: [], collections: [] };
     const allowed = (collection: string | null): string[] =>
-      allOperations.filter((operation) => allows(rights, operation, collection)).map(({ id }) => id);
+      this.operations.all.filter((operation) => allows(rights, operation, collection)).map(({ id }) => id);
     return {
       needsKey: principal !== anonymous,
       principal,

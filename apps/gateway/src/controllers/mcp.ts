@@ -7,7 +7,7 @@
 import type { CallToolResult, McpHttpHandler } from '@modelcontextprotocol/server';
 import { Controller, Inject, Module, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { api } from '#api/catalog.ts';
+import { api, OperationCatalog } from '#api/catalog.ts';
 import { mcpBytesMax } from '#api/operations/mcp.ts';
 import { makeTools, requestOf, type Tool } from '#api/tools.ts';
 import { packageVersion } from '#core/platform/config/project-root.ts';
@@ -36,9 +36,9 @@ class McpController {
   readonly #mode: Settings['mcp'];
   readonly #tools: readonly Tool[];
 
-  constructor(@Inject(SETTINGS) { mcp }: Settings) {
+  constructor(@Inject(SETTINGS) { mcp }: Settings, @Inject(OperationCatalog) operations: OperationCatalog) {
     this.#mode = mcp;
-    this.#tools = mcp === 'off' ? [] : makeTools();
+    this.#tools = mcp === 'off' ? [] : makeTools(operations.all);
   }
 
   @Route(api.callMcp)

@@ -1,13 +1,11 @@
 /** Reports the state of nodes and edges, and of the gateway itself. */
 import { Controller, Inject, Injectable, Module, Res } from '@nestjs/common';
 import type { FastifyReply } from 'fastify';
-import { api, type Input, type Result } from '#api/catalog.ts';
+import { api, OperationCatalog, type Input, type Result } from '#api/catalog.ts';
 import { openApiDocument } from '#api/generate/openapi.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
 import { ShardPlacement } from '#core/topology/index.ts';
 import { CollectionDirectory } from '#core/ddl/index.pg.ts';
-import { SearchMemory } from '#features/search/codes/memory.pg.ts';
-import { SqlPort } from '#core/writer/index.pg.ts';
 import { defaultTimeoutMs } from '#core/quorum/index.ts';
 import { replicaStatuses, type Health, type ReplicaView } from '#core/health/index.ts';
 import { StatusBoard, type NodeView } from '#core/health/index.pg.ts';
@@ -17,7 +15,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { AskSupervisor } from '#local-cluster/channel.ts';
-import { KEY_SET, provide, SETTINGS, SUPERVISOR } from '#host/gateway/core.module.ts';
+import { SUPERVISOR } from '#host/gateway/core.module.ts';
 import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { Route, Serves } from '#host/gateway/serving/decorators.ts';
 
@@ -94,6 +92,7 @@ class StatusController {
     @Inject(StatusViews) private readonly status: StatusViews,
     @Inject(StatusBoard) private readonly board: StatusBoard,
     @Inject(GatewayMetrics) private readonly metrics: GatewayMetrics,
+    @Inject(OperationCatalog) private readonly operations: OperationCatalog,
   ) {}
 
   @Serves(api.listNodes)
@@ -126,21 +125,13 @@ class StatusController {
 
   @Route(api.getDocument)
   document(): object {
-    return (this.#document ??= openApiDocument());
+    return (this.#document ??= openApiDocument(this.operations.all));
   }
 }
 
 @Module({
   controllers: [StatusController],
-  providers: [
-    StatusViews,
-    provide(
-      StatusBoard,
-      [Nodes, SETTINGS, SearchMemory, SqlPort, KEY_SET],
-      (nodes, settings, searchMemory, sqlPort, keySet) =>
-        new StatusBoard(nodes, settings, { searchMemory, sqlPort, keySet }),
-    ),
-  ],
-  exports: [StatusViews, StatusBoard],
+  providers: [StatusViews],
+  exports: [StatusViews],
 })
 export class StatusModule {}

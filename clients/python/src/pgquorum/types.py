@@ -441,202 +441,6 @@ class ChangedCollection(TypedDict):
 
 
 @final
-class ReembedRequest(TypedDict):
-    endpoint: NotRequired[str]
-    """A name in PGQUORUM_EMBEDDERS. Default: the only one."""
-    model: NotRequired[str]
-    """Default: the model that the settings name for the endpoint."""
-    field: NotRequired[str]
-    """The field of the metadata that has the text."""
-    column: NotRequired[str]
-    """Instead of `field`: the column that has the text."""
-    passagePrefix: NotRequired[str]
-    """Is put before the text of a row, as some models need."""
-    queryPrefix: NotRequired[str]
-    """Is put before the text of a search."""
-    dimensions: NotRequired[int]
-    """Asks the endpoint for shortened vectors."""
-    into: NotRequired[str]
-    """For an attached table: the new column. Default: the present name with the next number."""
-    allowMissing: NotRequired[bool]
-    """Switches even if rows lose their embedding by that."""
-
-
-@final
-class StartedJob(TypedDict):
-    job: ChangedCollectionJob
-
-
-@final
-class EmbedderEndpoint(TypedDict):
-    name: str
-    model: NotRequired[str]
-    """Its default model."""
-
-
-@final
-class EmbedderEndpointPage(TypedDict):
-    items: Sequence[EmbedderEndpoint]
-    nextCursor: NotRequired[str]
-
-
-@final
-class TenantColumn(TypedDict):
-    """Each row belongs to the tenant in this column. It must be the first column of the primary key."""
-
-    column: str
-
-
-@final
-class AttachRequestAllow(TypedDict):
-    uniqueConstraints: NotRequired[bool]
-    sequences: NotRequired[bool]
-    triggers: NotRequired[Sequence[str]]
-
-
-@final
-class AttachRequest(TypedDict):
-    table: str
-    updatedAtColumn: NotRequired[str]
-    embedding: NotRequired[str]
-    metadata: NotRequired[str]
-    metric: NotRequired[Metric]
-    tenant: NotRequired[TenantColumn]
-    shards: NotRequired[int]
-    conflicts: NotRequired[ConflictRules]
-    merge: NotRequired[str]
-    """What to do with rows that several nodes have. `all` merges them. `only:<node>` deletes the rows of all other
-    nodes.
-    """
-    dryRun: NotRequired[bool]
-    """Reports what the request would do, and changes nothing."""
-    allow: NotRequired[AttachRequestAllow]
-
-
-@final
-class AttachPreviewRowsNodesItem(TypedDict):
-    node: str
-    rows: int
-    onlyHere: int
-    """Number of rows that only this node has."""
-    wins: int
-    """Number of different rows for which the row of this node would win."""
-
-
-@final
-class AttachPreviewRowsSamplesItem(TypedDict):
-    key: str
-    nodes: Sequence[str]
-    winner: str
-
-
-@final
-class AttachPreviewRows(TypedDict):
-    nodes: Sequence[AttachPreviewRowsNodesItem]
-    shared: int
-    """Number of keys that several nodes have."""
-    differing: int
-    """How many of these have different rows."""
-    samples: Sequence[AttachPreviewRowsSamplesItem]
-
-
-@final
-class AttachPreview(TypedDict):
-    created: Sequence[str]
-    warnings: Sequence[str]
-    rows: AttachPreviewRows | None
-
-
-@final
-class AttachedTable(TypedDict):
-    job: ChangedCollectionJob
-    created: Sequence[str]
-    """Nodes on which the table was created."""
-    warnings: Sequence[str]
-
-
-@final
-class DetachRequest(TypedDict):
-    losers: NotRequired[str]
-    """schema.table: a table that each node creates for the losing rows of open conflicts."""
-    waitMs: NotRequired[int]
-    """How long to wait for changes that are on their way. Default: 20000."""
-    force: NotRequired[bool]
-    """Detaches after that wait even if the nodes differ. Each node keeps the rows that it has."""
-
-
-SchemaRequest = TypedDict(
-    "SchemaRequest",
-    {
-        "schemas": Sequence[str],
-        "tables": NotRequired[Sequence[str]],
-        "exclude": NotRequired[Sequence[str]],
-        "from": NotRequired[str],
-        "merge": NotRequired[str],
-        "fix": NotRequired[bool],
-        "allowTriggers": NotRequired[Sequence[str]],
-    },
-)
-
-
-@final
-class PlannedTable(TypedDict):
-    table: str
-    action: Literal["attach", "attached", "local", "refused"]
-    collection: str | None
-    rows: int | None
-    """The estimate of Postgres, if it has one."""
-    created: Sequence[str]
-    """The nodes on which the table is created."""
-    notes: Sequence[str]
-    """Why the table stays local, or what it has beside its key."""
-    fixes: Sequence[str]
-    """The statements that `fix` runs."""
-
-
-@final
-class PlannedObjects(TypedDict):
-    kind: str
-    count: int
-
-
-@final
-class PlannedNode(TypedDict):
-    node: str
-    creates: Sequence[PlannedObjects]
-    script: str | None
-    """For psql. A superuser must run it before the job can start."""
-
-
-@final
-class PlanRefusal(TypedDict):
-    node: str | None
-    """Null if the reason concerns all nodes."""
-    reason: str
-    wayOut: str
-
-
-SchemaPlan = TypedDict(
-    "SchemaPlan",
-    {
-        "from": str,
-        "tables": Sequence[PlannedTable],
-        "nodes": Sequence[PlannedNode],
-        "refusals": Sequence[PlanRefusal],
-        "notes": Sequence[str],
-    },
-)
-
-
-@final
-class LocalTablesRequest(TypedDict):
-    tables: Sequence[str]
-    """schema.table: tables or materialized views."""
-    undo: NotRequired[bool]
-    """Takes the declaration back."""
-
-
-@final
 class Alias(TypedDict):
     name: str
     collection: str
@@ -790,6 +594,11 @@ class ChangedRows(TypedDict):
     consistency: Consistency
     token: str | None
     """A read or search with this token sees the write. Null if a node does not report its position."""
+
+
+@final
+class StartedJob(TypedDict):
+    job: ChangedCollectionJob
 
 
 @final
@@ -965,392 +774,6 @@ class PatchWhereRequest(TypedDict):
     """Allows a filter that is missing or empty, and so means all rows."""
     metadata: Metadata
     """A JSON merge patch."""
-
-
-@final
-class DocumentRequest(TypedDict):
-    source: str
-    """The name of the document, such as its path or its URL."""
-    text: str
-    """A text without words removes the passages."""
-    format: NotRequired[Literal["markdown", "text"]]
-    """Default: `markdown`. In both formats, a form feed begins a new page."""
-    title: NotRequired[str]
-    """Default: from the front matter, or the main heading."""
-    metadata: NotRequired[Metadata]
-    """Each passage gets these fields."""
-    passageTokens: NotRequired[int]
-    """The most model tokens of a passage, if the model reads them. Default: 256."""
-
-
-@final
-class WrittenDocument(TypedDict):
-    source: str
-    passages: int
-    """The number of passages that the text has."""
-    written: int
-    """The passages that were new, or had another place or other metadata."""
-    embedded: int
-    """Those of them that the model had to embed."""
-    removed: int
-    done: bool
-    """False if the time did not suffice. The same request then continues. The clients send it."""
-    consistency: Consistency
-    token: str | None
-    """A read or search with this token sees the write. Null if a node does not report its position."""
-
-
-@final
-class DocumentQuery(TypedDict):
-    prefix: NotRequired[str]
-    """Only sources that begin with this text."""
-    limit: NotRequired[int]
-    cursor: NotRequired[str]
-    """The `nextCursor` of the previous page."""
-    token: NotRequired[str]
-    """The token from the answer to a write. The answer then includes that write."""
-    timeoutMs: NotRequired[int]
-    """How long the gateway tries before it fails with timeout."""
-
-
-@final
-class ListedDocument(TypedDict):
-    source: str
-    passages: int
-
-
-@final
-class DocumentPage(TypedDict):
-    items: Sequence[ListedDocument]
-    nextCursor: NotRequired[str]
-
-
-@final
-class GroupBy(TypedDict):
-    field: str
-    """Named as in a filter."""
-    size: NotRequired[int]
-    """The most matches of one group. Default: 1."""
-
-
-@final
-class Rerank(TypedDict):
-    endpoint: NotRequired[str]
-    """A name in PGQUORUM_RERANKERS. Default: the only one."""
-    model: NotRequired[str]
-    """Default: the model that the settings name for the endpoint."""
-    candidates: NotRequired[int]
-    """How many of the best matches the reranker gets. Default: 30, or as many as the page needs."""
-    field: NotRequired[str]
-    """The text of a row, named as in a filter. Default: that of the embedder, or of `textSearch`."""
-    text: NotRequired[str]
-    """The question. Default: the `text` of the search."""
-
-
-@final
-class SearchRequest(TypedDict):
-    """Searches near an embedding, or near the vector with this id. Send one of them, or only a text."""
-
-    embedding: NotRequired[EmbeddingInput]
-    id: NotRequired[Id]
-    k: NotRequired[int]
-    offset: NotRequired[int]
-    """Leaves out this many of the best matches."""
-    groupBy: NotRequired[GroupBy]
-    """Returns the best matches of the best groups. `k` and `offset` then count groups."""
-    filter: NotRequired[Mapping[str, Any] | None]
-    exact: NotRequired[bool]
-    recall: NotRequired[float]
-    """The share of the nearest rows to find, on average. Default: 0.99. Less is faster, and 1 is exact."""
-    efSearch: NotRequired[int]
-    """How many candidates `hnsw` keeps. The index `async` ignores it."""
-    probes: NotRequired[int]
-    candidates: NotRequired[int]
-    """How many rows a quantized `hnsw` finds, to be ranked by their whole vectors. At least `k`."""
-    include: NotRequired[Sequence[Literal["embedding", "metadata", "version", "crdt"]]]
-    fields: NotRequired[Sequence[str]]
-    """Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table."""
-    maxDistance: NotRequired[float]
-    text: NotRequired[str]
-    """With an embedder, searches by the meaning of this text. With `textSearch`, searches for its words. With both,
-    or with a vector, the ranks of both searches are combined.
-    """
-    textMatch: NotRequired[Literal["any", "all"]]
-    """Default: a row needs any word of the text. With `all`, the text may also have quotes, `or` and `-`."""
-    textWeight: NotRequired[float]
-    """How much the text counts beside the vector. Default: 0.5."""
-    rerank: NotRequired[Rerank]
-    """Lets a model sort the best matches again, by how well their texts answer the question."""
-    explain: NotRequired[bool]
-    """The answer then says how each node found its matches."""
-    consistency: NotRequired[Literal["one", "all-shards"]]
-    """With `all-shards`, the search fails if a shard is missing, even with `allowPartial`."""
-    allowPartial: NotRequired[bool]
-    """Searches only the shards with an available replica, instead of failing."""
-    token: NotRequired[str]
-    """The token from the answer to a write. The answer then includes that write."""
-
-
-@final
-class Match(TypedDict):
-    id: str
-    distance: float | None
-    """Null if the row was found by its text, and the search or the row has no vector."""
-    score: float
-    """The score of a better match is greater. With `text`, it only compares the matches of one search."""
-    vectorScore: NotRequired[float]
-    """With `text` or `rerank`: the score that the vector alone would have. Use it for thresholds."""
-    group: NotRequired[Any]
-    """The value of the field of `groupBy`."""
-    embedding: NotRequired[Embedding]
-    metadata: NotRequired[Any]
-    columns: NotRequired[Any]
-    """The columns that `fields` names. Without it, a match has the column of the embedder."""
-    crdt: NotRequired[Any]
-    version: NotRequired[Version | None]
-
-
-@final
-class SearchAnswerExplainItem(TypedDict):
-    node: str
-    way: Literal["nearest", "index", "all", "text"]
-    """`nearest`: by a vector index. `index`: the same, until enough rows have passed the filter. `all`: all rows
-    that pass were compared. `text`: by words.
-    """
-    rowsMatching: int | None
-    """Estimated number of rows that match the filter. Null if no estimate was needed."""
-    quantization: NotRequired[Literal["halfvec", "binary"]]
-    """Set if a quantized index has found the candidates."""
-    codes: NotRequired[Literal["gateway", "node"]]
-    """With the index `async`: who has compared the codes. The node does while the gateway lacks them."""
-    candidates: NotRequired[int]
-    """With the index `async`: how many keys the node was sent to rank."""
-    ms: float
-
-
-@final
-class SearchAnswer(TypedDict):
-    matches: Sequence[Match]
-    shardsSearched: int
-    shardsTotal: int
-    partial: bool
-    nodes: Sequence[str]
-    explain: NotRequired[Sequence[SearchAnswerExplainItem]]
-
-
-@final
-class FailedSearch(TypedDict):
-    error: ItemProblem
-
-
-@final
-class SearchBatchAnswer(TypedDict):
-    results: Sequence[SearchAnswer | FailedSearch]
-
-
-@final
-class ImportItem(TypedDict):
-    """The rows of an export can be imported unchanged."""
-
-    id: Id
-    embedding: NotRequired[EmbeddingInput | None]
-    """Leave it out if the collection has an embedder, which makes it from the text in the metadata."""
-    metadata: NotRequired[Metadata]
-    crdt: NotRequired[Mapping[str, Any]]
-    """New values for CRDT fields. Other fields do not change."""
-    version: NotRequired[Any]
-    """Ignored, because an import creates new versions."""
-
-
-@final
-class ImportReportErrorsItem(TypedDict):
-    line: int
-    id: str | None
-    error: ItemProblem
-
-
-@final
-class ImportReport(TypedDict):
-    line: int
-    """Number of finished lines. To continue an interrupted import after them, pass this number as `from`."""
-    written: int
-    failed: int
-    embedded: NotRequired[int]
-    """The texts that were embedded, also for lines that are not finished."""
-    truncated: NotRequired[int]
-    """The written rows whose text is longer than the model reads. Absent while there is none."""
-    rate: float
-    """Rows per second."""
-    done: bool
-    """Only in the last line, and only if the import has read the whole body."""
-    errors: NotRequired[Sequence[ImportReportErrorsItem]]
-    """Lines that failed, counted from 1. At most the first hundred."""
-    token: NotRequired[str | None]
-    """Only in the last line. A read with this token sees the whole import. Null if a node does not report its
-    position.
-    """
-    secondsLeft: NotRequired[int]
-    """Estimated, if the request has a `content-length`."""
-    error: NotRequired[ItemProblem]
-    """Why the import ended before the end of its body."""
-
-
-@final
-class ExportedVector(TypedDict):
-    id: str
-    embedding: Embedding | None
-    metadata: NotRequired[Metadata]
-    crdt: NotRequired[Mapping[str, Any]]
-    version: NotRequired[Version]
-
-
-@final
-class ExportEndExport(TypedDict):
-    complete: bool
-    rows: int
-    """Number of lines before this one."""
-    error: NotRequired[ItemProblem]
-
-
-@final
-class ExportEnd(TypedDict):
-    """The last line. If it is missing, the export is incomplete."""
-
-    export: ExportEndExport
-
-
-@final
-class BeginQuery(TypedDict):
-    consistency: NotRequired[Consistency]
-    timeoutMs: NotRequired[int]
-    """The transaction is rolled back if it is still open after this time."""
-
-
-@final
-class BegunTransaction(TypedDict):
-    id: str
-    expiresAt: str
-
-
-@final
-class OperationFields(TypedDict):
-    """One operation of a transaction. `op` decides which fields it has."""
-
-    op: Literal["upsert", "patch", "delete", "get", "check"]
-    collection: str
-    vectors: NotRequired[Sequence[VectorItem]]
-    """For upsert."""
-    id: NotRequired[Id]
-    """For patch and check."""
-    ids: NotRequired[Sequence[Id]]
-    """For delete and get."""
-    metadata: NotRequired[Metadata]
-    """A JSON merge patch."""
-    embedding: NotRequired[EmbeddingInput | None]
-    crdt: NotRequired[Mapping[str, CrdtOperation]]
-    ifMatch: NotRequired[str]
-    """For patch and check: the version that the row must have."""
-    filter: NotRequired[Mapping[str, Any] | None]
-    all: NotRequired[bool]
-    """Allows a filter that is missing or empty, and so means all rows."""
-    forUpdate: NotRequired[bool]
-    """For get: locks the ids, also those without a row."""
-    exists: NotRequired[bool]
-    """For check: whether the id must have a row, or must have none."""
-
-
-@final
-class OperationResultWrittenItem(TypedDict):
-    id: str
-    version: Version
-
-
-@final
-class TransactionVector(TypedDict):
-    id: str
-    embedding: Embedding | None
-    metadata: Any
-    version: Version | None
-    node: str
-    crdt: NotRequired[Any]
-
-
-@final
-class OperationResult(TypedDict):
-    count: int
-    """The number of rows that were written, deleted or found."""
-    written: NotRequired[Sequence[OperationResultWrittenItem]]
-    """For upsert, patch and delete. For a delete by filter, only if the caller may read the collection."""
-    vectors: NotRequired[Sequence[TransactionVector]]
-    """For get. Ids without a row are left out."""
-
-
-@final
-class CommittedTransaction(TypedDict):
-    id: str
-    consistency: Consistency
-    nodes: Sequence[str]
-    """The nodes that have written. With several, the commit had two phases."""
-    tokens: Mapping[str, str]
-    """By collection. A read or search with the token sees the rows of the transaction."""
-
-
-@final
-class TransactionResults(TypedDict):
-    id: str
-    consistency: Consistency
-    nodes: Sequence[str]
-    """The nodes that have written. With several, the commit had two phases."""
-    tokens: Mapping[str, str]
-    """By collection. A read or search with the token sees the rows of the transaction."""
-    results: Sequence[OperationResult]
-    """One for each operation. Empty in a repeat if the first answer was lost with its node."""
-
-
-@final
-class TransactionInDoubt(TypedDict):
-    id: str
-    """The id of the transaction, up to its dot."""
-    state: Literal["undecided", "aborting", "committing", "redoing"]
-    since: str
-    ageMs: float
-    nodes: Sequence[str]
-    """The nodes whose parts are not finished."""
-    collections: Sequence[str]
-    waitsFor: str
-    """Why it is not finished, for people."""
-    next: str
-    """Tells the operator the next step."""
-
-
-@final
-class OpenTransaction(TypedDict):
-    id: str
-    """The id of the transaction, up to its dot."""
-    caller: str
-    since: str
-    ageMs: float
-    expiresAt: str
-    nodes: Sequence[str]
-    """The nodes on which it has a connection."""
-
-
-@final
-class TransactionList(TypedDict):
-    inDoubt: Sequence[TransactionInDoubt]
-    """For more than a second. At most the oldest 200 of each node."""
-    open: Sequence[OpenTransaction]
-    unreachable: Sequence[str]
-    """Nodes that could not be asked."""
-
-
-@final
-class ResolvedTransaction(TypedDict):
-    id: str
-    """The id of the transaction, up to its dot."""
-    outcome: Literal["committed", "aborted"]
-    unreachable: Sequence[str]
-    """If they have a part, they finish it when they are back."""
 
 
 ConflictState: TypeAlias = Literal["open", "superseded", "resolved", "restored"]
@@ -1822,34 +1245,6 @@ class EventData(TypedDict):
     type: EventType
     at: str
     node: str
-
-
-@final
-class TransactionPlace(TypedDict):
-    """The place of a change in its transaction."""
-
-    index: int
-    """Counts the changes of the transaction in this stream, from 0."""
-    last: bool
-    rowByRow: NotRequired[Literal["size", "fetched", "incomplete"]]
-    """Why the transaction does not come exactly as it was committed."""
-
-
-class ChangeData(TypedDict):
-    """docs/guides/changes.md describes the other fields."""
-
-    id: str
-    op: Literal["upsert", "delete", "conflict"]
-    collection: str
-    key: str
-    shard: int
-    origin: str
-    committedAt: str
-    lsn: str
-    transaction: TransactionPlace
-    row: NotRequired[Mapping[str, Any] | None]
-    laterColumns: NotRequired[Sequence[str]]
-    """Columns that this change did not write, and that have the values of a later change."""
 
 
 @final
@@ -2395,159 +1790,6 @@ class HotShardPage(TypedDict):
 
 
 @final
-class BackupRequest(TypedDict):
-    collections: NotRequired[Sequence[str]]
-    """Default: all collections."""
-    target: NotRequired[str]
-    """A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET."""
-
-
-@final
-class BackupQuery(TypedDict):
-    limit: NotRequired[int]
-    cursor: NotRequired[str]
-    """The `nextCursor` of the previous page."""
-    target: NotRequired[str]
-    """A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET."""
-
-
-@final
-class BackupCollection(TypedDict):
-    name: str
-    rows: float
-    table: NotRequired[CollectionTable]
-    """The table, if the collection is an attached one."""
-
-
-@final
-class Backup(TypedDict):
-    id: str
-    cluster: str
-    at: str
-    """The time of the snapshot."""
-    finishedAt: str
-    bytes: float
-    """The size of its own files, without the archive."""
-    collections: Sequence[BackupCollection]
-    nodes: Sequence[str]
-    """The nodes that were dumped."""
-    scheduled: bool
-    archive: bool
-    """Whether the changes after the snapshot are archived."""
-    warnings: Sequence[str]
-    """Reasons why the backup may lack writes that were made before it."""
-    base: NotRequired[str]
-    """Only for an incremental backup: the backup that it builds on."""
-
-
-@final
-class BackupPage(TypedDict):
-    items: Sequence[Backup]
-    nextCursor: NotRequired[str]
-    target: str
-    damaged: Sequence[str]
-    """The ids of backups whose manifest cannot be read."""
-
-
-@final
-class BackupVerifyRequest(TypedDict):
-    target: NotRequired[str]
-    """A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET."""
-    restore: NotRequired[bool]
-    """Also restores into throw-away nodes, and compares."""
-
-
-@final
-class RestoreMoment(TypedDict):
-    time: NotRequired[str]
-    """A time with its zone, such as `2026-12-20 14:05 UTC`, or one like `10 minutes ago`."""
-    snapshot: NotRequired[bool]
-    """The snapshot of the backup, without its archive."""
-
-
-RestoreRequest = TypedDict(
-    "RestoreRequest",
-    {
-        "backup": NotRequired[str],
-        "target": NotRequired[str],
-        "to": NotRequired[RestoreMoment],
-        "collections": NotRequired[Sequence[str]],
-        "as": NotRequired[str],
-        "dryRun": NotRequired[bool],
-        "allowIncomplete": NotRequired[bool],
-    },
-)
-
-
-@final
-class BackupRetention(TypedDict):
-    """A backup is kept if either limit keeps it."""
-
-    count: NotRequired[int]
-    """Keeps so many backups."""
-    ageMs: NotRequired[int]
-    """Keeps all that is needed to restore to any moment that is at most so old."""
-
-
-@final
-class BackupSchedule(TypedDict):
-    everyMs: int
-    """The time from the start of one backup to the start of the next."""
-    keep: BackupRetention
-    target: str
-    verify: Literal["off", "files", "restore"]
-    since: str
-    """When it was set."""
-
-
-@final
-class RunningBackup(TypedDict):
-    step: Literal["backup", "verify"]
-    jobId: str
-    startedAt: str
-
-
-@final
-class LastBackup(TypedDict):
-    backup: str
-    target: str
-    startedAt: str
-    finishedAt: str
-
-
-@final
-class BackupFailure(TypedDict):
-    step: Literal["backup", "verify"]
-    code: str
-    detail: str
-    since: str
-
-
-@final
-class BackupScheduleStatus(TypedDict):
-    schedule: NotRequired[BackupSchedule]
-    """Left out if no schedule is set."""
-    nextAt: NotRequired[str]
-    """When the next backup begins. Left out while one runs."""
-    running: NotRequired[RunningBackup]
-    last: NotRequired[LastBackup]
-    """The last regular backup that has succeeded."""
-    failure: NotRequired[BackupFailure]
-    """The last failure, until a backup succeeds."""
-
-
-@final
-class BackupScheduleRequest(TypedDict):
-    everyMs: int
-    """The time from the start of one backup to the start of the next."""
-    keep: BackupRetention
-    target: NotRequired[str]
-    """A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET."""
-    verify: NotRequired[Literal["off", "files", "restore"]]
-    """Checks the `files` of each backup, or also tries a `restore`. Default: `off`."""
-
-
-@final
 class Node(TypedDict):
     id: str
     number: int
@@ -2978,6 +2220,764 @@ class Access(TypedDict):
     operations: Sequence[str]
     """The operations that the caller may call without naming a collection."""
     collections: Sequence[AccessCollectionsItem]
+
+
+@final
+class TenantColumn(TypedDict):
+    """Each row belongs to the tenant in this column. It must be the first column of the primary key."""
+
+    column: str
+
+
+@final
+class AttachRequestAllow(TypedDict):
+    uniqueConstraints: NotRequired[bool]
+    sequences: NotRequired[bool]
+    triggers: NotRequired[Sequence[str]]
+
+
+@final
+class AttachRequest(TypedDict):
+    table: str
+    updatedAtColumn: NotRequired[str]
+    embedding: NotRequired[str]
+    metadata: NotRequired[str]
+    metric: NotRequired[Metric]
+    tenant: NotRequired[TenantColumn]
+    shards: NotRequired[int]
+    conflicts: NotRequired[ConflictRules]
+    merge: NotRequired[str]
+    """What to do with rows that several nodes have. `all` merges them. `only:<node>` deletes the rows of all other
+    nodes.
+    """
+    dryRun: NotRequired[bool]
+    """Reports what the request would do, and changes nothing."""
+    allow: NotRequired[AttachRequestAllow]
+
+
+@final
+class AttachPreviewRowsNodesItem(TypedDict):
+    node: str
+    rows: int
+    onlyHere: int
+    """Number of rows that only this node has."""
+    wins: int
+    """Number of different rows for which the row of this node would win."""
+
+
+@final
+class AttachPreviewRowsSamplesItem(TypedDict):
+    key: str
+    nodes: Sequence[str]
+    winner: str
+
+
+@final
+class AttachPreviewRows(TypedDict):
+    nodes: Sequence[AttachPreviewRowsNodesItem]
+    shared: int
+    """Number of keys that several nodes have."""
+    differing: int
+    """How many of these have different rows."""
+    samples: Sequence[AttachPreviewRowsSamplesItem]
+
+
+@final
+class AttachPreview(TypedDict):
+    created: Sequence[str]
+    warnings: Sequence[str]
+    rows: AttachPreviewRows | None
+
+
+@final
+class AttachedTable(TypedDict):
+    job: ChangedCollectionJob
+    created: Sequence[str]
+    """Nodes on which the table was created."""
+    warnings: Sequence[str]
+
+
+@final
+class DetachRequest(TypedDict):
+    losers: NotRequired[str]
+    """schema.table: a table that each node creates for the losing rows of open conflicts."""
+    waitMs: NotRequired[int]
+    """How long to wait for changes that are on their way. Default: 20000."""
+    force: NotRequired[bool]
+    """Detaches after that wait even if the nodes differ. Each node keeps the rows that it has."""
+
+
+SchemaRequest = TypedDict(
+    "SchemaRequest",
+    {
+        "schemas": Sequence[str],
+        "tables": NotRequired[Sequence[str]],
+        "exclude": NotRequired[Sequence[str]],
+        "from": NotRequired[str],
+        "merge": NotRequired[str],
+        "fix": NotRequired[bool],
+        "allowTriggers": NotRequired[Sequence[str]],
+    },
+)
+
+
+@final
+class PlannedTable(TypedDict):
+    table: str
+    action: Literal["attach", "attached", "local", "refused"]
+    collection: str | None
+    rows: int | None
+    """The estimate of Postgres, if it has one."""
+    created: Sequence[str]
+    """The nodes on which the table is created."""
+    notes: Sequence[str]
+    """Why the table stays local, or what it has beside its key."""
+    fixes: Sequence[str]
+    """The statements that `fix` runs."""
+
+
+@final
+class PlannedObjects(TypedDict):
+    kind: str
+    count: int
+
+
+@final
+class PlannedNode(TypedDict):
+    node: str
+    creates: Sequence[PlannedObjects]
+    script: str | None
+    """For psql. A superuser must run it before the job can start."""
+
+
+@final
+class PlanRefusal(TypedDict):
+    node: str | None
+    """Null if the reason concerns all nodes."""
+    reason: str
+    wayOut: str
+
+
+SchemaPlan = TypedDict(
+    "SchemaPlan",
+    {
+        "from": str,
+        "tables": Sequence[PlannedTable],
+        "nodes": Sequence[PlannedNode],
+        "refusals": Sequence[PlanRefusal],
+        "notes": Sequence[str],
+    },
+)
+
+
+@final
+class LocalTablesRequest(TypedDict):
+    tables: Sequence[str]
+    """schema.table: tables or materialized views."""
+    undo: NotRequired[bool]
+    """Takes the declaration back."""
+
+
+@final
+class BackupRequest(TypedDict):
+    collections: NotRequired[Sequence[str]]
+    """Default: all collections."""
+    target: NotRequired[str]
+    """A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET."""
+
+
+@final
+class BackupQuery(TypedDict):
+    limit: NotRequired[int]
+    cursor: NotRequired[str]
+    """The `nextCursor` of the previous page."""
+    target: NotRequired[str]
+    """A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET."""
+
+
+@final
+class BackupCollection(TypedDict):
+    name: str
+    rows: float
+    table: NotRequired[CollectionTable]
+    """The table, if the collection is an attached one."""
+
+
+@final
+class Backup(TypedDict):
+    id: str
+    cluster: str
+    at: str
+    """The time of the snapshot."""
+    finishedAt: str
+    bytes: float
+    """The size of its own files, without the archive."""
+    collections: Sequence[BackupCollection]
+    nodes: Sequence[str]
+    """The nodes that were dumped."""
+    scheduled: bool
+    archive: bool
+    """Whether the changes after the snapshot are archived."""
+    warnings: Sequence[str]
+    """Reasons why the backup may lack writes that were made before it."""
+    base: NotRequired[str]
+    """Only for an incremental backup: the backup that it builds on."""
+
+
+@final
+class BackupPage(TypedDict):
+    items: Sequence[Backup]
+    nextCursor: NotRequired[str]
+    target: str
+    damaged: Sequence[str]
+    """The ids of backups whose manifest cannot be read."""
+
+
+@final
+class BackupVerifyRequest(TypedDict):
+    target: NotRequired[str]
+    """A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET."""
+    restore: NotRequired[bool]
+    """Also restores into throw-away nodes, and compares."""
+
+
+@final
+class RestoreMoment(TypedDict):
+    time: NotRequired[str]
+    """A time with its zone, such as `2026-12-20 14:05 UTC`, or one like `10 minutes ago`."""
+    snapshot: NotRequired[bool]
+    """The snapshot of the backup, without its archive."""
+
+
+RestoreRequest = TypedDict(
+    "RestoreRequest",
+    {
+        "backup": NotRequired[str],
+        "target": NotRequired[str],
+        "to": NotRequired[RestoreMoment],
+        "collections": NotRequired[Sequence[str]],
+        "as": NotRequired[str],
+        "dryRun": NotRequired[bool],
+        "allowIncomplete": NotRequired[bool],
+    },
+)
+
+
+@final
+class BackupRetention(TypedDict):
+    """A backup is kept if either limit keeps it."""
+
+    count: NotRequired[int]
+    """Keeps so many backups."""
+    ageMs: NotRequired[int]
+    """Keeps all that is needed to restore to any moment that is at most so old."""
+
+
+@final
+class BackupSchedule(TypedDict):
+    everyMs: int
+    """The time from the start of one backup to the start of the next."""
+    keep: BackupRetention
+    target: str
+    verify: Literal["off", "files", "restore"]
+    since: str
+    """When it was set."""
+
+
+@final
+class RunningBackup(TypedDict):
+    step: Literal["backup", "verify"]
+    jobId: str
+    startedAt: str
+
+
+@final
+class LastBackup(TypedDict):
+    backup: str
+    target: str
+    startedAt: str
+    finishedAt: str
+
+
+@final
+class BackupFailure(TypedDict):
+    step: Literal["backup", "verify"]
+    code: str
+    detail: str
+    since: str
+
+
+@final
+class BackupScheduleStatus(TypedDict):
+    schedule: NotRequired[BackupSchedule]
+    """Left out if no schedule is set."""
+    nextAt: NotRequired[str]
+    """When the next backup begins. Left out while one runs."""
+    running: NotRequired[RunningBackup]
+    last: NotRequired[LastBackup]
+    """The last regular backup that has succeeded."""
+    failure: NotRequired[BackupFailure]
+    """The last failure, until a backup succeeds."""
+
+
+@final
+class BackupScheduleRequest(TypedDict):
+    everyMs: int
+    """The time from the start of one backup to the start of the next."""
+    keep: BackupRetention
+    target: NotRequired[str]
+    """A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET."""
+    verify: NotRequired[Literal["off", "files", "restore"]]
+    """Checks the `files` of each backup, or also tries a `restore`. Default: `off`."""
+
+
+@final
+class TransactionPlace(TypedDict):
+    """The place of a change in its transaction."""
+
+    index: int
+    """Counts the changes of the transaction in this stream, from 0."""
+    last: bool
+    rowByRow: NotRequired[Literal["size", "fetched", "incomplete"]]
+    """Why the transaction does not come exactly as it was committed."""
+
+
+class ChangeData(TypedDict):
+    """docs/guides/changes.md describes the other fields."""
+
+    id: str
+    op: Literal["upsert", "delete", "conflict"]
+    collection: str
+    key: str
+    shard: int
+    origin: str
+    committedAt: str
+    lsn: str
+    transaction: TransactionPlace
+    row: NotRequired[Mapping[str, Any] | None]
+    laterColumns: NotRequired[Sequence[str]]
+    """Columns that this change did not write, and that have the values of a later change."""
+
+
+@final
+class ReembedRequest(TypedDict):
+    endpoint: NotRequired[str]
+    """A name in PGQUORUM_EMBEDDERS. Default: the only one."""
+    model: NotRequired[str]
+    """Default: the model that the settings name for the endpoint."""
+    field: NotRequired[str]
+    """The field of the metadata that has the text."""
+    column: NotRequired[str]
+    """Instead of `field`: the column that has the text."""
+    passagePrefix: NotRequired[str]
+    """Is put before the text of a row, as some models need."""
+    queryPrefix: NotRequired[str]
+    """Is put before the text of a search."""
+    dimensions: NotRequired[int]
+    """Asks the endpoint for shortened vectors."""
+    into: NotRequired[str]
+    """For an attached table: the new column. Default: the present name with the next number."""
+    allowMissing: NotRequired[bool]
+    """Switches even if rows lose their embedding by that."""
+
+
+@final
+class EmbedderEndpoint(TypedDict):
+    name: str
+    model: NotRequired[str]
+    """Its default model."""
+
+
+@final
+class EmbedderEndpointPage(TypedDict):
+    items: Sequence[EmbedderEndpoint]
+    nextCursor: NotRequired[str]
+
+
+@final
+class DocumentRequest(TypedDict):
+    source: str
+    """The name of the document, such as its path or its URL."""
+    text: str
+    """A text without words removes the passages."""
+    format: NotRequired[Literal["markdown", "text"]]
+    """Default: `markdown`. In both formats, a form feed begins a new page."""
+    title: NotRequired[str]
+    """Default: from the front matter, or the main heading."""
+    metadata: NotRequired[Metadata]
+    """Each passage gets these fields."""
+    passageTokens: NotRequired[int]
+    """The most model tokens of a passage, if the model reads them. Default: 256."""
+
+
+@final
+class WrittenDocument(TypedDict):
+    source: str
+    passages: int
+    """The number of passages that the text has."""
+    written: int
+    """The passages that were new, or had another place or other metadata."""
+    embedded: int
+    """Those of them that the model had to embed."""
+    removed: int
+    done: bool
+    """False if the time did not suffice. The same request then continues. The clients send it."""
+    consistency: Consistency
+    token: str | None
+    """A read or search with this token sees the write. Null if a node does not report its position."""
+
+
+@final
+class DocumentQuery(TypedDict):
+    prefix: NotRequired[str]
+    """Only sources that begin with this text."""
+    limit: NotRequired[int]
+    cursor: NotRequired[str]
+    """The `nextCursor` of the previous page."""
+    token: NotRequired[str]
+    """The token from the answer to a write. The answer then includes that write."""
+    timeoutMs: NotRequired[int]
+    """How long the gateway tries before it fails with timeout."""
+
+
+@final
+class ListedDocument(TypedDict):
+    source: str
+    passages: int
+
+
+@final
+class DocumentPage(TypedDict):
+    items: Sequence[ListedDocument]
+    nextCursor: NotRequired[str]
+
+
+@final
+class ImportItem(TypedDict):
+    """The rows of an export can be imported unchanged."""
+
+    id: Id
+    embedding: NotRequired[EmbeddingInput | None]
+    """Leave it out if the collection has an embedder, which makes it from the text in the metadata."""
+    metadata: NotRequired[Metadata]
+    crdt: NotRequired[Mapping[str, Any]]
+    """New values for CRDT fields. Other fields do not change."""
+    version: NotRequired[Any]
+    """Ignored, because an import creates new versions."""
+
+
+@final
+class ImportReportErrorsItem(TypedDict):
+    line: int
+    id: str | None
+    error: ItemProblem
+
+
+@final
+class ImportReport(TypedDict):
+    line: int
+    """Number of finished lines. To continue an interrupted import after them, pass this number as `from`."""
+    written: int
+    failed: int
+    embedded: NotRequired[int]
+    """The texts that were embedded, also for lines that are not finished."""
+    truncated: NotRequired[int]
+    """The written rows whose text is longer than the model reads. Absent while there is none."""
+    rate: float
+    """Rows per second."""
+    done: bool
+    """Only in the last line, and only if the import has read the whole body."""
+    errors: NotRequired[Sequence[ImportReportErrorsItem]]
+    """Lines that failed, counted from 1. At most the first hundred."""
+    token: NotRequired[str | None]
+    """Only in the last line. A read with this token sees the whole import. Null if a node does not report its
+    position.
+    """
+    secondsLeft: NotRequired[int]
+    """Estimated, if the request has a `content-length`."""
+    error: NotRequired[ItemProblem]
+    """Why the import ended before the end of its body."""
+
+
+@final
+class ExportedVector(TypedDict):
+    id: str
+    embedding: Embedding | None
+    metadata: NotRequired[Metadata]
+    crdt: NotRequired[Mapping[str, Any]]
+    version: NotRequired[Version]
+
+
+@final
+class ExportEndExport(TypedDict):
+    complete: bool
+    rows: int
+    """Number of lines before this one."""
+    error: NotRequired[ItemProblem]
+
+
+@final
+class ExportEnd(TypedDict):
+    """The last line. If it is missing, the export is incomplete."""
+
+    export: ExportEndExport
+
+
+@final
+class GroupBy(TypedDict):
+    field: str
+    """Named as in a filter."""
+    size: NotRequired[int]
+    """The most matches of one group. Default: 1."""
+
+
+@final
+class Rerank(TypedDict):
+    endpoint: NotRequired[str]
+    """A name in PGQUORUM_RERANKERS. Default: the only one."""
+    model: NotRequired[str]
+    """Default: the model that the settings name for the endpoint."""
+    candidates: NotRequired[int]
+    """How many of the best matches the reranker gets. Default: 30, or as many as the page needs."""
+    field: NotRequired[str]
+    """The text of a row, named as in a filter. Default: that of the embedder, or of `textSearch`."""
+    text: NotRequired[str]
+    """The question. Default: the `text` of the search."""
+
+
+@final
+class SearchRequest(TypedDict):
+    """Searches near an embedding, or near the vector with this id. Send one of them, or only a text."""
+
+    embedding: NotRequired[EmbeddingInput]
+    id: NotRequired[Id]
+    k: NotRequired[int]
+    offset: NotRequired[int]
+    """Leaves out this many of the best matches."""
+    groupBy: NotRequired[GroupBy]
+    """Returns the best matches of the best groups. `k` and `offset` then count groups."""
+    filter: NotRequired[Mapping[str, Any] | None]
+    exact: NotRequired[bool]
+    recall: NotRequired[float]
+    """The share of the nearest rows to find, on average. Default: 0.99. Less is faster, and 1 is exact."""
+    efSearch: NotRequired[int]
+    """How many candidates `hnsw` keeps. The index `async` ignores it."""
+    probes: NotRequired[int]
+    candidates: NotRequired[int]
+    """How many rows a quantized `hnsw` finds, to be ranked by their whole vectors. At least `k`."""
+    include: NotRequired[Sequence[Literal["embedding", "metadata", "version", "crdt"]]]
+    fields: NotRequired[Sequence[str]]
+    """Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table."""
+    maxDistance: NotRequired[float]
+    text: NotRequired[str]
+    """With an embedder, searches by the meaning of this text. With `textSearch`, searches for its words. With both,
+    or with a vector, the ranks of both searches are combined.
+    """
+    textMatch: NotRequired[Literal["any", "all"]]
+    """Default: a row needs any word of the text. With `all`, the text may also have quotes, `or` and `-`."""
+    textWeight: NotRequired[float]
+    """How much the text counts beside the vector. Default: 0.5."""
+    rerank: NotRequired[Rerank]
+    """Lets a model sort the best matches again, by how well their texts answer the question."""
+    explain: NotRequired[bool]
+    """The answer then says how each node found its matches."""
+    consistency: NotRequired[Literal["one", "all-shards"]]
+    """With `all-shards`, the search fails if a shard is missing, even with `allowPartial`."""
+    allowPartial: NotRequired[bool]
+    """Searches only the shards with an available replica, instead of failing."""
+    token: NotRequired[str]
+    """The token from the answer to a write. The answer then includes that write."""
+
+
+@final
+class Match(TypedDict):
+    id: str
+    distance: float | None
+    """Null if the row was found by its text, and the search or the row has no vector."""
+    score: float
+    """The score of a better match is greater. With `text`, it only compares the matches of one search."""
+    vectorScore: NotRequired[float]
+    """With `text` or `rerank`: the score that the vector alone would have. Use it for thresholds."""
+    group: NotRequired[Any]
+    """The value of the field of `groupBy`."""
+    embedding: NotRequired[Embedding]
+    metadata: NotRequired[Any]
+    columns: NotRequired[Any]
+    """The columns that `fields` names. Without it, a match has the column of the embedder."""
+    crdt: NotRequired[Any]
+    version: NotRequired[Version | None]
+
+
+@final
+class SearchAnswerExplainItem(TypedDict):
+    node: str
+    way: Literal["nearest", "index", "all", "text"]
+    """`nearest`: by a vector index. `index`: the same, until enough rows have passed the filter. `all`: all rows
+    that pass were compared. `text`: by words.
+    """
+    rowsMatching: int | None
+    """Estimated number of rows that match the filter. Null if no estimate was needed."""
+    quantization: NotRequired[Literal["halfvec", "binary"]]
+    """Set if a quantized index has found the candidates."""
+    codes: NotRequired[Literal["gateway", "node"]]
+    """With the index `async`: who has compared the codes. The node does while the gateway lacks them."""
+    candidates: NotRequired[int]
+    """With the index `async`: how many keys the node was sent to rank."""
+    ms: float
+
+
+@final
+class SearchAnswer(TypedDict):
+    matches: Sequence[Match]
+    shardsSearched: int
+    shardsTotal: int
+    partial: bool
+    nodes: Sequence[str]
+    explain: NotRequired[Sequence[SearchAnswerExplainItem]]
+
+
+@final
+class FailedSearch(TypedDict):
+    error: ItemProblem
+
+
+@final
+class SearchBatchAnswer(TypedDict):
+    results: Sequence[SearchAnswer | FailedSearch]
+
+
+@final
+class BeginQuery(TypedDict):
+    consistency: NotRequired[Consistency]
+    timeoutMs: NotRequired[int]
+    """The transaction is rolled back if it is still open after this time."""
+
+
+@final
+class BegunTransaction(TypedDict):
+    id: str
+    expiresAt: str
+
+
+@final
+class OperationFields(TypedDict):
+    """One operation of a transaction. `op` decides which fields it has."""
+
+    op: Literal["upsert", "patch", "delete", "get", "check"]
+    collection: str
+    vectors: NotRequired[Sequence[VectorItem]]
+    """For upsert."""
+    id: NotRequired[Id]
+    """For patch and check."""
+    ids: NotRequired[Sequence[Id]]
+    """For delete and get."""
+    metadata: NotRequired[Metadata]
+    """A JSON merge patch."""
+    embedding: NotRequired[EmbeddingInput | None]
+    crdt: NotRequired[Mapping[str, CrdtOperation]]
+    ifMatch: NotRequired[str]
+    """For patch and check: the version that the row must have."""
+    filter: NotRequired[Mapping[str, Any] | None]
+    all: NotRequired[bool]
+    """Allows a filter that is missing or empty, and so means all rows."""
+    forUpdate: NotRequired[bool]
+    """For get: locks the ids, also those without a row."""
+    exists: NotRequired[bool]
+    """For check: whether the id must have a row, or must have none."""
+
+
+@final
+class OperationResultWrittenItem(TypedDict):
+    id: str
+    version: Version
+
+
+@final
+class TransactionVector(TypedDict):
+    id: str
+    embedding: Embedding | None
+    metadata: Any
+    version: Version | None
+    node: str
+    crdt: NotRequired[Any]
+
+
+@final
+class OperationResult(TypedDict):
+    count: int
+    """The number of rows that were written, deleted or found."""
+    written: NotRequired[Sequence[OperationResultWrittenItem]]
+    """For upsert, patch and delete. For a delete by filter, only if the caller may read the collection."""
+    vectors: NotRequired[Sequence[TransactionVector]]
+    """For get. Ids without a row are left out."""
+
+
+@final
+class CommittedTransaction(TypedDict):
+    id: str
+    consistency: Consistency
+    nodes: Sequence[str]
+    """The nodes that have written. With several, the commit had two phases."""
+    tokens: Mapping[str, str]
+    """By collection. A read or search with the token sees the rows of the transaction."""
+
+
+@final
+class TransactionResults(TypedDict):
+    id: str
+    consistency: Consistency
+    nodes: Sequence[str]
+    """The nodes that have written. With several, the commit had two phases."""
+    tokens: Mapping[str, str]
+    """By collection. A read or search with the token sees the rows of the transaction."""
+    results: Sequence[OperationResult]
+    """One for each operation. Empty in a repeat if the first answer was lost with its node."""
+
+
+@final
+class TransactionInDoubt(TypedDict):
+    id: str
+    """The id of the transaction, up to its dot."""
+    state: Literal["undecided", "aborting", "committing", "redoing"]
+    since: str
+    ageMs: float
+    nodes: Sequence[str]
+    """The nodes whose parts are not finished."""
+    collections: Sequence[str]
+    waitsFor: str
+    """Why it is not finished, for people."""
+    next: str
+    """Tells the operator the next step."""
+
+
+@final
+class OpenTransaction(TypedDict):
+    id: str
+    """The id of the transaction, up to its dot."""
+    caller: str
+    since: str
+    ageMs: float
+    expiresAt: str
+    nodes: Sequence[str]
+    """The nodes on which it has a connection."""
+
+
+@final
+class TransactionList(TypedDict):
+    inDoubt: Sequence[TransactionInDoubt]
+    """For more than a second. At most the oldest 200 of each node."""
+    open: Sequence[OpenTransaction]
+    unreachable: Sequence[str]
+    """Nodes that could not be asked."""
+
+
+@final
+class ResolvedTransaction(TypedDict):
+    id: str
+    """The id of the transaction, up to its dot."""
+    outcome: Literal["committed", "aborted"]
+    unreachable: Sequence[str]
+    """If they have a part, they finish it when they are back."""
 
 
 @final

@@ -3,7 +3,6 @@
  * that polling is cheap.
  */
 import type { BreakerState } from '../nodes/index.ts';
-import type { SearchMemoryState } from '../tables/index-state.ts';
 import type { KeySetOutage, SqlPortState } from './problems/evidence.ts';
 import { secretsOf } from '../platform/secrets/secrets.ts';
 import type { Settings } from '../platform/config/settings.ts';
@@ -29,6 +28,7 @@ import {
 import { FactsReader } from './status/report.pg.ts';
 import type { Node, Nodes } from '../nodes/index.pg.ts';
 import { livenessNamed } from '../topology/index.ts';
+import type { HealthCheck } from './problems/check.ts';
 
 const keptDefaultMs = 250;
 /**
@@ -64,7 +64,7 @@ export interface ClusterStatus {
 
 interface BoardOptions {
   readonly keptMs?: number;
-  readonly searchMemory?: { readonly state: SearchMemoryState };
+  readonly checks?: readonly HealthCheck[];
   readonly sqlPort?: { readonly state: SqlPortState };
   readonly keySet?: { check(): KeySetOutage | undefined } | null;
 }
@@ -74,7 +74,8 @@ export class StatusBoard {
   readonly #limits: Settings;
   readonly #logins: Logins;
   readonly #keptMs: number;
-  readonly #ofGateway: Omit<BoardOptions, 'keptMs'>;
+  readonly #ofGateway: Omit<BoardOptions, 'keptMs' | 'checks'>;
+  readonly #checks: Map<HealthCheck, { readonly state: unknown } | undefined>;
   #kept: { readonly status: ClusterStatus; readonly untilMs: number } | null = null;
   #reading: Promise<ClusterStatus> | null = null;
   /** The nodes that have answered in the newest reading. */
@@ -86,13 +87,27 @@ export class StatusBoard {
   /** `untilMs` is infinite while the answer is being computed. */
   #health: { readonly answer: Promise<Examination>; untilMs: number } | null = null;
 
-  constructor(nodes: Nodes, limits: Settings, { keptMs = keptDefaultMs, ...ofGateway }: BoardOptions = {}) {
+  constructor(
+    nodes: Nodes,
+    limits: Settings,
+    { keptMs = keptDefaultMs, checks = [], ...ofGateway }: BoardOptions = {},
+  ) {
     this.#ofGateway = ofGateway;
     this.#nodes = nodes;
     this.#keptMs = keptMs;
     this.#limits = limits;
     this.#logins = new Logins(limits.loginCheckMs);
-    this.#examiner = new Examiner(nodes, limits);
+    this.#checks = new Map(checks.map((check) => [check, undefined]));
+    this.#examiner = new Examiner(nodes, limits, this.#checks);
+  }
+
+  get checks(): HealthCheck[] {
+    return [...this.#checks.keys()];
+  }
+
+  /** Gives a check its state in this process. */
+  watch<Own>(check: HealthCheck<unknown, Own>, own: { readonly state: Own }): void {
+    this.#checks.set(check, own);
   }
 
   read(): Promise<ClusterStatus> {
@@ -176,9 +191,8 @@ export class StatusBoard {
           ...certificatesInFiles(secrets, wallClockMs()),
           ...(await this.#logins.certificates(this.#nodes.all.filter(({ isDormant }) => !isDormant))),
         ];
-        const { searchMemory, sqlPort, keySet } = this.#ofGateway;
+        const { sqlPort, keySet } = this.#ofGateway;
         return this.#examiner.examine(reports, edges, {
-          searchMemory: searchMemory?.state,
           sqlPort: sqlPort?.state,
           keySetOutage: keySet?.check(),
           failedLogins,

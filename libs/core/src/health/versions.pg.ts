@@ -18,7 +18,7 @@ export async function readVersions({ all }: Nodes): Promise<VersionsView> {
   const answers = await awaitAll(
     all.map(async ({ name, isUp, statusPool }) => {
       try {
-        if (isUp) return [(await readReport(statusPool, 'versions')).versions];
+        if (isUp) return [(await readReport(statusPool, ['versions'])).versions];
       } catch (cause) {
         if (!isUnreachable(cause) && !isDriverTimeout(cause)) throw cause;
       }

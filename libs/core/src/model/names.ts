@@ -70,3 +70,6 @@ export type LogKind = 'wal' | 'kafka';
 
 /** The prefix of the names of a node's replication origins. The full name ends with a number. */
 export const originPrefix = (cluster: string, node: string): string => `pgquorum_${cluster}/${node}/`;
+
+/** The formats in which the changes of a node can be published. */
+export const changeFormats = ['protobuf', 'debezium', 'debezium-schema'] as const;

@@ -69,3 +69,7 @@ export const isSameStatement = (a: string, b: string): boolean =>
 /** SQL: the oid of the role whose schema changes are replicated. Null if the node has no event triggers for that. */
 export const migrationRoleSql = `(select r.relowner from pg_class r join pg_namespace n on n.oid = r.relnamespace
   where n.nspname = 'pgquorum_ddl' and r.relname = 'as_migration_role')`;
+
+/** SQL: the rows of a query, as one JSON array. */
+export const rowsSql = (select: string): string =>
+  `(select coalesce(json_agg(found), '[]') from (${select}) found)`;

@@ -109,6 +109,8 @@ export { rowKind } from './writes/row-writes.ts';
 export {
   embedItems,
   embedTexts,
+  noTextEmbedder,
+  probeWithinMs,
   type EmbeddingCall,
   type TextEmbedder,
   type Texts,

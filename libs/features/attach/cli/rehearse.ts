@@ -11,8 +11,7 @@ import { readRisks, startRehearsal, type Rehearsal, type Risk } from '../rehears
 import type { Health, SchemaPlan } from '../../../client/index.ts';
 import type { Cli } from '#host/cli/cli.ts';
 import { CommandError, exitCodes, usageError } from '#host/cli/exit.ts';
-import { runGuarded } from '#host/cli/guarded-command.ts';
-import { environmentWith } from '../../../../apps/cli/src/settings.ts';
+import { environmentWith, runGuarded } from '#host/cli/guarded-command.ts';
 
 export interface Given {
   readonly from: string;

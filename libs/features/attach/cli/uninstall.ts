@@ -3,7 +3,7 @@ import { topicName } from '#core/model/names.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import type { Cli } from '#host/cli/cli.ts';
-import { environmentWith } from '../../../../apps/cli/src/settings.ts';
+import { environmentWith } from '#host/cli/guarded-command.ts';
 import { nodesOf, withEmbeddedBroker } from '#host/cli/databases.ts';
 
 interface Given {

@@ -1,6 +1,6 @@
 /** Serves the operations that attach whole schemas. */
 import { Controller, Inject, Module } from '@nestjs/common';
-import { api, type Input, type Result } from '#api/catalog.ts';
+import { api, type Input, type Result } from '../contract.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
 import { JobBoard } from '#core/health/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -10,6 +10,7 @@ import { attachSchemaJob, type CollectionDefaults } from '../schema/request.ts';
 import { SETTINGS } from '#host/gateway/core.module.ts';
 import type { Call } from '#host/gateway/serving/caller.ts';
 import { Serves } from '#host/gateway/serving/decorators.ts';
+import { TablesController } from './tables.ts';
 
 @Controller()
 export class AttachSchemasController {
@@ -47,5 +48,5 @@ export class AttachSchemasController {
   }
 }
 
-@Module({ controllers: [AttachSchemasController] })
-export class AttachSchemasModule {}
+@Module({ controllers: [TablesController, AttachSchemasController] })
+export class FeatureModule {}

@@ -1,6 +1,6 @@
 /**
  * Turns existing tables into collections on every node, or refuses with all reasons. `installTables` takes a list: the
- * attach of one table passes one, and the attach of a schema (whole/job.pg.ts) passes all of its tables.
+ * attach of one table passes one, and the attach of a schema (schema/job.pg.ts) passes all of its tables.
  *
  * One transaction per node creates the version tables and the triggers, and adds the tables to the publication. It
  * holds `share row exclusive` locks, so it waits for running writes, and later writes get versions. The transactions

@@ -1,6 +1,6 @@
 /** Serves the operations on backups. Replicators do the work; a gateway only reads manifests. */
-import { Controller, Inject, Module } from '@nestjs/common';
-import { api, type Input, type Result } from '#api/catalog.ts';
+import { Controller, Inject } from '@nestjs/common';
+import { api, type Input, type Result } from '../contract.ts';
 import { listBackups } from '../format/backups.ts';
 import { openTarget } from '../targets/open.ts';
 import { backupJob } from '../take/backup-job.ts';
@@ -52,6 +52,3 @@ export class BackupsController {
     return { job: await this.jobs.start(restoreJob.request({ ...request, to, target: place })) };
   }
 }
-
-@Module({ controllers: [BackupsController] })
-export class BackupsModule {}

@@ -1,6 +1,6 @@
 /** Serves the backup schedule, which the cluster stores through Raft. The replicator of the leader runs it. */
-import { Controller, Inject, Module } from '@nestjs/common';
-import { api, type Input, type Result } from '#api/catalog.ts';
+import { Controller, Inject } from '@nestjs/common';
+import { api, type Input, type Result } from '../contract.ts';
 import { openTarget } from '../targets/open.ts';
 import { newestTopology, TopologyStore } from '#core/topology/index.pg.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
@@ -68,6 +68,3 @@ function statusOf(topology: Topology): Result<'getBackupSchedule'> {
     }),
   };
 }
-
-@Module({ controllers: [BackupScheduleController] })
-export class BackupScheduleModule {}

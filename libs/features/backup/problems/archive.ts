@@ -2,14 +2,19 @@
 import { backupArchives, type BackupArchive, type NodeArchive } from '../archive/state.ts';
 import { limitsOf, obstacleText, writesText, type Coverage, type Limit } from '../archive/received.ts';
 import { actions, advise } from '#core/platform/errors/actions.ts';
-import { otherwise } from '#core/health/problems/causes.ts';
-import { newestMember, type Evidence } from '#core/health/problems/evidence.ts';
-import type { ArchiveStatus, Finding } from '#core/health/problems/problem.ts';
+import {
+  newestMember,
+  otherwise,
+  type ArchiveStatus,
+  type Evidence,
+  type Finding,
+} from '#core/health/index.ts';
+import type { BackupDetails } from './details.ts';
 
 /** The archive may lag this much before health reports it. Losing all nodes would lose the writes of that time. */
 const lagMaxMs = 60_000;
 
-const wholeArchives = ({ nodes }: Evidence): BackupArchive[] =>
+const wholeArchives = ({ nodes }: Evidence<BackupDetails>): BackupArchive[] =>
   backupArchives(nodes.map(({ name, details }) => ({ name, archives: details?.archives ?? null }))).filter(
     ({ wholeMs }) => wholeMs !== null,
   );
@@ -57,7 +62,7 @@ const furthest = (archives: readonly BackupArchive[]): Reach | undefined =>
   archives.map(reachOf).toSorted((a, b) => lagOf(a.slowest) - lagOf(b.slowest))[0];
 
 /** Returns undefined unless there is a finished backup whose archiving nodes all answer. */
-export function archiveStatus(evidence: Evidence): ArchiveStatus | undefined {
+export function archiveStatus(evidence: Evidence<BackupDetails>): ArchiveStatus | undefined {
   const best = furthest(wholeArchives(evidence).filter(({ away }) => away.length === 0));
   if (best === undefined) return undefined;
   const { slowest, completeMs } = best;
@@ -72,7 +77,7 @@ export function archiveStatus(evidence: Evidence): ArchiveStatus | undefined {
   };
 }
 
-export function archiveFindings(evidence: Evidence): Finding[] {
+export function archiveFindings(evidence: Evidence<BackupDetails>): Finding[] {
   const { nodes } = evidence;
   const newest = nodes.find(({ name }) => name === newestMember(nodes)?.name);
   const { schedule, runs } = newest?.details?.backups ?? {};

@@ -7,13 +7,22 @@ import {
   type BackupRuns,
 } from '../format/schedule.ts';
 import { actions, advise } from '#core/platform/errors/actions.ts';
-import { otherwise } from '#core/health/problems/causes.ts';
-import { whyNoDecisions } from '#core/health/problems/control-problems.ts';
-import { newestMember, type Evidence } from '#core/health/problems/evidence.ts';
-import { explanationOf, type Explanation, type Finding } from '#core/health/problems/problem.ts';
+import {
+  explanationOf,
+  newestMember,
+  otherwise,
+  whyNoDecisions,
+  type Evidence,
+  type Explanation,
+  type Finding,
+} from '#core/health/index.ts';
+import type { BackupDetails } from './details.ts';
 
-/** `ofControl`: the findings about the Raft group, without which no backup begins. */
-export function backupScheduleFindings(evidence: Evidence, ofControl: readonly Finding[]): Finding[] {
+/** `ofCore` may say that the Raft group cannot decide, and then no backup begins. */
+export function backupScheduleFindings(
+  evidence: Evidence<BackupDetails>,
+  ofCore: readonly Finding[],
+): Finding[] {
   const newest = evidence.nodes.find(({ name }) => name === newestMember(evidence.nodes)?.name);
   const { schedule, runs: stored, nowMs = 0 } = newest?.details?.backups ?? {};
   if (schedule == null) return [];
@@ -31,7 +40,7 @@ export function backupScheduleFindings(evidence: Evidence, ofControl: readonly F
       ...whyFailed(failure),
     });
   } else if (nowMs > overdueAtMs(schedule, runs)) {
-    const explanation = explanationOf(whyNoDecisions(evidence, ofControl) ?? whyLate(runs));
+    const explanation = explanationOf(whyNoDecisions(evidence, ofCore) ?? whyLate(runs));
     const what = `a scheduled backup is overdue; ${good}`;
     findings.push({ code: 'backup_overdue', what, sinceMs: regularAtMs(schedule, runs), ...explanation });
   }

@@ -1,7 +1,7 @@
 /** Serves the changes of a collection: as server-sent events over HTTP, and as a stream of messages over gRPC. */
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { api } from '#api/catalog.ts';
+import { api } from '../contract.ts';
 import { changeCodec, changeType } from '#core/changelog/encoding/codec.ts';
 import { changeJson, operationOf } from '../formats/change-json.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';

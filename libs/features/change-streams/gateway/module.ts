@@ -7,19 +7,15 @@ import { KafkaSource } from '../streams/source.kafka.ts';
 import { WalSource } from '../streams/source.pg.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
 import { Aliases, CollectionDirectory } from '#core/ddl/index.pg.ts';
-import { EventStreams } from '#core/health/index.pg.ts';
 import { topicName } from '#core/model/names.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { provide, SETTINGS } from '#host/gateway/core.module.ts';
 import { ChangesController } from './changes.controller.ts';
 import { ChangeOperations } from './changes.ts';
-import { EventsController } from '../../../../apps/gateway/src/controllers/events/events.controller.ts';
-import { EventOperations } from '../../../../apps/gateway/src/controllers/events/events.ts';
 
 @Module({
-  controllers: [EventsController, ChangesController],
+  controllers: [ChangesController],
   providers: [
-    provide(EventOperations, [Nodes], (nodes) => new EventOperations(new EventStreams(nodes))),
     provide(
       ChangeOperations,
       [SETTINGS, Nodes, CollectionDirectory, Aliases],
@@ -28,7 +24,7 @@ import { EventOperations } from '../../../../apps/gateway/src/controllers/events
     ),
   ],
 })
-export class StreamsModule {}
+export class FeatureModule {}
 
 /** Opens the streams of changes from the change log that the settings name, WAL or Kafka. */
 function openChangeStreams(settings: Settings, nodes: Nodes): ChangeStreams {

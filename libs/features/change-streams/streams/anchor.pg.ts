@@ -96,25 +96,36 @@ export async function touchAnchor(client: Client): Promise<void> {
   await client.query('update pgquorum.change_anchor set used_at = clock_timestamp()');
 }
 
-/** Advances the anchor, or drops it if it was not used for `unusedMs`. With null it is never dropped. */
+interface AnchorLimits {
+  readonly keptBytes: number;
+  /** With null the anchor is never dropped. */
+  readonly unusedMs: number | null;
+}
+
+const anchorStateSql = ({ keptBytes, unusedMs }: AnchorLimits): string =>
+  `select a.slot, a.used_at < ${expiryNowSql()} - ${unusedMs}::float8 * interval '1 millisecond' as unused,
+     s.confirmed_flush_lsn < e.target as behind, e.target::text as target
+   from pgquorum.change_anchor a left join pg_replication_slots s on s.slot_name = a.slot
+     and s.database = current_database() and s.wal_status <> 'lost',
+     lateral (select case when pg_current_wal_flush_lsn() - '0/0'::pg_lsn > ${keptBytes} then
+       pg_current_wal_flush_lsn() - ${keptBytes}::numeric else '0/1'::pg_lsn end as target) e`;
+
+/** A condition for WorkChecks: whether `limitAnchor` has work. A standby has none, and cannot read the WAL's end. */
+export const isAnchorOverSql = (limits: AnchorLimits): string =>
+  `case when pg_is_in_recovery() then false
+     else exists (select from (${anchorStateSql(limits)}) a where a.unused or a.behind) end`;
+
+/** Advances the anchor, or drops it if it was not used for `unusedMs`. */
 export async function limitAnchor(
   client: Client,
-  { keptBytes, unusedMs }: { readonly keptBytes: number; readonly unusedMs: number | null },
+  limits: AnchorLimits,
 ): Promise<'none' | 'kept' | 'moved' | 'dropped'> {
   const { rows } = await client.query<{
     slot: string;
     unused: boolean | null;
     behind: boolean;
     target: string;
-  }>(
-    `select a.slot, a.used_at < ${expiryNowSql()} - $1 * interval '1 millisecond' as unused,
-      s.confirmed_flush_lsn < e.target as behind, e.target::text as target
-     from pgquorum.change_anchor a left join pg_replication_slots s on s.slot_name = a.slot
-     and s.database = current_database() and s.wal_status <> 'lost',
-       lateral (select case when pg_current_wal_flush_lsn() - '0/0'::pg_lsn > $2::numeric then
-       pg_current_wal_flush_lsn() - $2::numeric else '0/1'::pg_lsn end as target) e`,
-    [unusedMs, keptBytes],
-  );
+  }>(anchorStateSql(limits));
   const row = rows[0];
   if (row === undefined) return 'none';
   if (row.unused === true) {

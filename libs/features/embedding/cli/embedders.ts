@@ -1,12 +1,10 @@
 /** The commands for the embedder of a collection. */
 import type { ReembedJob } from '../embedders/reembed.ts';
-import type { EmbedderRequest, EmbeddingState } from '../../../client/index.ts';
-import type { Cli } from '#host/cli/cli.ts';
+import type { EmbedderRequest } from '../../../client/index.ts';
 import { command } from '#host/cli/command.ts';
 import { usageError } from '#host/cli/exit.ts';
 import { flag, integer, text } from '#host/cli/options.ts';
-
-export const endpoint = text('name', 'A name in PGQUORUM_EMBEDDERS (default: the only one)');
+import { endpoint } from '#host/cli/shared-options.ts';
 
 const embedderOptions = {
   field: text('field', 'The field of the metadata that has the text'),
@@ -23,14 +21,6 @@ const embedderOf = (request: EmbedderRequest): EmbedderRequest =>
     Object.entries(request).filter(([name, value]) => name in embedderOptions && value !== undefined),
   );
 
-export const embeddingStatesText = (states: readonly EmbeddingState[], cli: Cli): string =>
-  cli.table(states, {
-    NODE: (state) => state.node,
-    'WITHOUT EMBEDDING': (state) => state.waiting,
-    FAILED: (state) => state.failed,
-    PROBLEM: (state) => state.problem ?? (state.error && `row ${state.failedKey}: ${state.error}`),
-  });
-
 export const embedders = command({
   use: 'embedders',
   about: 'List the endpoints that can embed texts',
@@ -40,18 +30,6 @@ export const embedders = command({
       { items: await cli.client.collections.embedders() },
       { NAME: (embedder) => embedder.name, MODEL: (embedder) => embedder.model },
       'There is none. Set PGQUORUM_EMBEDDERS, or start pgquorum with --local-model.',
-    ),
-});
-
-export const rerankers = command({
-  use: 'rerankers',
-  about: 'List the endpoints that can rerank the matches of a search',
-  examples: ['pgquorum collections rerankers'],
-  run: async (_, cli) =>
-    cli.list(
-      { items: await cli.client.collections.rerankers() },
-      { NAME: (reranker) => reranker.name, MODEL: (reranker) => reranker.model },
-      'There is none. Set PGQUORUM_RERANKERS, or start pgquorum with --local-model.',
     ),
 });
 

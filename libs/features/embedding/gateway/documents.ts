@@ -1,7 +1,7 @@
 /** Serves the operations on documents. */
 import { Controller, Inject } from '@nestjs/common';
-import { api, type Input, type Result } from '#api/catalog.ts';
-import { documentTimeoutMs } from '../contract.ts';
+import { api, type Input, type Result } from '../contract.ts';
+import { documentTimeoutMs } from '#api/schemas.ts';
 import { given } from '#api/own-messages.ts';
 import { CollectionDirectory } from '#core/ddl/index.pg.ts';
 import { Documents, type WrittenDocument } from '../documents/documents.pg.ts';

@@ -1,6 +1,6 @@
 /** Import and export over gRPC streams. The import treats the bytes of each vector's message as one line of input. */
 import { Controller, Inject } from '@nestjs/common';
-import { api } from '#api/catalog.ts';
+import { api } from '../contract.ts';
 import {
   given,
   readFence,

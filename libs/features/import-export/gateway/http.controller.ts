@@ -1,7 +1,7 @@
 /** Import and export over HTTP, as JSON lines. The number of lines is not limited. */
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { api, type Result } from '#api/catalog.ts';
+import { api, type Result } from '../contract.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
 import { exportLine, lastLine } from '../exports/line.ts';
 import { parseLine } from '../imports/line.ts';

@@ -12,12 +12,12 @@ import {
   defaultTimeoutMs,
   positionsOf,
   tokenText,
+  type TextEmbedder,
   type WriteContext,
   type Writer,
 } from '#core/quorum/index.ts';
 import { importBody, type ReadyBlock } from '../imports/import.ts';
 import type { BlockOutcome, ImportProgress } from '../imports/progress.ts';
-import type { Embedders } from '#features/embedding/embedders/embedders.ts';
 import type { ParseLine } from '../imports/line.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
@@ -77,7 +77,7 @@ export class ImportOperations implements OnModuleDestroy {
     readonly writer: Writer;
     readonly router: ReplicaRouter;
     readonly metrics: GatewayMetrics;
-    readonly embedders: Embedders;
+    readonly embedders: TextEmbedder;
   };
   readonly #open = new OpenStreams({ of: 'imports', max: importsMax });
 
@@ -87,7 +87,7 @@ export class ImportOperations implements OnModuleDestroy {
     writer: Writer;
     router: ReplicaRouter;
     metrics: GatewayMetrics;
-    embedders: Embedders;
+    embedders: TextEmbedder;
   }) {
     this.#parts = parts;
   }

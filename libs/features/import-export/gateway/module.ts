@@ -2,20 +2,20 @@ import { Module } from '@nestjs/common';
 import { CollectionDirectory } from '#core/ddl/index.pg.ts';
 import { Exporter } from '../exports/exporter.pg.ts';
 import { ReplicaRouter } from '#core/quorum/index.pg.ts';
-import { Embedders } from '#features/embedding/embedders/embedders.ts';
 import { Writer } from '#core/quorum/index.ts';
-import { provide, SETTINGS } from '#host/gateway/core.module.ts';
+import { provide, SETTINGS, TEXT_EMBEDDER } from '#host/gateway/core.module.ts';
 import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { ExportOperations } from './exports.ts';
 import { LinesGrpcController } from './grpc.controller.ts';
 import { LinesHttpController } from './http.controller.ts';
 import { ImportOperations } from './imports.ts';
+
 @Module({
   controllers: [LinesHttpController, LinesGrpcController],
   providers: [
     provide(
       ImportOperations,
-      [SETTINGS, CollectionDirectory, Writer, ReplicaRouter, GatewayMetrics, Embedders],
+      [SETTINGS, CollectionDirectory, Writer, ReplicaRouter, GatewayMetrics, TEXT_EMBEDDER],
       (settings, directory, writer, router, metrics, embedders) =>
         new ImportOperations({ settings, directory, writer, router, metrics, embedders }),
     ),
@@ -26,4 +26,4 @@ import { ImportOperations } from './imports.ts';
     ),
   ],
 })
-export class LinesModule {}
+export class FeatureModule {}

@@ -1,16 +1,15 @@
 /** Serves the operations with which an operator sees and resolves transactions. */
-import { Controller, Inject, Module } from '@nestjs/common';
-import { api, type Input, type Result } from '#api/catalog.ts';
+import { Controller, Inject } from '@nestjs/common';
+import { api, type Input, type Result } from '../contract.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
 import { resolveTransaction } from '#core/two-phase/index.pg.ts';
 import { Coordinator } from '../coordinator/coordinator.ts';
 import { listInDoubt, StatusBoard } from '#core/health/index.pg.ts';
 import type { Call } from '#host/gateway/serving/caller.ts';
 import { Serves } from '#host/gateway/serving/decorators.ts';
-import { StatusModule } from '../../../../apps/gateway/src/controllers/status.ts';
 
 @Controller()
-class InDoubtController {
+export class InDoubtController {
   constructor(
     @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(StatusBoard) private readonly board: StatusBoard,
@@ -30,6 +29,3 @@ class InDoubtController {
     return resolveTransaction(this.nodes, transaction, principal);
   }
 }
-
-@Module({ imports: [StatusModule], controllers: [InDoubtController] })
-export class InDoubtModule {}

@@ -1,6 +1,6 @@
 /** Serves transactions. This file checks the rights for each operation; the transaction coordinator checks the rest. */
-import { Controller, Inject, Module } from '@nestjs/common';
-import { api, type Input, type Result } from '#api/catalog.ts';
+import { Controller, Inject } from '@nestjs/common';
+import { api, type Input, type Result } from '../contract.ts';
 import { deletesByFilter } from '../operations/transactions.ts';
 import { Aliases } from '#core/ddl/index.pg.ts';
 import { Relay } from '../coordinator/relay.ts';
@@ -15,10 +15,10 @@ import { valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
 import { isObject, valuesIn } from '#core/platform/requests/fields.ts';
 import { ownerOf } from '#core/platform/requests/shares.ts';
 import { denied } from '#host/gateway/access/guard.ts';
-import type { Identity } from '#host/gateway/access/identity.ts';
 import { SETTINGS } from '#host/gateway/core.module.ts';
 import type { Call } from '#host/gateway/serving/caller.ts';
 import { Serves } from '#host/gateway/serving/decorators.ts';
+import type { Abandon } from '#host/gateway/access/access.ts';
 
 type Fields = Readonly<Record<string, unknown>>;
 
@@ -122,17 +122,6 @@ export class TransactionsController {
     return { ...answer, tokens: { ...answer.tokens, ...Object.fromEntries(byAlias) } };
   }
 
-  /**
-   * Rolls the transaction back after one of its operations was refused, so that a caller who ignores the error cannot
-   * commit the other operations.
-   */
-  abandon(transaction: string, { principal, rights }: Identity): Promise<void> {
-    return this.transactions.rollback(transaction, {
-      principal: ownerOf(principal, rights.tenant),
-      onlyOpen: true,
-    });
-  }
-
   async #checkSize(operations: readonly Fields[]): Promise<void> {
     const max = this.settings.batchItemsMax;
     const lists = operations.map(({ vectors, ids }) => vectors ?? ids);
@@ -156,6 +145,15 @@ export class TransactionsController {
       );
   }
 }
+
+/**
+ * Rolls the transaction back after one of its operations was refused, so that a caller who ignores the error cannot
+ * commit the other operations.
+ */
+export const abandon =
+  (transactions: Relay): Abandon =>
+  (transaction, { principal, rights }) =>
+    transactions.rollback(transaction, { principal: ownerOf(principal, rights.tenant), onlyOpen: true });
 
 const callOf = (
   options: Omit<CommitCall, 'principal'>,
@@ -187,6 +185,3 @@ const shown = (result: OperationResult, operation: Fields, rights: Rights) =>
   (deletesByFilter(operation) && !rights.has('vectors:read', String(operation['collection']))
     ? { count: result.count }
     : plainOperation(rights.tenant, result)) as Result<'executeInTransaction'>;
-
-@Module({ controllers: [TransactionsController] })
-export class TransactionsModule {}

@@ -1,4 +1,5 @@
 /** The parts that decide who may call the gateway. HTTP and gRPC use the same ones. */
+import type { OperationCatalog } from '#api/catalog.ts';
 import type { AuditLog } from './audit.ts';
 import type { Guard } from './guard.ts';
 import type { Identity } from './identity.ts';
@@ -7,6 +8,7 @@ import type { TopologyGate } from './topology-gate.ts';
 import type { Certificates } from './transport.ts';
 
 export interface Access {
+  readonly operations: OperationCatalog;
   readonly guard: Guard;
   readonly gate: TopologyGate;
   readonly audit: AuditLog;
@@ -14,5 +16,7 @@ export interface Access {
   /** Null without TLS. */
   readonly certificates: Certificates | null;
   /** Rolls back the caller's transaction, if it is open. Never rejects. */
-  readonly abandon: (transaction: string, identity: Identity) => Promise<void>;
+  readonly abandon: Abandon;
 }
+
+export type Abandon = (transaction: string, identity: Identity) => Promise<void>;

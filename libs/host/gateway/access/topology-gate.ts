@@ -7,7 +7,6 @@
 import { nodeFields } from '#api/schemas.ts';
 import { offered, type Action } from '#core/platform/errors/actions.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import type { RowReport } from '#features/attach/table/row-report.ts';
 import type { Identity } from './identity.ts';
 
 const seesNodes = ({ rights }: Identity): boolean => rights.has('topology:read');
@@ -46,6 +45,12 @@ type Fields = Readonly<Record<string, unknown>>;
 /** Leaves out the suggested actions whose command names a node. With the name hidden, the command could not be run. */
 const withoutNodes = (actions: readonly Action[], hide: (text: string) => string): Action[] =>
   offered(actions.filter(({ command }) => hide(command) === command));
+
+/** The fields that name nodes in the report that compares the rows of a table. */
+interface RowReport {
+  readonly nodes: readonly { readonly node: string }[];
+  readonly samples: readonly { key: string; nodes: readonly string[]; winner: string }[];
+}
 
 const isRowReport = (value: unknown): value is RowReport =>
   typeof value === 'object' && value !== null && 'samples' in value;

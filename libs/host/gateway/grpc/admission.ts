@@ -12,7 +12,6 @@ import {
   type ServerInterceptor,
   type ServiceError,
 } from '@grpc/grpc-js';
-import { operationOfMethod } from '#api/catalog.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { beginRequest, inSpan, isTracing, type Span } from '#core/platform/observability/tracing.ts';
 import { clearTimer, setTimer, type Timer } from '#core/platform/runtime.ts';
@@ -111,7 +110,7 @@ export class Admission {
   };
 
   async #admit(path: string, metadata: Metadata, { source, gone, refuse, span }: Arrival): Promise<void> {
-    const { guard, limits, audit } = this.#access;
+    const { operations, guard, limits, audit } = this.#access;
     const [authorization] = metadata.get('authorization');
     const [apiKey] = metadata.get('x-api-key');
     const tenants = metadata.get('pgquorum-tenant');
@@ -119,7 +118,7 @@ export class Admission {
     const identity = await guard.identify({ authorization, apiKey, tenant }, (reason) =>
       audit.writeFailedLogin(source, reason),
     );
-    const operation = operationOfMethod(path);
+    const operation = operations.ofMethod(path);
     // Calls that continue a transaction are rate-limited later, in call.ts. A refusal must roll the transaction back,
     // but the transaction id is in the message, which has not been read yet.
     if (operation?.inTransaction !== 'continues') limits.count(identity);

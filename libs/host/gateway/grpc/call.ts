@@ -8,7 +8,6 @@ import {
   type ServiceError,
 } from '@grpc/grpc-js';
 import { EMPTY, from, of, throwError, type Observable } from 'rxjs';
-import { operationOfMethod } from '#api/catalog.ts';
 import type { Operation } from '#api/operation.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
@@ -78,7 +77,7 @@ export class RpcCall {
   #admitted: Admitted | undefined;
 
   private constructor(path: string, call: OpenCall, parts: CallParts) {
-    this.operation = operationOfMethod(path)!;
+    this.operation = parts.access.operations.ofMethod(path)!;
     this.metadata = call.metadata;
     this.span = parts.admission.spanOf(call.metadata);
     this.span?.note({ 'pgquorum.request_id': this.#requestId });

@@ -10,7 +10,7 @@ import { ReflectionService } from '@grpc/reflection';
 import { ServerGrpc, type GrpcMethodStreamingType } from '@nestjs/microservices';
 import { HealthImplementation } from 'grpc-health-check';
 import protobuf from 'protobufjs';
-import { protoFileOf, protoPackage, services } from '#api/catalog.ts';
+import { protoPackage } from '#api/catalog.ts';
 import { valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
 import { inSpan } from '#core/platform/observability/tracing.ts';
 import { clearTimer, setTimer } from '#core/platform/runtime.ts';
@@ -18,12 +18,11 @@ import type { Access } from '../access/access.ts';
 import type { Certificates } from '../access/transport.ts';
 import { Admission, streamsPerConnectionMax } from './admission.ts';
 import { refusalOf, RpcCall, type CallParts, type OpenCall } from './call.ts';
-import { protoFolder } from './message-types.ts';
+import { protoFiles, protoFolder } from './message-types.ts';
 import { readable, readOnDemand } from './request-stream.ts';
 import { widenWindows } from './private-parts.ts';
 
 const closeTimeoutMs = 8000;
-const healthNames = ['', ...services.map((service) => `${protoPackage}.${service}`)];
 
 export type GrpcServerOptions = Omit<CallParts, 'admission'>;
 
@@ -31,17 +30,21 @@ export class GrpcServer extends ServerGrpc {
   /** The bound port. 0 before the server listens. */
   port = 0;
   readonly #parts: CallParts;
-  readonly #health = new HealthImplementation(
-    Object.fromEntries(healthNames.map((name) => [name, 'SERVING'])),
-  );
+  readonly #healthNames: readonly string[];
+  readonly #health: HealthImplementation;
 
   constructor(options: GrpcServerOptions) {
     const { host, grpcPort } = options.settings;
+    const services = options.access.operations.services.map((service) => `${protoPackage}.${service}`);
     super({
       url: `${host.includes(':') ? `[${host}]` : host}:${grpcPort}`,
       package: protoPackage,
-      packageDefinition: loadDefinition(valuesMaxOf(options.settings)),
+      packageDefinition: loadDefinition(services, valuesMaxOf(options.settings)),
     });
+    this.#healthNames = ['', ...services];
+    this.#health = new HealthImplementation(
+      Object.fromEntries(this.#healthNames.map((name) => [name, 'SERVING'])),
+    );
     const admission = new Admission(options.access, (path, cause) => refusalOf(path, cause, options));
     this.#parts = { ...options, admission };
   }
@@ -94,7 +97,7 @@ export class GrpcServer extends ServerGrpc {
   override async close(): Promise<void> {
     const server = this.grpcClient as grpc.Server | undefined;
     if (server === undefined) return;
-    for (const name of healthNames) this.#health.setStatus(name, 'NOT_SERVING');
+    for (const name of this.#healthNames) this.#health.setStatus(name, 'NOT_SERVING');
     const timer = setTimer(() => server.forceShutdown(), closeTimeoutMs);
     await new Promise((resolve) => server.tryShutdown(resolve));
     clearTimer(timer);
@@ -104,10 +107,10 @@ export class GrpcServer extends ServerGrpc {
 /** Loading the .proto files takes half of the start time, so all gateways in a process share the result. */
 let loaded: loader.PackageDefinition | undefined;
 
-function loadDefinition(valuesMax: number): loader.PackageDefinition {
-  loaded ??= loader.loadSync(services.map(protoFileOf), { includeDirs: [protoFolder] });
+function loadDefinition(services: readonly string[], valuesMax: number): loader.PackageDefinition {
+  loaded ??= loader.loadSync(protoFiles(), { includeDirs: [protoFolder] });
   const definition = { ...loaded };
-  for (const name of healthNames.slice(1))
+  for (const name of services)
     definition[name] = readable(
       definition[name] as grpc.ServiceDefinition,
       valuesMax,

@@ -4,7 +4,6 @@
  */
 import { finished } from 'node:stream';
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
-import { operationOfRoute } from '#api/catalog.ts';
 import type { Operation } from '#api/operation.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Leave, AdmissionQueue } from '#core/platform/requests/admission-queue.ts';
@@ -48,14 +47,14 @@ export const ownAddress = 'the gateway';
 
 export function installAccess(
   instance: FastifyInstance,
-  { guard, gate, audit, limits, certificates, abandon }: Access,
+  { operations, guard, gate, audit, limits, certificates, abandon }: Access,
   rights: RightsGuard,
 ): void {
   const needsCertificate = certificates?.current.ca !== undefined;
   instance.addHook('onRequest', async (request, reply) => {
     const { url } = request.routeOptions;
     request.route = url;
-    request.operation = url === undefined ? undefined : operationOfRoute(request.method, url);
+    request.operation = url === undefined ? undefined : operations.ofRoute(request.method, url);
     const isOwn = request.socket.remoteAddress === ownAddress;
     request.source = isOwn
       ? { transport: 'mcp', client: request.headers['x-forwarded-for']?.toString() }

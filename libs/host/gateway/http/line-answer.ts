@@ -4,7 +4,7 @@ import type { Writable } from 'node:stream';
 import { constants, createGzip } from 'node:zlib';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { timeoutSignal } from '#core/platform/runtime.ts';
-import { linesType } from '#features/import-export/contract.ts';
+import { linesType } from '#api/schemas.ts';
 
 /** The answer is broken off if the client reads nothing for this time. */
 const slowMaxMs = 300_000;

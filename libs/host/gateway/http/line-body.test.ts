@@ -2,17 +2,18 @@ import { once } from 'node:events';
 import type { AddressInfo } from 'node:net';
 import { text } from 'node:stream/consumers';
 import { expect, test } from '@jest/globals';
-import { linesType } from '#features/import-export/contract.ts';
+import { linesType } from '#api/schemas.ts';
 import { installLineBodies, lineBodyOf } from './line-body.ts';
 import http from 'node:http';
 import Fastify from 'fastify';
+import { operationCatalog } from '#testing/operations.ts';
 
 test('a body of lines may take longer than others to be here', async () => {
   const server = Fastify({
     requestTimeout: 200,
     http: { connectionsCheckingInterval: 50, requestTimeout: 200 },
   });
-  installLineBodies(server);
+  installLineBodies(server, operationCatalog);
   server.post('/v1/collections/:collection/import', async (request) => {
     let bytes = 0;
     for await (const part of lineBodyOf(request).parts) bytes += part.length;
@@ -39,7 +40,7 @@ test('a body of lines may take longer than others to be here', async () => {
 
 test('the rest of a body is dropped when its answer has ended, and the connection serves the next one', async () => {
   const server = Fastify();
-  installLineBodies(server);
+  installLineBodies(server, operationCatalog);
   server.post('/v1/collections/:collection/import', async (request) => {
     const body = lineBodyOf(request);
     const parts = body.parts[Symbol.asyncIterator]();

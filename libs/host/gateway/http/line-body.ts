@@ -6,8 +6,8 @@ import type { Socket } from 'node:net';
 import { Readable } from 'node:stream';
 import { createGunzip, type Gunzip } from 'node:zlib';
 import type { FastifyInstance, FastifyRequest } from 'fastify';
-import { operationOfRoute } from '#api/catalog.ts';
-import { linesType } from '#features/import-export/contract.ts';
+import type { OperationCatalog } from '#api/catalog.ts';
+import { linesType } from '#api/schemas.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { clearTimer, setTimer } from '#core/platform/runtime.ts';
 
@@ -20,10 +20,10 @@ const lingerMs = 2000;
 /** Connections whose current request has an NDJSON body. */
 const taking = new WeakSet<Socket>();
 
-export function installLineBodies(instance: FastifyInstance): void {
+export function installLineBodies(instance: FastifyInstance, operations: OperationCatalog): void {
   instance.addContentTypeParser([linesType, 'application/jsonl'], (request, payload, done) => {
     const { url = '' } = request.routeOptions;
-    if (operationOfRoute(request.method, url)?.bodyType !== linesType)
+    if (operations.ofRoute(request.method, url)?.bodyType !== linesType)
       return done(new PgquorumError('unsupported_media_type', 'this route does not accept lines'));
     taking.add(request.raw.socket);
     done(null, payload);

@@ -66,3 +66,19 @@ export function sendProblem(reply: FastifyReply, request: FastifyRequest, error:
     .header('content-type', problemType)
     .send(Buffer.from(JSON.stringify({ ...error.extra, ...problem, requestId: request.id })));
 }
+
+/** The error of one item in an answer that has many. */
+export const showError = (error: PgquorumError): object => ({ ...problemOf(error), ...error.extra });
+
+/** Throws the first error, with all results, if no item has succeeded. */
+export function refuseIfAllFailed(
+  errors: readonly (PgquorumError | null)[],
+  results: readonly object[],
+): void {
+  const [first] = errors;
+  if (first == null || errors.includes(null)) return;
+  throw new PgquorumError(first.code, first.detail, {
+    cause: first,
+    extra: { ...first.extra, results },
+  });
+}

@@ -8,7 +8,6 @@ import { Server as TlsServer } from 'node:tls';
 import { callbackify } from 'node:util';
 import { FastifyAdapter } from '@nestjs/platform-fastify';
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
-import { operationOfRoute } from '#api/catalog.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
@@ -113,7 +112,7 @@ export function createHttpAdapter(options: HttpServerOptions): {
   const routes: ServedRoute[] = [];
   instance.addHook('onRoute', (route) => {
     const { method, url } = route;
-    const bytesMax = operationOfRoute(String(method), url)?.bodyBytesMax;
+    const bytesMax = access.operations.ofRoute(String(method), url)?.bodyBytesMax;
     if (bytesMax !== undefined) route.bodyLimit = Math.min(bytesMax, settings.bodyBytesMax);
     for (const verb of [method].flat()) routes.push({ method: verb, path: url });
   });
@@ -123,7 +122,7 @@ export function createHttpAdapter(options: HttpServerOptions): {
   // Our serializer writes vectors and metadata as Postgres sent them.
   instance.setReplySerializer(serialize as (answer: unknown) => string);
   installParser(instance, valuesMaxOf(settings));
-  installLineBodies(instance);
+  installLineBodies(instance, access.operations);
   if (isTracing()) installTracing(instance);
   installHooks(instance, options);
   installClosing(instance);

@@ -1,5 +1,5 @@
 /** Serves the events of the cluster: as server-sent events over HTTP, and as a stream of messages over gRPC. */
-import { Controller, Inject, Req, Res } from '@nestjs/common';
+import { Controller, Inject, Module, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
 import type { ClusterEvent } from '#core/jobs/events/event.ts';
@@ -10,6 +10,9 @@ import type { CallContext } from '#host/gateway/grpc/call.ts';
 import { identityOf } from '#host/gateway/http/call.ts';
 import { beginEvents } from '#host/gateway/http/event-answer.ts';
 import { Route, Rpc } from '#host/gateway/serving/decorators.ts';
+import { Nodes } from '#core/nodes/index.pg.ts';
+import { EventStreams } from '#core/health/index.pg.ts';
+import { provide } from '#host/gateway/core.module.ts';
 import { EventOperations, type OpenStream } from './events.ts';
 
 /**
@@ -73,3 +76,9 @@ async function send(write: (text: string) => Promise<void>, { pages }: OpenStrea
 
 const showEvent = ({ id, type, at, node, body }: ClusterEvent): string =>
   `id: ${id}\nevent: ${type}\ndata: ${JSON.stringify({ type, at, node, ...body })}\n\n`;
+
+@Module({
+  controllers: [EventsController],
+  providers: [provide(EventOperations, [Nodes], (nodes) => new EventOperations(new EventStreams(nodes)))],
+})
+export class EventsModule {}

@@ -1,26 +1,20 @@
-/** Serves vectors and searches over gRPC. Messages are converted to the HTTP form, so that both share their checks. */
+/** Serves vectors over gRPC. Messages are converted to the HTTP form, so that both share their checks. */
 import { createHash } from 'node:crypto';
 import { Controller, Inject } from '@nestjs/common';
 import { api } from '#api/catalog.ts';
 import {
   given,
-  readEmbedding,
   readFence,
   readItem,
   readPatch,
-  showEmbedding,
   showVersion,
-  type EmbeddingMessage,
   type ItemMessage,
   type PatchMessage,
 } from '#api/own-messages.ts';
 import { job } from '#api/schemas.ts';
 import { readJson, writeValue, type SentJson } from '#api/wire.ts';
-import type { SearchResult } from '#features/search/queries/result.ts';
-import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
-import { invalid } from '#core/platform/requests/fields.ts';
-import { writeJson } from '#core/platform/requests/json-text.ts';
-import { mapInSlices, TimeSlice } from '#core/platform/event-loop/time-slices.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { mapInSlices } from '#core/platform/event-loop/time-slices.ts';
 import type { CallContext } from '#host/gateway/grpc/call.ts';
 import {
   receiptOf,
@@ -92,42 +86,6 @@ export class VectorsGrpcController {
         'error' in result ? { id: result.id ?? '', error: showItemError(result.error) } : showStored(result),
       ),
     };
-  }
-
-  @Rpc(api.search)
-  async search(
-    { collection = '', ...request }: SearchMessage,
-    { caller, timeoutMs }: CallContext,
-  ): Promise<object> {
-    return showFound(
-      await this.vectors.search(collection, readSearch(request), { caller, options: given({ timeoutMs }) }),
-    );
-  }
-
-  @Rpc(api.searchBatch)
-  async searchAll(
-    { collection = '', searches = [] }: { collection?: string; searches?: readonly SearchMessage[] },
-    { caller, timeoutMs }: CallContext,
-  ): Promise<object> {
-    const body = searches.map(({ collection: other = '', ...search }, at) => {
-      if (other !== '' && other !== collection)
-        throw invalid(`searches.${at}.collection: must be the collection that the request names`);
-      return readSearch(search, `searches.${at}.`);
-    });
-    const outcomes = await this.vectors.searchAll(
-      collection,
-      { searches: body },
-      { caller, options: given({ timeoutMs }) },
-    );
-    const results: object[] = [];
-    const slice = new TimeSlice();
-    for (const outcome of outcomes) {
-      if (slice.isOver) await slice.next();
-      results.push(
-        isPgquorumError(outcome) ? { error: showItemError(outcome) } : { found: await showFound(outcome) },
-      );
-    }
-    return { results };
   }
 }
 
@@ -213,63 +171,3 @@ interface DeleteMessage extends IdsMessage {
   readonly filterJson?: SentJson;
   readonly all?: boolean;
 }
-
-interface SearchMessage {
-  readonly collection?: string;
-  readonly embedding?: EmbeddingMessage | null;
-  readonly id?: string;
-  readonly k?: number;
-  readonly filterJson?: SentJson;
-  readonly exact?: boolean;
-  readonly recall?: number;
-  readonly efSearch?: number;
-  readonly probes?: number;
-  readonly candidates?: number;
-  readonly include?: readonly string[];
-  readonly fields?: readonly string[];
-  readonly maxDistance?: number;
-  readonly consistency?: string;
-  readonly allowPartial?: boolean;
-  readonly token?: string;
-  readonly text?: string;
-  readonly textMatch?: string;
-  readonly textWeight?: number;
-  readonly offset?: number;
-  readonly groupBy?: { readonly field?: string; readonly size?: number };
-  readonly rerank?: object;
-  readonly explain?: boolean;
-}
-
-/** Converts a search to the HTTP form. `path` is the position of the message in the request, for error messages. */
-function readSearch(message: Omit<SearchMessage, 'collection'>, path = ''): object {
-  const { embedding, filterJson, include = [], fields = [], ...rest } = message;
-  return given({
-    ...rest,
-    ...(embedding === undefined || embedding === null ? {} : { embedding: readEmbedding(embedding) }),
-    filter: readJson(`${path}filter_json`, filterJson),
-    include: include.length === 0 ? undefined : include,
-    fields: fields.length === 0 ? undefined : fields,
-  });
-}
-
-const showFound = async ({ matches, explain, ...found }: SearchResult): Promise<object> => ({
-  ...found,
-  ...(explain === undefined
-    ? {}
-    : {
-        explain: explain.map(({ rowsMatching, ...how }) => ({
-          ...how,
-          ...(rowsMatching === null ? {} : { rowsMatching }),
-        })),
-      }),
-  matches: await mapInSlices(matches, ({ embedding, metadata, columns, version, crdt, group, ...match }) => ({
-    ...match,
-    distance: match.distance ?? NaN,
-    ...(group === undefined ? {} : { groupJson: group.text }),
-    ...(embedding === undefined ? {} : { embedding: showEmbedding(embedding.parse()) }),
-    ...(metadata === undefined ? {} : { metadataJson: writeJson(metadata) }),
-    ...(columns === undefined ? {} : { columnsJson: columns.text }),
-    ...(version === undefined ? {} : { version: showVersion(version) }),
-    ...(crdt === undefined ? {} : { crdtJson: JSON.stringify(crdt) }),
-  })),
-});

@@ -1,12 +1,10 @@
-/** Serves vectors and searches over HTTP. */
+/** Serves vectors over HTTP. */
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
 import type { ItemResult, ReadResult } from '#core/quorum/index.ts';
-import type { SearchOutcome } from '#features/search/queries/result.ts';
-import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { bodyOf, patchCall, readCall, writeCall } from '#host/gateway/http/call.ts';
-import { problemOf } from '#host/gateway/http/problem.ts';
+import { refuseIfAllFailed, showError } from '#host/gateway/http/problem.ts';
 import { accept, Route } from '#host/gateway/serving/decorators.ts';
 import { VectorOperations, type WriteAnswer } from './vectors.ts';
 
@@ -66,19 +64,8 @@ export class VectorsHttpController {
   ): Promise<object> {
     return this.vectors.remove(collection, id, writeCall(request));
   }
-
-  @Route(api.search)
-  search(@Param('collection') collection: string, @Req() request: FastifyRequest): Promise<object> {
-    return this.vectors.search(collection, bodyOf(request), readCall(request));
-  }
-
-  @Route(api.searchBatch)
-  async searchAll(@Param('collection') collection: string, @Req() request: FastifyRequest): Promise<object> {
-    return showSearches(await this.vectors.searchAll(collection, bodyOf(request), readCall(request)));
-  }
 }
 
-const showError = (error: PgquorumError): object => ({ ...problemOf(error), ...error.extra });
 const showItem = <T extends ItemResult | ReadResult>(result: T) =>
   'error' in result ? { id: result.id, error: showError(result.error) } : result;
 
@@ -92,25 +79,4 @@ function showWrite({ results, consistency, token }: WriteAnswer): object {
   return { results: shown, consistency, token };
 }
 
-function refuseIfAllFailed(errors: readonly (PgquorumError | null)[], results: readonly object[]): void {
-  const [first] = errors;
-  if (first == null || errors.includes(null)) return;
-  throw new PgquorumError(first.code, first.detail, {
-    cause: first,
-    extra: { ...first.extra, results },
-  });
-}
-
 const showReads = (results: readonly ReadResult[]): object => ({ items: results.map(showItem) });
-
-/** If all searches have failed, the whole request fails, with the status of the first error. */
-function showSearches(outcomes: readonly SearchOutcome[]): object {
-  const results = outcomes.map((outcome) =>
-    isPgquorumError(outcome) ? { error: showError(outcome) } : outcome,
-  );
-  refuseIfAllFailed(
-    outcomes.map((outcome) => (isPgquorumError(outcome) ? outcome : null)),
-    results,
-  );
-  return { results };
-}

@@ -4,10 +4,8 @@
  */
 import type { ReadRates } from '#core/rebalancing/index.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
-import { checkTenant } from '#core/tables/tenants.ts';
 import type { ChangeCalls } from '#core/rows/index.pg.ts';
 import type { CollectionDirectory } from '#core/ddl/index.pg.ts';
-import type { Searcher } from '#features/search/queries/searcher.pg.ts';
 import {
   checkKey,
   checkPatched,
@@ -19,7 +17,6 @@ import {
   parseItems,
   parsePatch,
   parseReadOptions,
-  parseTimeout,
   shapeOf,
   storedIds,
   tokenText,
@@ -30,30 +27,18 @@ import {
   type ReadResult,
   type StoredVector,
   type TableVerb,
+  type TextEmbedder,
   type WriteContext,
   type Writer,
   type WriteResults,
 } from '#core/quorum/index.ts';
-import { attempt, embedSearches, parseSearches } from '#features/search/queries/batch.ts';
-import {
-  parseRowChange,
-  plainResults,
-  plainRow,
-  tenantFilter,
-  throwPlain,
-  type ChangeRequest,
-} from '#core/rows/index.ts';
-import { parseSearch, type SearchRequest } from '#features/search/queries/request.ts';
-import { plainOutcome, type SearchOutcome, type SearchResult } from '#features/search/queries/result.ts';
-import { searchAndRerank } from '#features/search/reranking/reranking.ts';
-import type { Embedders } from '#features/embedding/embedders/embedders.ts';
-import type { Rerankers } from '#features/search/reranking/rerankers.ts';
+import { parseRowChange, plainResults, plainRow, throwPlain, type ChangeRequest } from '#core/rows/index.ts';
 import { weakest } from '#core/model/consistency.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
-import { checkFields, invalid, isObject, unknownField } from '#core/platform/requests/fields.ts';
+import { checkFields, invalid, isObject } from '#core/platform/requests/fields.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import type { Deadline } from '#core/postgres/deadline.ts';
 import type { GatewayMetrics } from '#host/gateway/metrics.ts';
@@ -84,11 +69,9 @@ export class VectorOperations {
   readonly #writer: Writer;
   readonly #changes: ChangeCalls;
   readonly #reader: Reader;
-  readonly #searcher: Searcher;
   readonly #metrics: GatewayMetrics;
   readonly #reads: ReadRates;
-  readonly #embedders: Embedders;
-  readonly #rerankers: Rerankers;
+  readonly #embedders: TextEmbedder;
 
   constructor(parts: {
     settings: Settings;
@@ -96,11 +79,9 @@ export class VectorOperations {
     writer: Writer;
     changes: ChangeCalls;
     reader: Reader;
-    searcher: Searcher;
     metrics: GatewayMetrics;
     reads: ReadRates;
-    embedders: Embedders;
-    rerankers: Rerankers;
+    embedders: TextEmbedder;
   }) {
     this.#settings = parts.settings;
     this.#directory = parts.directory;
@@ -108,11 +89,9 @@ export class VectorOperations {
     this.#writer = parts.writer;
     this.#changes = parts.changes;
     this.#reader = parts.reader;
-    this.#searcher = parts.searcher;
     this.#metrics = parts.metrics;
     this.#reads = parts.reads;
     this.#embedders = parts.embedders;
-    this.#rerankers = parts.rerankers;
   }
 
   async upsert(
@@ -243,57 +222,8 @@ export class VectorOperations {
     return plainResults(tenant, wanted, found);
   }
 
-  async search(name: string, body: unknown, call: ReadCall): Promise<SearchResult> {
-    const { collection, deadline } = await this.#searchContext(name, call);
-    const { tenant } = call.caller;
-    const parsed = storedSearch(collection, parseSearch(body, collection.definition), tenant);
-    const [found] = await this.#search({ collection, deadline }, [parsed], tenant);
-    if (isPgquorumError(found)) throw found;
-    return found!;
-  }
-
-  /** Returns an outcome for each search, in the same order. */
-  async searchAll(name: string, body: unknown, call: ReadCall): Promise<SearchOutcome[]> {
-    const { collection, deadline } = await this.#searchContext(name, call);
-    const { tenant } = call.caller;
-    const parsed = (await parseSearches(body, collection.definition)).map((request) =>
-      isPgquorumError(request) ? request : attempt(() => storedSearch(collection, request, tenant)),
-    );
-    return this.#search({ collection, deadline }, parsed, tenant);
-  }
-
-  async #search(
-    { collection, deadline }: Pick<WriteContext, 'collection' | 'deadline'>,
-    parsed: readonly (SearchRequest | PgquorumError)[],
-    tenant: string | null,
-  ): Promise<SearchOutcome[]> {
-    const outcomes = await searchAndRerank(
-      parsed,
-      { rerankers: this.#rerankers, deadline },
-      async (plain) => {
-        const requests = await embedSearches(this.#embedding({ collection, deadline }), plain);
-        const nowMs = monotonicMs();
-        for (const request of requests)
-          if (!isPgquorumError(request)) this.#reads.note(collection.name, null, nowMs);
-        return this.#searcher.searchAll(collection, requests, deadline).catch(throwPlain(tenant));
-      },
-    );
-    return outcomes.map((outcome) => plainOutcome(tenant, outcome));
-  }
-
   #embedding({ collection, deadline }: Pick<WriteContext, 'collection' | 'deadline'>) {
     return { embedders: this.#embedders, collection, deadline };
-  }
-
-  async #searchContext(
-    name: string,
-    { options, caller }: ReadCall,
-  ): Promise<{ collection: CollectionRow; deadline: Deadline }> {
-    for (const field of Object.keys(options)) if (field !== 'timeoutMs') throw unknownField(field);
-    const deadline = deadlineOf(caller, parseTimeout(options['timeoutMs']));
-    const collection = await this.#collection(name, deadline, 'search');
-    checkTenant(collection, caller.tenant);
-    return { collection, deadline };
   }
 
   /**
@@ -334,20 +264,6 @@ async function beginRead({ options, caller }: ReadCall, rows: number) {
   checkTokenTenant(read.token, caller.tenant);
   if (read.level !== 'one') await caller.slot?.moveAside({ bytes: 0, rows }, caller.signal);
   return { ...read, deadline: deadlineOf(caller, timeoutMs) };
-}
-
-function storedSearch(
-  collection: CollectionRow,
-  request: SearchRequest,
-  tenant: string | null,
-): SearchRequest {
-  const { near, filter, token } = request;
-  checkTokenTenant(token, tenant);
-  return {
-    ...request,
-    near: near.kind === 'id' ? { ...near, id: storedIds(collection, tenant)(near.id) } : near,
-    filter: tenantFilter(collection, filter, tenant),
-  };
 }
 
 const plainWrite = (

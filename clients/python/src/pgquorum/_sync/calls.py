@@ -160,69 +160,6 @@ class CollectionsCalls(Calls):
         )
         return cast(api.ChangedCollection, self._transport.json(request))
 
-    def reembed(
-        self,
-        name: str,
-        *,
-        endpoint: str | None = None,
-        model: str | None = None,
-        field: str | None = None,
-        column: str | None = None,
-        passage_prefix: str | None = None,
-        query_prefix: str | None = None,
-        dimensions: int | None = None,
-        into: str | None = None,
-        allow_missing: bool | None = None,
-    ) -> api.StartedJob:
-        """Moves a collection to another model. A job embeds all rows into a new column, and then switches to it.
-
-        Args:
-            endpoint: A name in PGQUORUM_EMBEDDERS. Default: the only one.
-            model: Default: the model that the settings name for the endpoint.
-            field: The field of the metadata that has the text.
-            column: Instead of `field`: the column that has the text.
-            passage_prefix: Is put before the text of a row, as some models need.
-            query_prefix: Is put before the text of a search.
-            dimensions: Asks the endpoint for shortened vectors.
-            into: For an attached table: the new column. Default: the present name with the next number.
-            allow_missing: Switches even if rows lose their embedding by that.
-        """
-        request = Request(
-            "POST",
-            "/v1/collections/{name}/reembed",
-            params={"name": name},
-            body={
-                "endpoint": endpoint,
-                "model": model,
-                "field": field,
-                "column": column,
-                "passagePrefix": passage_prefix,
-                "queryPrefix": query_prefix,
-                "dimensions": dimensions,
-                "into": into,
-                "allowMissing": allow_missing,
-            },
-        )
-        return cast(api.StartedJob, self._transport.json(request))
-
-    def embedders(self) -> Sequence[api.EmbedderEndpoint]:
-        """The endpoints that the embedder of a collection can name."""
-        request = Request(
-            "GET",
-            "/v1/embedders",
-            repeat="always",
-        )
-        return cast(Sequence[api.EmbedderEndpoint], (self._transport.json(request))["items"])
-
-    def rerankers(self) -> Sequence[api.EmbedderEndpoint]:
-        """The endpoints that a search can name as its reranker."""
-        request = Request(
-            "GET",
-            "/v1/rerankers",
-            repeat="always",
-        )
-        return cast(Sequence[api.EmbedderEndpoint], (self._transport.json(request))["items"])
-
     def drop(self, name: str) -> None:
         """Drops a collection with its rows."""
         request = Request(
@@ -393,6 +330,69 @@ class CollectionsCalls(Calls):
             repeat="always",
         )
         self._transport.json(request)
+
+    def reembed(
+        self,
+        name: str,
+        *,
+        endpoint: str | None = None,
+        model: str | None = None,
+        field: str | None = None,
+        column: str | None = None,
+        passage_prefix: str | None = None,
+        query_prefix: str | None = None,
+        dimensions: int | None = None,
+        into: str | None = None,
+        allow_missing: bool | None = None,
+    ) -> api.StartedJob:
+        """Moves a collection to another model. A job embeds all rows into a new column, and then switches to it.
+
+        Args:
+            endpoint: A name in PGQUORUM_EMBEDDERS. Default: the only one.
+            model: Default: the model that the settings name for the endpoint.
+            field: The field of the metadata that has the text.
+            column: Instead of `field`: the column that has the text.
+            passage_prefix: Is put before the text of a row, as some models need.
+            query_prefix: Is put before the text of a search.
+            dimensions: Asks the endpoint for shortened vectors.
+            into: For an attached table: the new column. Default: the present name with the next number.
+            allow_missing: Switches even if rows lose their embedding by that.
+        """
+        request = Request(
+            "POST",
+            "/v1/collections/{name}/reembed",
+            params={"name": name},
+            body={
+                "endpoint": endpoint,
+                "model": model,
+                "field": field,
+                "column": column,
+                "passagePrefix": passage_prefix,
+                "queryPrefix": query_prefix,
+                "dimensions": dimensions,
+                "into": into,
+                "allowMissing": allow_missing,
+            },
+        )
+        return cast(api.StartedJob, self._transport.json(request))
+
+    def embedders(self) -> Sequence[api.EmbedderEndpoint]:
+        """The endpoints that the embedder of a collection can name."""
+        request = Request(
+            "GET",
+            "/v1/embedders",
+            repeat="always",
+        )
+        return cast(Sequence[api.EmbedderEndpoint], (self._transport.json(request))["items"])
+
+    def rerankers(self) -> Sequence[api.EmbedderEndpoint]:
+        """The endpoints that a search can name as its reranker."""
+        request = Request(
+            "GET",
+            "/v1/rerankers",
+            repeat="always",
+        )
+        return cast(Sequence[api.EmbedderEndpoint], (self._transport.json(request))["items"])
 
 
 class AliasesCalls(Calls):
@@ -947,318 +947,6 @@ class VectorsCalls(Calls):
             repeat="always",
         )
         return cast(Sequence[api.SearchAnswer | api.FailedSearch], (self._transport.json(request))["results"])
-
-
-class DocumentsCalls(Calls):
-    def _put(
-        self,
-        collection: str,
-        source: str,
-        text: str,
-        *,
-        consistency: api.Consistency | None = None,
-        timeout_ms: int | None = None,
-        on_timeout: Literal["fail", "degrade"] | None = None,
-        coordinator: Literal["primary", "nearest"] | None = None,
-        format: Literal["markdown", "text"] | None = None,
-        title: str | None = None,
-        metadata: api.Metadata | None = None,
-        passage_tokens: int | None = None,
-        lease: Fence | None = None,
-    ) -> api.WrittenDocument:
-        """Splits a text into passages, which replace those of its source. Embeds only what has changed.
-
-        Args:
-            timeout_ms: How long the gateway tries before it fails with timeout.
-            source: The name of the document, such as its path or its URL.
-            text: A text without words removes the passages.
-            format: Default: `markdown`. In both formats, a form feed begins a new page.
-            title: Default: from the front matter, or the main heading.
-            metadata: Each passage gets these fields.
-            passage_tokens: The most model tokens of a passage, if the model reads them. Default: 256.
-            lease: The write fails with `fenced` unless this lease is still held.
-        """
-        request = Request(
-            "PUT",
-            "/v1/collections/{collection}/documents",
-            params={"collection": collection},
-            query={
-                "consistency": consistency,
-                "timeoutMs": timeout_ms,
-                "onTimeout": on_timeout,
-                "coordinator": coordinator,
-            },
-            headers={"Lease": lease},
-            body={
-                "source": source,
-                "text": text,
-                "format": format,
-                "title": title,
-                "metadata": metadata,
-                "passageTokens": passage_tokens,
-            },
-            repeat="always",
-            waits_ms=60000,
-        )
-        return cast(api.WrittenDocument, self._transport.json(request))
-
-    def list(
-        self,
-        collection: str,
-        *,
-        prefix: str | None = None,
-        limit: int | None = None,
-        cursor: str | None = None,
-        token: str | None = None,
-        timeout_ms: int | None = None,
-    ) -> api.DocumentPage:
-        """The documents of a collection, with the numbers of their passages.
-
-        Args:
-            prefix: Only sources that begin with this text.
-            cursor: The `nextCursor` of the previous page.
-            token: The token from the answer to a write. The answer then includes that write.
-            timeout_ms: How long the gateway tries before it fails with timeout.
-        """
-        request = Request(
-            "GET",
-            "/v1/collections/{collection}/documents",
-            params={"collection": collection},
-            query={"prefix": prefix, "limit": limit, "cursor": cursor, "token": token, "timeoutMs": timeout_ms},
-            repeat="always",
-        )
-        return cast(api.DocumentPage, self._transport.json(request))
-
-    def all(
-        self,
-        collection: str,
-        *,
-        prefix: str | None = None,
-        limit: int | None = None,
-        token: str | None = None,
-        timeout_ms: int | None = None,
-    ) -> Iterator[api.ListedDocument]:
-        """The items of all pages of `list`. `limit` is the size of a page."""
-        cursor: str | None = None
-        while True:
-            page = self.list(
-                collection=collection,
-                prefix=prefix,
-                limit=limit,
-                cursor=cursor,
-                token=token,
-                timeout_ms=timeout_ms,
-            )
-            for item in page["items"]:
-                yield item
-            cursor = page.get("nextCursor")
-            if cursor is None:
-                return
-
-    def delete(
-        self,
-        collection: str,
-        source: str,
-        *,
-        consistency: api.Consistency | None = None,
-        timeout_ms: int | None = None,
-        on_timeout: Literal["fail", "degrade"] | None = None,
-        coordinator: Literal["primary", "nearest"] | None = None,
-        lease: Fence | None = None,
-    ) -> api.WrittenDocument:
-        """Removes the passages of a document, if there are any.
-
-        Args:
-            source: The name of the document, such as its path or its URL.
-            timeout_ms: How long the gateway tries before it fails with timeout.
-            lease: The write fails with `fenced` unless this lease is still held.
-        """
-        request = Request(
-            "DELETE",
-            "/v1/collections/{collection}/documents",
-            params={"collection": collection},
-            query={
-                "source": source,
-                "consistency": consistency,
-                "timeoutMs": timeout_ms,
-                "onTimeout": on_timeout,
-                "coordinator": coordinator,
-            },
-            headers={"Lease": lease},
-            repeat="always",
-            waits_ms=60000,
-        )
-        return cast(api.WrittenDocument, self._transport.json(request))
-
-
-class TransactionsCalls(Calls):
-    def begin(
-        self,
-        *,
-        consistency: api.Consistency | None = None,
-        timeout_ms: int | None = None,
-    ) -> api.BegunTransaction:
-        """Begins a transaction.
-
-        Args:
-            timeout_ms: The transaction is rolled back if it is still open after this time.
-        """
-        request = Request(
-            "POST",
-            "/v1/transactions",
-            query={"consistency": consistency, "timeoutMs": timeout_ms},
-        )
-        return cast(api.BegunTransaction, self._transport.json(request))
-
-    def execute(
-        self,
-        transaction: str,
-        op: Literal["upsert", "patch", "delete", "get", "check"],
-        collection: str,
-        *,
-        timeout_ms: int | None = None,
-        vectors: Sequence[api.VectorItem] | None = None,
-        id: api.Id | None = None,
-        ids: Sequence[api.Id] | None = None,
-        metadata: api.Metadata | None = None,
-        embedding: api.EmbeddingInput | None | Unset = UNSET,
-        crdt: Mapping[str, api.CrdtOperation] | None = None,
-        if_match: str | None = None,
-        filter: Mapping[str, Any] | None | Unset = UNSET,
-        all: bool | None = None,
-        for_update: bool | None = None,
-        exists: bool | None = None,
-    ) -> api.OperationResult:
-        """Runs one operation in a transaction. If it is refused or fails, the transaction is rolled back.
-
-        Args:
-            timeout_ms: How long the gateway tries before it fails with timeout.
-            vectors: For upsert.
-            id: For patch and check.
-            ids: For delete and get.
-            metadata: A JSON merge patch.
-            if_match: For patch and check: the version that the row must have.
-            all: Allows a filter that is missing or empty, and so means all rows.
-            for_update: For get: locks the ids, also those without a row.
-            exists: For check: whether the id must have a row, or must have none.
-        """
-        request = Request(
-            "POST",
-            "/v1/transactions/{transaction}/execute",
-            params={"transaction": transaction},
-            query={"timeoutMs": timeout_ms},
-            body={
-                "op": op,
-                "collection": collection,
-                "vectors": vectors,
-                "id": id,
-                "ids": ids,
-                "metadata": metadata,
-                "embedding": embedding,
-                "crdt": crdt,
-                "ifMatch": if_match,
-                "filter": filter,
-                "all": all,
-                "forUpdate": for_update,
-                "exists": exists,
-            },
-            nullable=["embedding", "filter"],
-            sends=["vectors.embedding", "embedding"],
-            receives=["vectors.embedding"],
-            repeat="never",
-        )
-        return cast(api.OperationResult, self._transport.json(request))
-
-    def commit(
-        self,
-        transaction: str,
-        *,
-        consistency: api.Consistency | None = None,
-        timeout_ms: int | None = None,
-        on_timeout: Literal["fail", "degrade"] | None = None,
-        lease: Fence | None = None,
-        idempotency_key: str | None = None,
-    ) -> api.CommittedTransaction:
-        """Commits a transaction. A repeated commit writes nothing again, and tells the outcome.
-
-        Args:
-            timeout_ms: How long the gateway tries before it fails with timeout.
-            lease: The write fails with `fenced` unless this lease is still held.
-            idempotency_key: A repeated request with the same key and body writes nothing again, and gets the
-                first answer.
-        """
-        request = Request(
-            "POST",
-            "/v1/transactions/{transaction}/commit",
-            params={"transaction": transaction},
-            query={"consistency": consistency, "timeoutMs": timeout_ms, "onTimeout": on_timeout},
-            headers={"Lease": lease, "Idempotency-Key": idempotency_key},
-            repeat="always",
-        )
-        return cast(api.CommittedTransaction, self._transport.json(request))
-
-    def rollback(self, transaction: str, *, timeout_ms: int | None = None) -> None:
-        """Rolls a transaction back.
-
-        Args:
-            timeout_ms: How long the gateway tries before it fails with timeout.
-        """
-        request = Request(
-            "POST",
-            "/v1/transactions/{transaction}/rollback",
-            params={"transaction": transaction},
-            query={"timeoutMs": timeout_ms},
-            repeat="always",
-        )
-        self._transport.json(request)
-
-    def _run(
-        self,
-        operations: Sequence[api.OperationFields],
-        *,
-        consistency: api.Consistency | None = None,
-        timeout_ms: int | None = None,
-        on_timeout: Literal["fail", "degrade"] | None = None,
-        lease: Fence | None = None,
-        idempotency_key: str | None = None,
-    ) -> api.TransactionResults:
-        """Runs operations in one transaction, and commits it.
-
-        Args:
-            timeout_ms: How long the gateway tries before it fails with timeout.
-            lease: The write fails with `fenced` unless this lease is still held.
-            idempotency_key: A repeated request with the same key and body writes nothing again, and gets the
-                first answer.
-        """
-        request = Request(
-            "POST",
-            "/v1/transactions/run",
-            query={"consistency": consistency, "timeoutMs": timeout_ms, "onTimeout": on_timeout},
-            headers={"Lease": lease, "Idempotency-Key": idempotency_key},
-            body={"operations": operations},
-            sends=["operations.vectors.embedding", "operations.embedding"],
-            receives=["results.vectors.embedding"],
-        )
-        return cast(api.TransactionResults, self._transport.json(request))
-
-    def list(self) -> api.TransactionList:
-        """The transactions that are in doubt in the cluster, and those that are open in this gateway."""
-        request = Request(
-            "GET",
-            "/v1/transactions",
-            repeat="always",
-        )
-        return cast(api.TransactionList, self._transport.json(request))
-
-    def resolve(self, transaction: str) -> api.ResolvedTransaction:
-        """Finishes a transaction in doubt as the cluster has decided. Without a decision, it is aborted."""
-        request = Request(
-            "POST",
-            "/v1/transactions/{transaction}/resolve",
-            params={"transaction": transaction},
-            repeat="always",
-        )
-        return cast(api.ResolvedTransaction, self._transport.json(request))
 
 
 class ConflictsCalls(Calls):
@@ -2386,152 +2074,6 @@ class LeasesCalls(Calls):
         return cast(api.LeaseInfo, self._transport.json(request))
 
 
-class BackupsCalls(Calls):
-    def create(self, *, collections: Sequence[str] | None = None, target: str | None = None) -> api.StartedJob:
-        """Makes a backup, while everybody goes on writing.
-
-        Args:
-            collections: Default: all collections.
-            target: A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET.
-        """
-        request = Request(
-            "POST",
-            "/v1/backups",
-            body={"collections": collections, "target": target},
-        )
-        return cast(api.StartedJob, self._transport.json(request))
-
-    def list(
-        self,
-        *,
-        limit: int | None = None,
-        cursor: str | None = None,
-        target: str | None = None,
-    ) -> api.BackupPage:
-        """The backups in a target, newest first.
-
-        Args:
-            cursor: The `nextCursor` of the previous page.
-            target: A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET.
-        """
-        request = Request(
-            "GET",
-            "/v1/backups",
-            query={"limit": limit, "cursor": cursor, "target": target},
-            repeat="always",
-        )
-        return cast(api.BackupPage, self._transport.json(request))
-
-    def all(self, *, limit: int | None = None, target: str | None = None) -> Iterator[api.Backup]:
-        """The items of all pages of `list`. `limit` is the size of a page."""
-        cursor: str | None = None
-        while True:
-            page = self.list(
-                limit=limit,
-                cursor=cursor,
-                target=target,
-            )
-            for item in page["items"]:
-                yield item
-            cursor = page.get("nextCursor")
-            if cursor is None:
-                return
-
-    def verify(self, id: str, *, target: str | None = None, restore: bool | None = None) -> api.StartedJob:
-        """Checks the files of a backup and of its archive, and restores it on trial if asked to.
-
-        Args:
-            target: A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET.
-            restore: Also restores into throw-away nodes, and compares.
-        """
-        request = Request(
-            "POST",
-            "/v1/backups/{id}/verify",
-            params={"id": id},
-            body={"target": target, "restore": restore},
-        )
-        return cast(api.StartedJob, self._transport.json(request))
-
-    def restore(
-        self,
-        *,
-        backup: str | None = None,
-        target: str | None = None,
-        to: api.RestoreMoment | None = None,
-        collections: Sequence[str] | None = None,
-        as_: str | None = None,
-        dry_run: bool | None = None,
-        allow_incomplete: bool | None = None,
-    ) -> api.StartedJob:
-        """Restores a backup, to its newest state or to a moment.
-
-        Args:
-            backup: Default: the backup that comes closest to the moment.
-            target: A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET.
-            to: Default: the newest state.
-            collections: Default: all of the backup.
-            as_: Restores one collection under this name.
-            dry_run: Reports what the restore would change, and changes nothing.
-            allow_incomplete: Overwrites rows also if writes from before the moment may be missing. A dry run
-                names them.
-        """
-        request = Request(
-            "POST",
-            "/v1/restores",
-            body={
-                "backup": backup,
-                "target": target,
-                "to": to,
-                "collections": collections,
-                "as": as_,
-                "dryRun": dry_run,
-                "allowIncomplete": allow_incomplete,
-            },
-        )
-        return cast(api.StartedJob, self._transport.json(request))
-
-    def schedule(self) -> api.BackupScheduleStatus:
-        """The schedule of backups, with its last and its next backup."""
-        request = Request(
-            "GET",
-            "/v1/backups/schedule",
-            repeat="always",
-        )
-        return cast(api.BackupScheduleStatus, self._transport.json(request))
-
-    def set_schedule(
-        self,
-        every_ms: int,
-        keep: api.BackupRetention,
-        *,
-        target: str | None = None,
-        verify: Literal["off", "files", "restore"] | None = None,
-    ) -> api.BackupScheduleStatus:
-        """Sets the schedule of backups, and so switches on the archive of changes.
-
-        Args:
-            every_ms: The time from the start of one backup to the start of the next.
-            target: A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET.
-            verify: Checks the `files` of each backup, or also tries a `restore`. Default: `off`.
-        """
-        request = Request(
-            "PUT",
-            "/v1/backups/schedule",
-            body={"everyMs": every_ms, "keep": keep, "target": target, "verify": verify},
-            repeat="always",
-        )
-        return cast(api.BackupScheduleStatus, self._transport.json(request))
-
-    def delete_schedule(self) -> None:
-        """Ends the schedule and the archive of changes. The backups stay."""
-        request = Request(
-            "DELETE",
-            "/v1/backups/schedule",
-            repeat="always",
-        )
-        self._transport.json(request)
-
-
 class JobsCalls(Calls):
     def list(
         self,
@@ -2689,20 +2231,478 @@ class AccessCalls(Calls):
         return cast(api.Access, self._transport.json(request))
 
 
+class BackupsCalls(Calls):
+    def create(self, *, collections: Sequence[str] | None = None, target: str | None = None) -> api.StartedJob:
+        """Makes a backup, while everybody goes on writing.
+
+        Args:
+            collections: Default: all collections.
+            target: A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET.
+        """
+        request = Request(
+            "POST",
+            "/v1/backups",
+            body={"collections": collections, "target": target},
+        )
+        return cast(api.StartedJob, self._transport.json(request))
+
+    def list(
+        self,
+        *,
+        limit: int | None = None,
+        cursor: str | None = None,
+        target: str | None = None,
+    ) -> api.BackupPage:
+        """The backups in a target, newest first.
+
+        Args:
+            cursor: The `nextCursor` of the previous page.
+            target: A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET.
+        """
+        request = Request(
+            "GET",
+            "/v1/backups",
+            query={"limit": limit, "cursor": cursor, "target": target},
+            repeat="always",
+        )
+        return cast(api.BackupPage, self._transport.json(request))
+
+    def all(self, *, limit: int | None = None, target: str | None = None) -> Iterator[api.Backup]:
+        """The items of all pages of `list`. `limit` is the size of a page."""
+        cursor: str | None = None
+        while True:
+            page = self.list(
+                limit=limit,
+                cursor=cursor,
+                target=target,
+            )
+            for item in page["items"]:
+                yield item
+            cursor = page.get("nextCursor")
+            if cursor is None:
+                return
+
+    def verify(self, id: str, *, target: str | None = None, restore: bool | None = None) -> api.StartedJob:
+        """Checks the files of a backup and of its archive, and restores it on trial if asked to.
+
+        Args:
+            target: A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET.
+            restore: Also restores into throw-away nodes, and compares.
+        """
+        request = Request(
+            "POST",
+            "/v1/backups/{id}/verify",
+            params={"id": id},
+            body={"target": target, "restore": restore},
+        )
+        return cast(api.StartedJob, self._transport.json(request))
+
+    def restore(
+        self,
+        *,
+        backup: str | None = None,
+        target: str | None = None,
+        to: api.RestoreMoment | None = None,
+        collections: Sequence[str] | None = None,
+        as_: str | None = None,
+        dry_run: bool | None = None,
+        allow_incomplete: bool | None = None,
+    ) -> api.StartedJob:
+        """Restores a backup, to its newest state or to a moment.
+
+        Args:
+            backup: Default: the backup that comes closest to the moment.
+            target: A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET.
+            to: Default: the newest state.
+            collections: Default: all of the backup.
+            as_: Restores one collection under this name.
+            dry_run: Reports what the restore would change, and changes nothing.
+            allow_incomplete: Overwrites rows also if writes from before the moment may be missing. A dry run
+                names them.
+        """
+        request = Request(
+            "POST",
+            "/v1/restores",
+            body={
+                "backup": backup,
+                "target": target,
+                "to": to,
+                "collections": collections,
+                "as": as_,
+                "dryRun": dry_run,
+                "allowIncomplete": allow_incomplete,
+            },
+        )
+        return cast(api.StartedJob, self._transport.json(request))
+
+    def schedule(self) -> api.BackupScheduleStatus:
+        """The schedule of backups, with its last and its next backup."""
+        request = Request(
+            "GET",
+            "/v1/backups/schedule",
+            repeat="always",
+        )
+        return cast(api.BackupScheduleStatus, self._transport.json(request))
+
+    def set_schedule(
+        self,
+        every_ms: int,
+        keep: api.BackupRetention,
+        *,
+        target: str | None = None,
+        verify: Literal["off", "files", "restore"] | None = None,
+    ) -> api.BackupScheduleStatus:
+        """Sets the schedule of backups, and so switches on the archive of changes.
+
+        Args:
+            every_ms: The time from the start of one backup to the start of the next.
+            target: A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET.
+            verify: Checks the `files` of each backup, or also tries a `restore`. Default: `off`.
+        """
+        request = Request(
+            "PUT",
+            "/v1/backups/schedule",
+            body={"everyMs": every_ms, "keep": keep, "target": target, "verify": verify},
+            repeat="always",
+        )
+        return cast(api.BackupScheduleStatus, self._transport.json(request))
+
+    def delete_schedule(self) -> None:
+        """Ends the schedule and the archive of changes. The backups stay."""
+        request = Request(
+            "DELETE",
+            "/v1/backups/schedule",
+            repeat="always",
+        )
+        self._transport.json(request)
+
+
+class DocumentsCalls(Calls):
+    def _put(
+        self,
+        collection: str,
+        source: str,
+        text: str,
+        *,
+        consistency: api.Consistency | None = None,
+        timeout_ms: int | None = None,
+        on_timeout: Literal["fail", "degrade"] | None = None,
+        coordinator: Literal["primary", "nearest"] | None = None,
+        format: Literal["markdown", "text"] | None = None,
+        title: str | None = None,
+        metadata: api.Metadata | None = None,
+        passage_tokens: int | None = None,
+        lease: Fence | None = None,
+    ) -> api.WrittenDocument:
+        """Splits a text into passages, which replace those of its source. Embeds only what has changed.
+
+        Args:
+            timeout_ms: How long the gateway tries before it fails with timeout.
+            source: The name of the document, such as its path or its URL.
+            text: A text without words removes the passages.
+            format: Default: `markdown`. In both formats, a form feed begins a new page.
+            title: Default: from the front matter, or the main heading.
+            metadata: Each passage gets these fields.
+            passage_tokens: The most model tokens of a passage, if the model reads them. Default: 256.
+            lease: The write fails with `fenced` unless this lease is still held.
+        """
+        request = Request(
+            "PUT",
+            "/v1/collections/{collection}/documents",
+            params={"collection": collection},
+            query={
+                "consistency": consistency,
+                "timeoutMs": timeout_ms,
+                "onTimeout": on_timeout,
+                "coordinator": coordinator,
+            },
+            headers={"Lease": lease},
+            body={
+                "source": source,
+                "text": text,
+                "format": format,
+                "title": title,
+                "metadata": metadata,
+                "passageTokens": passage_tokens,
+            },
+            repeat="always",
+            waits_ms=60000,
+        )
+        return cast(api.WrittenDocument, self._transport.json(request))
+
+    def list(
+        self,
+        collection: str,
+        *,
+        prefix: str | None = None,
+        limit: int | None = None,
+        cursor: str | None = None,
+        token: str | None = None,
+        timeout_ms: int | None = None,
+    ) -> api.DocumentPage:
+        """The documents of a collection, with the numbers of their passages.
+
+        Args:
+            prefix: Only sources that begin with this text.
+            cursor: The `nextCursor` of the previous page.
+            token: The token from the answer to a write. The answer then includes that write.
+            timeout_ms: How long the gateway tries before it fails with timeout.
+        """
+        request = Request(
+            "GET",
+            "/v1/collections/{collection}/documents",
+            params={"collection": collection},
+            query={"prefix": prefix, "limit": limit, "cursor": cursor, "token": token, "timeoutMs": timeout_ms},
+            repeat="always",
+        )
+        return cast(api.DocumentPage, self._transport.json(request))
+
+    def all(
+        self,
+        collection: str,
+        *,
+        prefix: str | None = None,
+        limit: int | None = None,
+        token: str | None = None,
+        timeout_ms: int | None = None,
+    ) -> Iterator[api.ListedDocument]:
+        """The items of all pages of `list`. `limit` is the size of a page."""
+        cursor: str | None = None
+        while True:
+            page = self.list(
+                collection=collection,
+                prefix=prefix,
+                limit=limit,
+                cursor=cursor,
+                token=token,
+                timeout_ms=timeout_ms,
+            )
+            for item in page["items"]:
+                yield item
+            cursor = page.get("nextCursor")
+            if cursor is None:
+                return
+
+    def delete(
+        self,
+        collection: str,
+        source: str,
+        *,
+        consistency: api.Consistency | None = None,
+        timeout_ms: int | None = None,
+        on_timeout: Literal["fail", "degrade"] | None = None,
+        coordinator: Literal["primary", "nearest"] | None = None,
+        lease: Fence | None = None,
+    ) -> api.WrittenDocument:
+        """Removes the passages of a document, if there are any.
+
+        Args:
+            source: The name of the document, such as its path or its URL.
+            timeout_ms: How long the gateway tries before it fails with timeout.
+            lease: The write fails with `fenced` unless this lease is still held.
+        """
+        request = Request(
+            "DELETE",
+            "/v1/collections/{collection}/documents",
+            params={"collection": collection},
+            query={
+                "source": source,
+                "consistency": consistency,
+                "timeoutMs": timeout_ms,
+                "onTimeout": on_timeout,
+                "coordinator": coordinator,
+            },
+            headers={"Lease": lease},
+            repeat="always",
+            waits_ms=60000,
+        )
+        return cast(api.WrittenDocument, self._transport.json(request))
+
+
+class TransactionsCalls(Calls):
+    def begin(
+        self,
+        *,
+        consistency: api.Consistency | None = None,
+        timeout_ms: int | None = None,
+    ) -> api.BegunTransaction:
+        """Begins a transaction.
+
+        Args:
+            timeout_ms: The transaction is rolled back if it is still open after this time.
+        """
+        request = Request(
+            "POST",
+            "/v1/transactions",
+            query={"consistency": consistency, "timeoutMs": timeout_ms},
+        )
+        return cast(api.BegunTransaction, self._transport.json(request))
+
+    def execute(
+        self,
+        transaction: str,
+        op: Literal["upsert", "patch", "delete", "get", "check"],
+        collection: str,
+        *,
+        timeout_ms: int | None = None,
+        vectors: Sequence[api.VectorItem] | None = None,
+        id: api.Id | None = None,
+        ids: Sequence[api.Id] | None = None,
+        metadata: api.Metadata | None = None,
+        embedding: api.EmbeddingInput | None | Unset = UNSET,
+        crdt: Mapping[str, api.CrdtOperation] | None = None,
+        if_match: str | None = None,
+        filter: Mapping[str, Any] | None | Unset = UNSET,
+        all: bool | None = None,
+        for_update: bool | None = None,
+        exists: bool | None = None,
+    ) -> api.OperationResult:
+        """Runs one operation in a transaction. If it is refused or fails, the transaction is rolled back.
+
+        Args:
+            timeout_ms: How long the gateway tries before it fails with timeout.
+            vectors: For upsert.
+            id: For patch and check.
+            ids: For delete and get.
+            metadata: A JSON merge patch.
+            if_match: For patch and check: the version that the row must have.
+            all: Allows a filter that is missing or empty, and so means all rows.
+            for_update: For get: locks the ids, also those without a row.
+            exists: For check: whether the id must have a row, or must have none.
+        """
+        request = Request(
+            "POST",
+            "/v1/transactions/{transaction}/execute",
+            params={"transaction": transaction},
+            query={"timeoutMs": timeout_ms},
+            body={
+                "op": op,
+                "collection": collection,
+                "vectors": vectors,
+                "id": id,
+                "ids": ids,
+                "metadata": metadata,
+                "embedding": embedding,
+                "crdt": crdt,
+                "ifMatch": if_match,
+                "filter": filter,
+                "all": all,
+                "forUpdate": for_update,
+                "exists": exists,
+            },
+            nullable=["embedding", "filter"],
+            sends=["vectors.embedding", "embedding"],
+            receives=["vectors.embedding"],
+            repeat="never",
+        )
+        return cast(api.OperationResult, self._transport.json(request))
+
+    def commit(
+        self,
+        transaction: str,
+        *,
+        consistency: api.Consistency | None = None,
+        timeout_ms: int | None = None,
+        on_timeout: Literal["fail", "degrade"] | None = None,
+        lease: Fence | None = None,
+        idempotency_key: str | None = None,
+    ) -> api.CommittedTransaction:
+        """Commits a transaction. A repeated commit writes nothing again, and tells the outcome.
+
+        Args:
+            timeout_ms: How long the gateway tries before it fails with timeout.
+            lease: The write fails with `fenced` unless this lease is still held.
+            idempotency_key: A repeated request with the same key and body writes nothing again, and gets the
+                first answer.
+        """
+        request = Request(
+            "POST",
+            "/v1/transactions/{transaction}/commit",
+            params={"transaction": transaction},
+            query={"consistency": consistency, "timeoutMs": timeout_ms, "onTimeout": on_timeout},
+            headers={"Lease": lease, "Idempotency-Key": idempotency_key},
+            repeat="always",
+        )
+        return cast(api.CommittedTransaction, self._transport.json(request))
+
+    def rollback(self, transaction: str, *, timeout_ms: int | None = None) -> None:
+        """Rolls a transaction back.
+
+        Args:
+            timeout_ms: How long the gateway tries before it fails with timeout.
+        """
+        request = Request(
+            "POST",
+            "/v1/transactions/{transaction}/rollback",
+            params={"transaction": transaction},
+            query={"timeoutMs": timeout_ms},
+            repeat="always",
+        )
+        self._transport.json(request)
+
+    def _run(
+        self,
+        operations: Sequence[api.OperationFields],
+        *,
+        consistency: api.Consistency | None = None,
+        timeout_ms: int | None = None,
+        on_timeout: Literal["fail", "degrade"] | None = None,
+        lease: Fence | None = None,
+        idempotency_key: str | None = None,
+    ) -> api.TransactionResults:
+        """Runs operations in one transaction, and commits it.
+
+        Args:
+            timeout_ms: How long the gateway tries before it fails with timeout.
+            lease: The write fails with `fenced` unless this lease is still held.
+            idempotency_key: A repeated request with the same key and body writes nothing again, and gets the
+                first answer.
+        """
+        request = Request(
+            "POST",
+            "/v1/transactions/run",
+            query={"consistency": consistency, "timeoutMs": timeout_ms, "onTimeout": on_timeout},
+            headers={"Lease": lease, "Idempotency-Key": idempotency_key},
+            body={"operations": operations},
+            sends=["operations.vectors.embedding", "operations.embedding"],
+            receives=["results.vectors.embedding"],
+        )
+        return cast(api.TransactionResults, self._transport.json(request))
+
+    def list(self) -> api.TransactionList:
+        """The transactions that are in doubt in the cluster, and those that are open in this gateway."""
+        request = Request(
+            "GET",
+            "/v1/transactions",
+            repeat="always",
+        )
+        return cast(api.TransactionList, self._transport.json(request))
+
+    def resolve(self, transaction: str) -> api.ResolvedTransaction:
+        """Finishes a transaction in doubt as the cluster has decided. Without a decision, it is aborted."""
+        request = Request(
+            "POST",
+            "/v1/transactions/{transaction}/resolve",
+            params={"transaction": transaction},
+            repeat="always",
+        )
+        return cast(api.ResolvedTransaction, self._transport.json(request))
+
+
 class Groups:
     def __init__(self, transport: Transport) -> None:
         self.collections = CollectionsCalls(transport)
         self.aliases = AliasesCalls(transport)
         self.vectors = VectorsCalls(transport)
-        self.documents = DocumentsCalls(transport)
-        self.transactions = TransactionsCalls(transport)
         self.conflicts = ConflictsCalls(transport)
         self.clashes = ClashesCalls(transport)
         self.dead_letters = DeadLettersCalls(transport)
         self.replication = ReplicationCalls(transport)
         self.cluster = ClusterCalls(transport)
         self.leases = LeasesCalls(transport)
-        self.backups = BackupsCalls(transport)
         self.jobs = JobsCalls(transport)
         self.embedded = EmbeddedCalls(transport)
         self.access = AccessCalls(transport)
+        self.backups = BackupsCalls(transport)
+        self.documents = DocumentsCalls(transport)
+        self.transactions = TransactionsCalls(transport)

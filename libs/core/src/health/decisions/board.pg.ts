@@ -114,7 +114,7 @@ export class ControlBoard {
 /** Returns null if the database does not answer, or is not the Raft member with this name. Health reports why. */
 async function ask(name: string, client: Client): Promise<Answer | null> {
   try {
-    const { member, jobs } = await readReport(client, 'member', 'jobs');
+    const { member, jobs } = await readReport(client, ['member', 'jobs']);
     return member?.name === name ? { ...member, jobs, client } : null;
   } catch {
     return null;

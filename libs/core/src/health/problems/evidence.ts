@@ -2,16 +2,15 @@
  * The input from which the health check finds problems. Times are in ms since 1970, by the clock of the database. Pure.
  */
 import type { MemberStatus } from '../../topology/index.ts';
-import type { SearchMemoryState } from '../../tables/index-state.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { NodeDetails, PlacedFacts } from '../status/report.ts';
 import type { Edge, NodeReport, StatusLimits } from '../status/status.ts';
 import type { CertificateExpiry } from './certificate-problems.ts';
 import type { NamedSchema } from './schema-problems.ts';
 
-export interface ExaminedNode extends NodeReport {
+export interface ExaminedNode<Details = unknown> extends NodeReport {
   readonly member?: MemberStatus | null;
-  readonly details?: NodeDetails | undefined;
+  readonly details?: (NodeDetails & Details) | undefined;
   /** The node's collections with their shard maps. They are fetched only while the cluster has a problem. */
   readonly placed?: readonly PlacedFacts[] | undefined;
   /** Why this process must not use the database: a wrong version, a wrong setting or a missing privilege. */
@@ -34,8 +33,8 @@ export interface HealthLimits extends StatusLimits {
   readonly consistencyLevel: Consistency;
 }
 
-export interface Evidence {
-  readonly nodes: readonly ExaminedNode[];
+export interface Evidence<Details = unknown> {
+  readonly nodes: readonly ExaminedNode<Details>[];
   readonly edges: readonly Edge[];
   readonly limits: HealthLimits;
   /** Nodes that the settings list, but that could not join yet. */
@@ -44,8 +43,7 @@ export interface Evidence {
   readonly witnesses?: readonly MemberStatus[];
   /** The schemas of the nodes that could be read. */
   readonly schemas?: readonly NamedSchema[];
-  /** Only a gateway has this, and only its own. */
-  readonly searchMemory?: SearchMemoryState | undefined;
+  /** Only a gateway has these two, and only its own. */
   readonly sqlPort?: SqlPortState | undefined;
   readonly keySetOutage?: KeySetOutage | undefined;
   /** Of this process: node -> why a new login has failed, and why changed files are not used. */

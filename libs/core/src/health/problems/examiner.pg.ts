@@ -29,6 +29,7 @@ import type { Examination } from './metrics.ts';
 import { FirstSeen, type Finding } from './problem.ts';
 import { readNodeSchema } from './schema-objects.pg.ts';
 import type { NamedSchema } from './schema-problems.ts';
+import type { Checks } from './check.ts';
 
 const witnessConnection = {
   application: 'pgquorum health',
@@ -52,11 +53,13 @@ function unknownIfFailed(cause: unknown): undefined {
 export class Examiner {
   readonly #nodes: Nodes;
   readonly #limits: HealthLimits;
+  readonly #checks: Checks;
   readonly #firstSeen = new FirstSeen();
   #schemas: { readonly atMs: number; readonly found: Promise<NamedSchema[]> } | undefined;
   #migrations: Promise<readonly Migration[]> | undefined;
 
-  constructor(nodes: Nodes, limits: HealthLimits) {
+  constructor(nodes: Nodes, limits: HealthLimits, checks: Checks) {
+    this.#checks = checks;
     this.#nodes = nodes;
     this.#limits = limits;
   }
@@ -64,26 +67,27 @@ export class Examiner {
   async examine(
     reports: readonly NodeReport[],
     edges: readonly Edge[],
-    ofGateway: Pick<
-      Evidence,
-      'searchMemory' | 'sqlPort' | 'keySetOutage' | 'failedLogins' | 'refusedSecrets' | 'expiries'
-    >,
+    ofGateway: Pick<Evidence, 'sqlPort' | 'keySetOutage' | 'failedLogins' | 'refusedSecrets' | 'expiries'>,
   ): Promise<Examination> {
     const nodes = await this.#withUndone(await Promise.all(reports.map((report) => this.#examined(report))));
     const schemas = await this.#recentSchemas(nodes);
     const known = { nodes, edges, schemas, ...ofGateway, limits: this.#limits, waiting: this.#nodes.waiting };
     const evidence = { ...known, witnesses: needsWitnesses(known) ? await this.#askWitnesses(nodes) : [] };
-    const findings = oncePerCause(await this.#withLocks(findProblems(evidence)));
+    const findings = oncePerCause(await this.#withLocks(findProblems(evidence, this.#checks)));
     const placed =
       findings.length === 0 ? nodes : await Promise.all(nodes.map((node) => this.#withPlaced(node)));
-    const health = healthOf({ ...evidence, nodes: placed }, this.#firstSeen.date(findings, wallClockMs()));
+    const health = healthOf(
+      { ...evidence, nodes: placed },
+      this.#firstSeen.date(findings, wallClockMs()),
+      this.#checks,
+    );
     return { health, incidents: findIncidents(evidence), nodes, expiries: evidence.expiries ?? [] };
   }
 
   async #withPlaced(node: ExaminedNode): Promise<ExaminedNode> {
     const pool = this.#nodes.byName(node.name)?.statusPool;
     if (pool === undefined || node.details === undefined) return node;
-    return { ...node, ...(await readReport(pool, 'placed').catch(unknownIfFailed)) };
+    return { ...node, ...(await readReport(pool, ['placed']).catch(unknownIfFailed)) };
   }
 
   async #examined(report: NodeReport): Promise<ExaminedNode> {
@@ -98,10 +102,16 @@ export class Examiner {
         : undefined;
       return { ...report, lostAtMs, hasAnswered: node.clock !== null, unfit };
     }
+    const ofChecks = [...this.#checks.keys()].map(({ detailsSql }) => detailsSql);
     let unfit: string | undefined;
     try {
       unfit = await readUnfit(statusPool, migrations);
-      return { ...report, diskFullSinceMs, unfit, ...(await readReport(statusPool, 'member', 'details')) };
+      return {
+        ...report,
+        diskFullSinceMs,
+        unfit,
+        ...(await readReport(statusPool, ['member', 'details'], ofChecks)),
+      };
     } catch (cause) {
       // A node whose details cannot be read must not count as healthy.
       return {
@@ -146,7 +156,7 @@ export class Examiner {
     const answers = await Promise.all(
       witnesses.map((witness) =>
         withConnection(connections.addressOf(witness), witnessConnection, (client) =>
-          readReport(client, 'member'),
+          readReport(client, ['member']),
         ).catch(unknownIfFailed),
       ),
     );

@@ -1,15 +1,12 @@
 /** Finds all problems of the cluster, and its status. Pure. */
 import { inDoubtSummary } from '../status/in-doubt.ts';
 import { nodeStatus } from '../status/status.ts';
-import { archiveFindings, archiveStatus } from '#features/backup/problems/archive.ts';
-import { backupScheduleFindings } from '#features/backup/problems/schedule.ts';
 import { certificateFindings } from './certificate-problems.ts';
 import { constraintFindings } from './constraint-problems.ts';
 import { controlFindings } from './control-problems.ts';
 import { edgeFindings, kafkaFindings, logMoveFindings } from './edge-problems.ts';
 import { keySetFindings, sqlPortFindings } from './gateway-problems.ts';
 import { newestMember, type Evidence } from './evidence.ts';
-import { indexFindings, vectorIndexesOf } from '#features/search/health.ts';
 import { localTableFindings } from './local-table-problems.ts';
 import { lostWriteFindings, lostWritesOf } from './lost-writes.ts';
 import { dataFindings, nodeFindings } from './node-problems.ts';
@@ -22,13 +19,14 @@ import { findUnavailable } from './unavailable.ts';
 import { writerFindings, writerOf } from './writer-problems.ts';
 import { localTablesOf } from '../../ddl/existing/local-tables.ts';
 import { joinVersions, upgradeOf } from '../../nodes/versions/versions.ts';
-import { embeddingFindings, embeddingOf } from '#features/embedding/health.ts';
+import { indexFindings } from './index-problems.ts';
+import type { Checks } from './check.ts';
 
 /** Problems that may cause others come first. */
-export function findProblems(evidence: Evidence): Finding[] {
+export function findProblems(evidence: Evidence, checks: Checks = new Map()): Finding[] {
   const ofNodes = nodeFindings(evidence);
   const ofControl = controlFindings(evidence, ofNodes);
-  const all = [
+  const ofCore = [
     ...secretFindings(evidence),
     ...ofNodes,
     ...ofControl,
@@ -39,17 +37,18 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...constraintFindings(evidence),
     ...dataFindings(evidence),
     ...indexFindings(evidence),
-    ...embeddingFindings(evidence),
     ...schemaNodeFindings(evidence),
     ...schemaFindings(evidence.schemas ?? []),
     ...writerFindings(evidence, ofControl),
     ...localTableFindings(evidence),
     ...lostWriteFindings(evidence),
-    ...backupScheduleFindings(evidence, ofControl),
-    ...archiveFindings(evidence),
     ...sqlPortFindings(evidence),
     ...keySetFindings(evidence),
     ...certificateFindings(evidence.expiries),
+  ];
+  const all = [
+    ...ofCore,
+    ...[...checks].flatMap(([check, own]) => check.findings(evidence, ofCore, own?.state)),
   ];
   return oncePerCause(all.filter((finding) => !isExplained(finding, all)));
 }
@@ -111,17 +110,19 @@ export function oncePerCause(findings: readonly Finding[]): Finding[] {
   });
 }
 
-export function healthOf(evidence: Evidence, problems: Health['problems']): Health {
-  const { nodes, limits, searchMemory } = evidence;
+export function healthOf(
+  evidence: Evidence,
+  problems: Health['problems'],
+  checks: Checks = new Map(),
+): Health {
+  const { nodes, limits } = evidence;
   const unavailable = problems.length === 0 ? [] : findUnavailable(evidence, problems);
   const lostWrites = lostWritesOf(evidence);
-  const archive = archiveStatus(evidence);
   const transactionsInDoubt = inDoubtSummary(nodes);
   const localTables = localTablesOf(
     nodes.map(({ name, details }) => ({ name, local: details?.local ?? [] })),
   );
-  const vectorIndexes = vectorIndexesOf(evidence);
-  const embedding = embeddingOf(evidence);
+  const ofChecks = [...checks].map(([check, own]) => check.status?.(evidence, own?.state));
   const upgrade = upgradeOf(joinVersions(nodes.flatMap(({ details }) => details?.versions ?? [])));
   const newest = newestMember(nodes);
   const moves = nodes.find(({ member }) => member === newest)?.details?.moves ?? [];
@@ -134,12 +135,9 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
     ...(unavailable.length > 0 && { unavailable }),
     problems,
     ...(lostWrites.length > 0 && { lostWrites }),
-    ...(archive && { archive }),
     ...(transactionsInDoubt && { transactionsInDoubt }),
     ...(localTables.length > 0 && { localTables }),
-    ...(vectorIndexes.length > 0 && { vectorIndexes }),
-    ...(searchMemory !== undefined && searchMemory.collections.length > 0 && { searchMemory }),
-    ...(embedding.length > 0 && { embedding }),
+    ...(Object.assign({}, ...ofChecks) as Partial<Health>),
     ...(upgrade && { upgrade }),
     ...(moves.length > 0 && { moves }),
   };

@@ -6,6 +6,7 @@ import type { CertificateExpiry } from './certificate-problems.ts';
 import type { ExaminedNode } from './evidence.ts';
 import type { Incident } from './incidents.ts';
 import { healthStatuses, problemCodes, requestKinds, type Health } from './problem.ts';
+import type { HealthCheck } from './check.ts';
 
 export interface Examination {
   readonly health: Health;
@@ -42,45 +43,20 @@ const alertGauges = (registry: Registry) => ({
   }),
 });
 
-const indexGauges = (registry: Registry): Record<'unindexed' | 'build', Gauge<'node' | 'collection'>> => ({
-  unindexed: new Gauge({
-    name: 'pgquorum_unindexed_rows',
-    help: 'The rows of a large collection whose index async has no codes yet. No value otherwise.',
-    labelNames: ['node', 'collection'],
-    registers: [registry],
-  }),
-  build: new Gauge({
-    name: 'pgquorum_index_build_ratio',
-    help: 'How far the build of an index async is, from 0 to 1. No value while none is built.',
-    labelNames: ['node', 'collection'],
-    registers: [registry],
-  }),
-});
-
-const embeddingGauge = (registry: Registry): Gauge<'node' | 'collection' | 'state'> =>
-  new Gauge({
-    name: 'pgquorum_unembedded_rows',
-    help: 'Rows that have a text and no embedding, by state: waiting or failed. No value if there is none.',
-    labelNames: ['node', 'collection', 'state'],
-    registers: [registry],
-  });
-
 export class HealthMetrics {
-  readonly #unembedded: ReturnType<typeof embeddingGauge>;
+  readonly #ofChecks: readonly ((health: Health) => void)[];
   readonly #forAlerts: ReturnType<typeof alertGauges>;
   readonly #health: Gauge<'status'>;
   readonly #problems: Gauge<'code'>;
   readonly #unavailable: Gauge<'requests'>;
   readonly #unavailableShards: Gauge<'collection' | 'requests'>;
   readonly #lostWrites: Gauge<'collection' | 'tolerated'>;
-  readonly #indexes: ReturnType<typeof indexGauges>;
-  readonly #archiveLag: Gauge<'backup'>;
-  readonly #archiveCompleteLag: Gauge<'backup'>;
   readonly #clusterVersion: Gauge;
   readonly #upgrade: Gauge;
   readonly #writer: Gauge<'node'>;
 
-  constructor(registry: Registry) {
+  constructor(registry: Registry, checks: readonly HealthCheck[]) {
+    this.#ofChecks = checks.flatMap((check) => check.gauges?.(registry) ?? []);
     const registers = [registry];
     this.#health = new Gauge({
       name: 'pgquorum_health',
@@ -113,20 +89,6 @@ export class HealthMetrics {
       registers,
     });
     this.#forAlerts = alertGauges(registry);
-    this.#indexes = indexGauges(registry);
-    this.#unembedded = embeddingGauge(registry);
-    this.#archiveLag = new Gauge({
-      name: 'pgquorum_archive_lag_seconds',
-      help: 'The age of the newest moment that can be restored. No value while no archive runs.',
-      labelNames: ['backup'],
-      registers,
-    });
-    this.#archiveCompleteLag = new Gauge({
-      name: 'pgquorum_archive_complete_lag_seconds',
-      help: 'The age of the newest moment up to which the archive has the writes of all nodes, if it is known.',
-      labelNames: ['backup'],
-      registers,
-    });
     this.#clusterVersion = new Gauge({
       name: 'pgquorum_cluster_version',
       help: 'The cluster version, which says which commands and formats may be written. 0 until a node has answered.',
@@ -153,16 +115,11 @@ export class HealthMetrics {
     this.#writer.reset();
     if (health.writer?.node != null)
       this.#writer.set({ node: health.writer.node }, Number(health.writer.open));
-    this.#archiveLag.reset();
-    if (health.archive) this.#archiveLag.set({ backup: health.archive.backup }, health.archive.lagMs / 1000);
-    this.#archiveCompleteLag.reset();
-    if (health.archive?.completeLagMs !== undefined)
-      this.#archiveCompleteLag.set({ backup: health.archive.backup }, health.archive.completeLagMs / 1000);
     for (const status of healthStatuses) this.#health.set({ status }, Number(status === health.status));
     for (const code of problemCodes)
       this.#problems.set({ code }, health.problems.filter((problem) => problem.code === code).length);
     this.#showUnavailable(health);
-    this.#showIndexes(health);
+    for (const show of this.#ofChecks) show(health);
     this.#lostWrites.reset();
     for (const { collection, tolerated, perMinute } of health.lostWrites ?? [])
       this.#lostWrites.set({ collection, tolerated: String(tolerated) }, perMinute);
@@ -178,19 +135,6 @@ export class HealthMetrics {
       gauges.expiries.set({ certificate, node, soon: String(isSoon) }, untilMs / 1000);
     for (const { name: node, details } of nodes)
       if (details?.walKeptMaxBytes != null) gauges.walLimits.set({ node }, details.walKeptMaxBytes);
-  }
-
-  #showIndexes({ vectorIndexes = [], embedding = [] }: Health): void {
-    this.#unembedded.reset();
-    for (const { node, collection, ...counts } of embedding)
-      for (const state of ['waiting', 'failed'] as const)
-        this.#unembedded.set({ node, collection, state }, counts[state]);
-    this.#indexes.unindexed.reset();
-    this.#indexes.build.reset();
-    for (const { node, collection, quantization, rows, buildProgress } of vectorIndexes) {
-      if (quantization === null) this.#indexes.unindexed.set({ node, collection }, rows);
-      if (buildProgress !== null) this.#indexes.build.set({ node, collection }, buildProgress);
-    }
   }
 
   #showUnavailable({ unavailable = [] }: Health): void {

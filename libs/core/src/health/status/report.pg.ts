@@ -4,7 +4,6 @@
  * sections are read on demand: a caller names those that it needs, and gets them in one statement.
  */
 import type pg from 'pg';
-import { archiveFactsSql } from '#features/backup/archive/state.ts';
 import { memberStatusSql } from '../../topology/index.pg.ts';
 import {
   isKnownSql,
@@ -21,22 +20,19 @@ import {
   schemaChangesSetting,
   settingSql,
 } from '../../topology/index.ts';
-import { backupRunsSql, backupScheduleSql } from '#features/backup/format/schedule.ts';
 import { lastFailureSql } from '../../two-phase/index.pg.ts';
-import { brokenIndexesSql, embeddingStateColumns, indexStateColumns } from '../../tables/index-state.ts';
+import { brokenIndexesSql } from '../../tables/index-state.ts';
 import { changedTablesSql } from '../../tables/changed-table.ts';
 import { childTablesSql, unversionedWritesSql } from '../../tables/unversioned-writes.ts';
-import { indexedRowsMin } from '../../tables/vector-index.ts';
 import { shardLeasesSql, writerLease, writerSetting } from '../../tables/writers.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
-import { absentStandbysSql, migrationRoleSql, msSql } from '../../postgres/expressions.ts';
+import { absentStandbysSql, migrationRoleSql, msSql, rowsSql } from '../../postgres/expressions.ts';
 import { unconfirmed } from '../../membership/index.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { foreignKeyColumns, foreignKeysFrom } from '../../tables/foreign-keys.ts';
 import { clashColumns, needsDecisionSql } from '../../replication/index.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { plainSearchesSql } from '#features/search/indexer/plain-searches.pg.ts';
 import { localTablesSql } from '../../ddl/existing/local-tables.ts';
 import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../rebalancing/index.ts';
 import { incidentWindowMs, lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
@@ -165,7 +161,6 @@ export class FactsReader {
   }
 }
 
-const rowsSql = (select: string): string => `(select coalesce(json_agg(found), '[]') from (${select}) found)`;
 const sinceSql = (time: string): string => `${msSql(time)} as "sinceMs"`;
 
 const leasedSql = `select c.name as collection, (c.definition ->> 'shards')::integer as shards, t.lease_index as index,
@@ -271,14 +266,6 @@ const unfitRulesSql = `select c.name as collection, w.reason
   where c.definition -> 'conflicts' ?| '{counters,together}' and w.reason is not null
     and exists (select from pg_class r where r.oid = c.relation) order by 1`;
 
-/** A small collection needs no codes, so it is not listed for lacking them. */
-const vectorIndexesSql = `select i.collection, ${indexStateColumns} from pgquorum.vector_index i
-  where i.build_progress is not null or i.problem is not null
-    or i.quantization is null and i.rows >= ${indexedRowsMin} order by i.collection`;
-
-const embeddingSql = `select i.collection, ${embeddingStateColumns} from pgquorum.embedding_state i
-  where i.waiting > 0 or i.failed > 0 or not i.is_scanned and i.problem is not null order by i.collection`;
-
 const movesSql = `select m.collection, count(*) as shards from pgquorum.shard_map m where m.next is not null
   group by 1 order by 1`;
 
@@ -310,18 +297,14 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby", ${rowsSql(movesSq
   ${changedTablesSql} as "changedTables", ${childTablesSql} as children,
   ${localTablesSql} as local,
   ${ownsLargeObjectsSql} as "ownsLargeObjects",
-  ${rowsSql(largeObjectsSql)} as "largeObjects", ${rowsSql(vectorIndexesSql)} as "vectorIndexes",
-  ${rowsSql(plainSearchesSql)} as "plainSearches",
-  array(select g.collection from pgquorum.index_edition g where g.collection is not null) as "withCodes",
+  ${rowsSql(largeObjectsSql)} as "largeObjects",
   ${rowsSql(leasedSql)} as leased, ${schemasSql} as schemas, ${rowsSql(lostWritesSql)} as "lostWrites",
-  ${rowsSql(unfitRulesSql)} as "unfitRules", ${rowsSql(embeddingSql)} as embedding, ${writerSql} as writer,
+  ${rowsSql(unfitRulesSql)} as "unfitRules", ${writerSql} as writer,
   ${rowsSql(`select sequence, problem, ${sinceSql('since')} from pgquorum.sequence_problem order by 1`)} as sequences,
   exists (select from pgquorum.collection c where c.definition #> '{attached,withSchema}' = 'true'
     union all select from pgquorum.topology_part p where p.kind = 'settings' and p.name = '${schemaChangesSetting}')
     as "hasWholeSchema",
-  ${rowsSql(archiveFactsSql)} as archives, ${versionsSql} as versions,
-  json_build_object('schedule', ${backupScheduleSql}, 'runs', ${backupRunsSql},
-    'nowMs', ${msSql('clock_timestamp()')}) as backups,
+  ${versionsSql} as versions,
   (select to_json(d) from (select l.id::text, l.sqlstate, ${sinceSql('l.at')} from pgquorum.dead_letter l
     where not exists (select from pgquorum.clash x
       where (x.collection, x.key) = (l.collection, l.key) and ${needsDecisionSql})
@@ -349,23 +332,28 @@ const jobKinds = [
   changeFactorJob,
 ].map(({ kind }) => kind);
 
-const sectionsSql: Readonly<Record<keyof Report, string>> = {
+const sectionsSql = (furtherDetails: readonly string[]): Readonly<Record<keyof Report, string>> => ({
   member: memberStatusSql,
   versions: versionsSql,
-  details: `(select to_json(details) from (${detailsSql}) details)`,
+  details: `(select to_json(details) from (${[detailsSql, ...furtherDetails].join(', ')}) details)`,
   placed: rowsSql(placedSql),
   jobs: rowsSql(`select j.id, j.kind from pgquorum.job j
     where j.state in ('waiting', 'running') and j.kind in (${jobKinds.map(quoteText).join(', ')})`),
-};
+});
 
-/** The statement has a name, so that a connection plans it only once. Planning takes much longer than running it. */
+/**
+ * `furtherDetails` has select lists for the section `details`. The statement has a name, so that a connection plans it
+ * only once. Planning takes much longer than running it.
+ */
 export async function readReport<S extends keyof Report>(
   client: Pick<pg.ClientBase, 'query'>,
-  ...sections: S[]
+  sections: readonly S[],
+  furtherDetails: readonly string[] = [],
 ): Promise<Pick<Report, S>> {
+  const sql = sectionsSql(furtherDetails);
   const { rows } = await client.query<Pick<Report, S>>({
-    name: `report ${sections.join(' ')}`,
-    text: `select ${sections.map((section) => `${sectionsSql[section]} as ${section}`).join(', ')}`,
+    name: `report ${sections.join(' ')} ${furtherDetails.length}`,
+    text: `select ${sections.map((section) => `${sql[section]} as ${section}`).join(', ')}`,
   });
   return rows[0]!;
 }

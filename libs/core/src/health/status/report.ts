@@ -4,11 +4,9 @@
  */
 import type { ForeignKey } from '../../tables/foreign-keys.ts';
 import type { NotedClash } from '../../replication/index.ts';
-import type { ArchiveFacts } from '#features/backup/archive/state.ts';
-import type { BackupRuns, BackupSchedule } from '#features/backup/format/schedule.ts';
 import type { MemberStatus, SchemaChanges } from '../../topology/index.ts';
 import type { NodeState } from '../../nodes/index.pg.ts';
-import type { BrokenIndex, EmbeddingState, IndexState, PlainSearches } from '../../tables/index-state.ts';
+import type { BrokenIndex } from '../../tables/index-state.ts';
 import type { ChangedTable } from '../../tables/changed-table.ts';
 import type { ChildTable } from '../../tables/unversioned-writes.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
@@ -235,13 +233,6 @@ export interface NodeDetails {
   readonly moves?: readonly { readonly collection: string; readonly shards: number }[];
   readonly leased?: readonly LeasedFacts[];
   readonly lostWrites?: readonly LostWritesFacts[];
-  /** The asynchronous vector indexes that lack their codes, or have a build or a problem. */
-  readonly vectorIndexes?: readonly (IndexState & { readonly collection: string })[];
-  readonly plainSearches?: readonly PlainSearches[];
-  /** The collections that have an edition of the index `async`. */
-  readonly withCodes?: readonly string[];
-  /** The collections with rows that wait for their embedding, or have failed. */
-  readonly embedding?: readonly (EmbeddingState & { readonly collection: string })[];
   readonly schemas?: {
     readonly setting: SchemaChanges | null;
     /** `problem` says why the replicator cannot build the index. It is null if a client's statement has failed. */
@@ -253,14 +244,7 @@ export interface NodeDetails {
     /** Whether `pgquorum migrate` runs with this node as the schema node. */
     readonly hasPermit: boolean;
   };
-  /** The schedule of backups, as far as this node knows. */
-  readonly backups?: {
-    readonly schedule: BackupSchedule | null;
-    readonly runs: BackupRuns | null;
-    readonly nowMs: number;
-  };
   readonly versions?: Versions;
-  readonly archives?: readonly ArchiveFacts[];
   /** The oldest clash of each collection, and how many it has. */
   readonly clashes?: readonly (NotedClash & { readonly count: number })[];
   /** Foreign keys with rows whose parent is gone. */

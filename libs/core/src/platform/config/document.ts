@@ -3,20 +3,15 @@ import { z } from 'zod';
 import { wrapped } from '../wrapped.ts';
 import {
   accessSettings,
-  backupSettings,
   kafkaSecuritySettings,
-  settingsTable,
   limitSettings,
   replicationSettings,
+  settingsOfFeature,
+  settingsTable,
+  type FeatureSettings,
+  type Setting,
+  type SettingsTable,
 } from './settings.ts';
-
-interface Shown {
-  readonly env: string;
-  readonly schema: z.ZodType;
-  readonly fallback: unknown;
-  readonly unit?: string;
-  readonly about: string;
-}
 
 /** A short description of the allowed values. */
 function rangeOf(schema: z.ZodType): string {
@@ -43,8 +38,7 @@ function rangeOf(schema: z.ZodType): string {
   return type === 'array' ? 'list' : 'text';
 }
 
-function describe(entry: unknown): string {
-  const { env, schema, fallback, unit, about } = entry as Shown;
+function describe({ env, schema, fallback, unit, about }: Setting): string {
   const value = fallback === undefined ? 'unset' : `\`${String(fallback)}\``;
   const range = rangeOf(schema);
   const facts = `${range}${unit === undefined || range === 'text' ? '' : ` ${unit}`}; default: ${value}`;
@@ -53,9 +47,9 @@ function describe(entry: unknown): string {
 
 type Key = keyof typeof settingsTable;
 
-const entries = (...keys: readonly Key[]): unknown[] => keys.map((key) => settingsTable[key]);
+const entries = (...keys: readonly Key[]): Setting[] => keys.map((key) => settingsTable[key]);
 
-const usual = entries(
+const usualOfCore = entries(
   'nodes',
   'zone',
   'replicatorNodes',
@@ -66,35 +60,39 @@ const usual = entries(
   'apiKey',
   'consistencyLevel',
   'replicationFactor',
-  'backupTarget',
-  'embedders',
-  'rerankers',
 );
 
 /** Timeouts and limits that tests shorten. Their defaults fit nearly every cluster. */
 const rare = entries('heartbeatIntervalMs', 'snapshotThreshold', 'resumeAfterMs');
 
 /** The groups of settings that have their own heading in the document. */
-const parts: Readonly<Record<string, object>> = {
+const parts: Readonly<Record<string, SettingsTable>> = {
   Replication: replicationSettings,
-  Backups: backupSettings,
   'Keys, JWTs and TLS': accessSettings,
   'Limits of a gateway': limitSettings,
   'Access to Kafka': kafkaSecuritySettings,
 };
 
-const section = (title: string, shown: readonly unknown[]): string =>
+const titleOf = ({ name }: FeatureSettings): string =>
+  name[0]!.toUpperCase() + name.slice(1).replaceAll('-', ' ');
+
+const section = (title: string, shown: readonly Setting[]): string =>
   `## ${title}\n\n${shown.map(describe).join('\n')}\n`;
 
-export function settingsDocument(): string {
-  const isOrdinary = (entry: unknown): boolean => !usual.includes(entry) && !rare.includes(entry);
-  const apart = new Set(Object.values(parts).flatMap((part) => Object.values(part) as unknown[]));
+export function settingsDocument(features: readonly FeatureSettings[]): string {
+  const ofFeatures = features
+    .filter(({ settings }) => settings !== undefined)
+    .map((feature) => [titleOf(feature), Object.values(settingsOfFeature(feature))] as const);
+  const usual = [...usualOfCore, ...ofFeatures.flatMap(([, own]) => own.filter(({ isUsual }) => isUsual))];
+  const isOrdinary = (entry: Setting): boolean => !usual.includes(entry) && !rare.includes(entry);
+  const apart = new Set(Object.values(parts).flatMap((part) => Object.values(part)));
   const others = Object.values(settingsTable).filter((entry) => !apart.has(entry));
   const sections = [
     section('The settings that most clusters need', usual),
-    ...Object.entries({ 'The programs': others, ...parts }).map(([title, part]) =>
-      section(title, Object.values(part).filter(isOrdinary)),
-    ),
+    ...[...Object.entries({ 'The programs': others, ...parts }), ...ofFeatures]
+      .map(([title, part]) => [title, Object.values(part).filter(isOrdinary)] as const)
+      .filter(([, shown]) => shown.length > 0)
+      .map(([title, shown]) => section(title, shown)),
     section('Rarely changed', rare),
   ];
   return `# Settings
@@ -104,7 +102,8 @@ The environment wins. An unknown name that begins with \`PGQUORUM_\` is an error
 
 Variables that Kubernetes sets for a Service, such as \`PGQUORUM_HTTP_PORT=tcp://…\`, count as unset.
 
-This page is generated from \`libs/core/src/platform/config/settings.ts\`. A test compares the two.
+This page is generated from \`libs/core/src/platform/config/settings.ts\`, and from the \`settings.ts\` of each feature.
+A test compares them.
 
 ${sections.join('\n')}`;
 }

@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import { roundTripsOf } from './round-trips.ts';
-import { loadSettings } from './settings.ts';
+import { loadSettings } from '#testing/settings.ts';
 
 const shown = (text: string): string[] =>
   roundTripsOf(text).map(({ between, ms }) => `${between.join('-')} ${ms}`);

@@ -1,7 +1,7 @@
 import { describe, expect, test } from '@jest/globals';
 import { serviceLinks } from '#testing/service-links.ts';
 import { PgquorumError } from '../errors/error.ts';
-import { loadSettings, settingsTable } from './settings.ts';
+import { loadSettings, settingsTable } from '#testing/settings.ts';
 
 function mistakes(env: Record<string, string>, yaml?: string): string[] {
   try {

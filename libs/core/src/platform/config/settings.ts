@@ -1,17 +1,15 @@
 /**
- * Every setting of pgquorum, in one typed table: name, default, unit, range and a description. Values come from the
- * environment or from `pgquorum.yaml`; the environment wins. All mistakes are reported together. `pgquorum settings`
- * and docs/reference/settings.md are generated from this table.
+ * The settings of the core, in one typed table: name, default, unit, range and a description. Each feature has such a
+ * table too. Values come from the environment or from `pgquorum.yaml`; the environment wins. All mistakes are reported
+ * together. `pgquorum settings` and docs/reference/settings.md are generated from the tables.
  *
- * To add a setting, add it to `settingsTable`, or to one of its parts, which are the sections of the document.
- * `UnsetKey` must have the keys of all settings without a default, and no others. Then run `npm run generate`, which
- * writes the document.
+ * To add a setting, add it to `settingsTable`, or to one of its parts, which are the sections of the document. Then run
+ * `npm run generate`, which writes the document.
  */
 import { z } from 'zod';
 import { parse as parseYaml } from 'yaml';
 import { keysMistake } from '../access/api-key.ts';
 import { PgquorumError } from '../errors/error.ts';
-import { parsePlace, placeForm } from '#features/backup/targets/place.ts';
 import { levels, placementKinds } from './choices.ts';
 import { nodeUrlMistake } from './node-url.ts';
 import { parseRoundTrips } from './round-trips.ts';
@@ -44,25 +42,35 @@ const commaList = z
   ])
   .pipe(z.array(z.string().min(1)).min(1));
 
-interface Setting<T extends z.ZodType> {
-  readonly env: string;
-  readonly schema: T;
-  readonly fallback: z.infer<T> | undefined;
+interface Extra {
   readonly unit?: string;
   readonly secret?: boolean;
+  /** In the environment, the value is written as JSON. */
+  readonly isJson?: boolean;
+  /** Most clusters need this setting, so the reference shows it first. */
+  readonly isUsual?: boolean;
+}
+
+export interface Setting<Value = unknown> extends Extra {
+  readonly env: string;
+  readonly schema: z.ZodType<Value>;
+  /** Undefined if the setting has no default. */
+  readonly fallback: Value;
   readonly about: string;
 }
-const setting = <T extends z.ZodType>(
+
+export type SettingsTable = Readonly<Record<string, Setting>>;
+
+/** The value of a setting without a default may be undefined. */
+const setting = <T extends z.ZodType, Fallback extends z.output<T> | undefined>(
   env: string,
   schema: T,
-  fallback: z.infer<T> | undefined,
+  fallback: Fallback,
   about: string,
-  extra: { unit?: string; secret?: boolean } = {},
-): Setting<T> => ({ env, schema, fallback, about, ...extra });
+  extra: Extra = {},
+) => ({ env, schema, fallback, about, ...extra }) as Setting<z.output<T> | Extract<Fallback, undefined>>;
 
 const MIB = 1024 * 1024;
-/** WebAssembly addresses only 4 GiB. */
-export const searchMemoryLimitBytes = 3584 * MIB;
 
 export const kafkaSecuritySettings = {
   kafkaTls: setting(
@@ -227,46 +235,6 @@ export const limitSettings = {
   ),
 } as const;
 
-const backupPlace = z.string().refine((place) => parsePlace(place) !== null, `must be ${placeForm}`);
-
-export const backupSettings = {
-  backupTarget: setting(
-    'PGQUORUM_BACKUP_TARGET',
-    backupPlace,
-    undefined,
-    'Where backups go unless a request names a target: an absolute path, or `s3://bucket/prefix`. Gateways and ' +
-      'replicators need the same value. A request may also name a place below it.',
-  ),
-  backupAllowedTargets: setting(
-    'PGQUORUM_BACKUP_ALLOWED_TARGETS',
-    commaList.pipe(z.array(backupPlace)),
-    undefined,
-    'Comma-separated list of further places that a request may name as a target, with all places below them.',
-  ),
-  backupS3Addressing: setting(
-    'PGQUORUM_BACKUP_S3_ADDRESSING',
-    z.enum(['host', 'path']),
-    'host',
-    'Whether requests to S3 name the bucket in the host or in the path. Most servers that you run yourself need ' +
-      '`path`. Endpoint, region and credentials come from the variables and files of the AWS SDK.',
-  ),
-  backupRecipients: setting(
-    'PGQUORUM_BACKUP_RECIPIENTS',
-    commaList.pipe(z.array(z.string().regex(/^age1[a-z0-9]+$/, 'must be a public key of age: age1…'))),
-    undefined,
-    'Comma-separated list of public keys of `age`. If set, backups are encrypted, and the private key of any of ' +
-      'them can read them.',
-  ),
-  backupIdentityFile: setting(
-    'PGQUORUM_BACKUP_IDENTITY_FILE',
-    text(),
-    undefined,
-    'File with private keys of `age`, as `age-keygen` writes it. Only restoring an encrypted backup needs it.',
-  ),
-} as const;
-
-export const changeFormats = ['protobuf', 'debezium', 'debezium-schema'] as const;
-
 export const rebalanceModes = ['off', 'suggest', 'on'] as const;
 export type RebalanceMode = (typeof rebalanceModes)[number];
 
@@ -319,13 +287,6 @@ export const replicationSettings = {
     z.enum(['none', 'gzip', 'zstd', 'lz4', 'snappy']),
     'none',
     'Compression of the messages in Kafka.',
-  ),
-  changeFormat: setting(
-    'PGQUORUM_CHANGE_FORMAT',
-    z.enum(changeFormats),
-    'protobuf',
-    'Only with Kafka: with any value except `protobuf`, pgquorum also publishes every change as JSON in this ' +
-      'format, in a second topic for each change topic.',
   ),
   replicationFactor: setting(
     'PGQUORUM_REPLICATION_FACTOR',
@@ -385,14 +346,6 @@ export const replicationSettings = {
     'How long a node keeps closed conflict records, of which it keeps the newest million at most. ' +
       'It always keeps open conflicts.',
     { unit: 'ms' },
-  ),
-  changesKeptBytes: setting(
-    'PGQUORUM_CHANGES_KEPT_BYTES',
-    integer(MIB, 1024 * 1024 * MIB),
-    1024 * MIB,
-    'How much WAL each node keeps so that clients can resume change streams. A node keeps none before the first ' +
-      'stream. With Kafka, the topics keep the changes instead.',
-    { unit: 'bytes' },
   ),
   heartbeatIntervalMs: setting(
     'PGQUORUM_HEARTBEAT_INTERVAL_MS',
@@ -536,7 +489,7 @@ export const settingsTable = {
     undefined,
     'Your Postgres databases, as JSON: [{"name","url","zone","weight"}]. If unset, `pgquorum up` starts ' +
       'embedded nodes.',
-    { secret: true },
+    { secret: true, isJson: true },
   ),
   discovery: setting(
     'PGQUORUM_DISCOVERY',
@@ -740,39 +693,6 @@ export const settingsTable = {
     'Algorithm that assigns shards to nodes. All processes must use the same value.',
   ),
   ...replicationSettings,
-  ...backupSettings,
-  archiveIntervalMs: setting(
-    'PGQUORUM_ARCHIVE_INTERVAL_MS',
-    integer(50, 30_000),
-    15_000,
-    'How often the archive writes the latest changes to the backup target. If all nodes are lost, about so much of ' +
-      'the last writes is lost with them.',
-    { unit: 'ms' },
-  ),
-  archiveWalBytesMax: setting(
-    'PGQUORUM_ARCHIVE_WAL_BYTES_MAX',
-    integer(1, 1e15),
-    8 * 2 ** 30,
-    'How much WAL may wait on a node to be archived, for example while the backup target is down. Beyond that, the ' +
-      'archive ends, the node frees the WAL, and a new backup begins.',
-    { unit: 'bytes' },
-  ),
-  embedders: setting(
-    'PGQUORUM_EMBEDDERS',
-    endpointList(embedderEndpoint),
-    undefined,
-    'The endpoints that embed texts, as JSON: [{"name","url","key","model","maxTokens","batchSize","concurrency"}]. ' +
-      'Gateways and replicators need the same names (docs/guides/embedding.md).',
-    { secret: true },
-  ),
-  rerankers: setting(
-    'PGQUORUM_RERANKERS',
-    endpointList(modelEndpoint),
-    undefined,
-    'The endpoints that rerank the matches of a search, as JSON: [{"name","url","key","model"}]. Only gateways need ' +
-      'them (docs/guides/search.md).',
-    { secret: true },
-  ),
   resolverTimeoutMs: setting(
     'PGQUORUM_RESOLVER_TIMEOUT_MS',
     integer(10, 600_000),
@@ -786,13 +706,6 @@ export const settingsTable = {
     12,
     'Largest number of connections from one gateway to one node, without those for transactions, leases and ' +
       'decisions.',
-  ),
-  searchMemoryBytesMax: setting(
-    'PGQUORUM_SEARCH_MEMORY_BYTES_MAX',
-    integer(MIB, searchMemoryLimitBytes),
-    256 * MIB,
-    'Memory of a gateway for the codes of all collections that it searches (docs/guides/search.md).',
-    { unit: 'bytes' },
   ),
   bodyBytesMax: setting(
     'PGQUORUM_BODY_BYTES_MAX',
@@ -821,46 +734,40 @@ export const settingsTable = {
     'How many transactions may be open in a gateway. Each holds a connection to the nodes that it uses, beside the ' +
       'other connections of the gateway. One caller gets at most two thirds of them.',
   ),
-  transactionLockTimeoutMs: setting(
-    'PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS',
-    integer(10, 300_000),
-    2000,
-    'How long a transaction waits for a lock, at least. This also ends deadlocks between nodes.',
-    { unit: 'ms' },
-  ),
 } as const;
 
-type Table = typeof settingsTable;
-/** Settings whose default is `undefined` may be undefined; all others are present. */
-export type Settings = Tuning & {
-  readonly [K in keyof Table]: K extends UnsetKey
-    ? z.infer<Table[K]['schema']> | undefined
-    : z.infer<Table[K]['schema']>;
+export type ValuesOf<Table extends SettingsTable> = { readonly [Key in keyof Table]: Table[Key]['fallback'] };
+
+/** The settings.ts of each feature adds its own fields to this interface. */
+export interface Settings extends Tuning, ValuesOf<typeof settingsTable> {}
+
+const settingKit = {
+  setting,
+  z,
+  text,
+  integer,
+  commaList,
+  MIB,
+  endpointList,
+  modelEndpoint,
+  embedderEndpoint,
 };
-type UnsetKey =
-  | 'nodes'
-  | 'discovery'
-  | 'discoveryInitialNodes'
-  | 'secretsDir'
-  | 'passwordCommand'
-  | 'zone'
-  | 'metricsPort'
-  | 'sqlRoles'
-  | 'url'
-  | 'apiKey'
-  | 'pgSource'
-  | 'pgBin'
-  | 'pgMajor'
-  | 'roundTripMs'
-  | 'kafkaBrokers'
-  | 'kafkaReplication'
-  | Exclude<keyof typeof kafkaSecuritySettings, 'kafkaTls'>
-  | Exclude<keyof typeof accessSettings, 'jwtClaim'>
-  | Exclude<keyof typeof backupSettings, 'backupS3Addressing'>
-  | 'rateLimitPerS'
-  | 'replicatorNodes'
-  | 'embedders'
-  | 'rerankers';
+
+/** What a feature needs to declare settings. It gets this as an argument, so that `pgquorum help` loads no zod. */
+export type SettingKit = typeof settingKit;
+
+export interface FeatureSettings {
+  /** The name of the feature's folder. */
+  readonly name: string;
+  readonly settings?: (kit: SettingKit) => SettingsTable;
+}
+
+export const settingsOfFeature = ({ settings }: FeatureSettings): SettingsTable =>
+  settings?.(settingKit) ?? {};
+
+/** The settings of the core and of these features. */
+export const settingsTableWith = (features: readonly FeatureSettings[]): SettingsTable =>
+  Object.assign({}, settingsTable, ...features.map(settingsOfFeature)) as SettingsTable;
 
 /** Environment variables with this prefix belong to the tests, so they are not reported as unknown settings. */
 const foreignPrefix = 'PGQUORUM_TEST_';
@@ -870,23 +777,24 @@ const foreignPrefix = 'PGQUORUM_TEST_';
  * mistakes, throws one `settings_invalid` that lists all of them.
  */
 export function loadSettings(
+  table: SettingsTable,
   rawEnv: Readonly<Record<string, string | undefined>>,
   yamlText?: string,
 ): Settings {
   const env = withoutServiceLinks(rawEnv);
   const mistakes: string[] = [];
   const fromFile = yamlText === undefined ? {} : readYaml(yamlText, mistakes);
-  const known = new Set<string>(Object.values(settingsTable).map((entry) => entry.env));
+  const known = new Set<string>(Object.values(table).map((entry) => entry.env));
   for (const name of [...Object.keys(env), ...Object.keys(fromFile)]) {
     if (name.startsWith('PGQUORUM_') && !name.startsWith(foreignPrefix) && !known.has(name))
       mistakes.push(`${name}: unknown setting`);
   }
   const result: Record<string, unknown> = {};
-  for (const [key, entry] of Object.entries(settingsTable) as [string, Setting<z.ZodType>][]) {
+  for (const [key, entry] of Object.entries(table)) {
     const fromEnv = env[entry.env];
     const raw = fromEnv !== undefined && fromEnv !== '' ? fromEnv : fromFile[entry.env];
     if (raw === undefined) result[key] = entry.fallback;
-    else result[key] = readValue(key, entry, raw, mistakes);
+    else result[key] = readValue(entry, raw, mistakes);
   }
   if (result['nodes'] !== undefined && result['discovery'] !== undefined)
     mistakes.push('PGQUORUM_DISCOVERY: cannot be set together with PGQUORUM_NODES');
@@ -906,9 +814,9 @@ export function secretsDirOf(env: Environment, yamlText: string | undefined): st
   return settingsTable.secretsDir.schema.safeParse(env[name] || readYaml(yamlText ?? '', [])[name]).data;
 }
 
-function readValue(key: string, entry: Setting<z.ZodType>, raw: unknown, mistakes: string[]): unknown {
+function readValue(entry: Setting, raw: unknown, mistakes: string[]): unknown {
   let value = raw;
-  if (['nodes', 'embedders', 'rerankers'].includes(key) && typeof raw === 'string') {
+  if (entry.isJson === true && typeof raw === 'string') {
     try {
       value = JSON.parse(raw);
     } catch {

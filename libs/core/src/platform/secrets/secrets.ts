@@ -24,9 +24,9 @@ import {
   loadSettings,
   secretsDirOf,
   settingsTable,
-  type EmbedderEndpoint,
   type ModelEndpoint,
   type Settings,
+  type SettingsTable,
 } from '../config/settings.ts';
 import type { Tuning } from '../config/tuning.ts';
 import { passwordOf, withPassword } from '../config/url-password.ts';
@@ -182,7 +182,7 @@ export function secretsOf(settings: Settings): Secrets {
 }
 
 /** The endpoints of the settings, each with its current key. A key that is meant for another URL is not taken. */
-const endpointsOf = <T extends ModelEndpoint>(
+export const endpointsOf = <T extends ModelEndpoint>(
   settings: Settings,
   listOf: (of: Settings) => readonly T[] | undefined,
 ): T[] =>
@@ -194,11 +194,6 @@ const endpointsOf = <T extends ModelEndpoint>(
     },
   }));
 
-export const embeddersOf = (settings: Settings): EmbedderEndpoint[] =>
-  endpointsOf(settings, (of) => of.embedders);
-export const rerankersOf = (settings: Settings): ModelEndpoint[] =>
-  endpointsOf(settings, (of) => of.rerankers);
-
 interface ReadOptions {
   readonly tuning?: Partial<Tuning>;
   /** Null: no settings file is read. */
@@ -207,6 +202,7 @@ interface ReadOptions {
 
 /** Reads the settings from the environment and from their files, which `secretsOf` then follows. */
 export function readSettings(
+  table: SettingsTable,
   env: Readonly<Record<string, string | undefined>>,
   { tuning, file = settingsFile }: ReadOptions = {},
 ): Settings {
@@ -214,7 +210,10 @@ export function readSettings(
   const folder = secretsDirOf(env, readYaml());
   const reloaded = Reloaded.of(
     () => ({ yaml: readYaml(), files: folder === undefined ? {} : readFolder(folder) }),
-    ({ yaml, files }) => ({ ...withPasswords(loadSettings({ ...env, ...files }, yaml), files), ...tuning }),
+    ({ yaml, files }) => ({
+      ...withPasswords(loadSettings(table, { ...env, ...files }, yaml), files),
+      ...tuning,
+    }),
   );
   secrets.set(reloaded.current, new Secrets(reloaded.current, reloaded));
   return reloaded.current;

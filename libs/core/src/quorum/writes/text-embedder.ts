@@ -73,3 +73,8 @@ export async function embedItems<T extends WriteItem | PatchItem>(
     return { ok: true, item: { ...parsedItem.item, embedding: found } };
   });
 }
+
+/**
+ * The time limit for testing an embedder. It is long, because the embedding server may have to load the model first.
+ */
+export const probeWithinMs = 25_000;
