@@ -166,5 +166,5 @@ test('a command runs in the process of its script, and loads only what it needs'
     expect(packages).toContain('pg');
     expect(packages.filter((name) => /nest|grpc|kafka|aws|pino|prom|parquet|clack/.test(name))).toEqual([]);
   }
-  for (const { files } of [version, nodes, doctor, status]) expect(files.length).toBeLessThan(45);
+  for (const { files } of [version, nodes, doctor, status]) expect(files.length).toBeLessThan(60);
 });

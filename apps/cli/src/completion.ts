@@ -2,12 +2,12 @@
  * Finds the words that may follow in a command line. The shell scripts that `pgquorum completion` prints use these
  * words as candidates.
  */
-import { Cli, type FrameOptions } from '#host/cli/cli.ts';
+import type { FrameOptions } from '#host/cli/cli.ts';
 import { nameOf, type Catalog, type Command } from '#host/cli/command.ts';
 import { namesOf } from '#host/cli/failure.ts';
 import { longOf, ownOptions, shown } from './help.ts';
 import { globalOptions } from '#host/cli/options.ts';
-import { readSettings } from './settings.ts';
+import { newCli } from './settings.ts';
 
 type Candidate = readonly [word: string, about?: string];
 
@@ -23,7 +23,7 @@ async function valuesOf(kind: string | undefined, url: string | undefined): Prom
   if (kind === 'shell') return [['bash'], ['zsh'], ['fish']];
   if (kind === 'transfer') return [[kind]];
   if (kind !== 'collection' && kind !== 'node') return [];
-  const cli = new Cli({ url } as FrameOptions, new AbortController().signal, readSettings);
+  const cli = newCli({ url } as FrameOptions, new AbortController().signal);
   return (await namesOf(kind, cli)).map((name) => [name]);
 }
 

@@ -53,10 +53,9 @@ function endOnStrayErrors(isJson: boolean): void {
 async function run({ command, path, given }: Call): Promise<number> {
   endWithParent(command.serves === true);
   endOnSignalsAsFirstProcess();
-  const { Cli } = await import('#host/cli/cli.ts');
-  const { readSettings } = await import('./settings.ts');
+  const { newCli } = await import('./settings.ts');
   const over = new AbortController();
-  const cli = new Cli(given, over.signal, readSettings);
+  const cli = newCli(given, over.signal);
   const report = async (cause: unknown): Promise<number> => {
     debuglog('pgquorum')('%O', cause);
     const words = Object.values(given)

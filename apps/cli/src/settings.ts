@@ -15,6 +15,7 @@ import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { followPasswords } from '#core/postgres/passwords.ts';
 import { withoutPasswords } from '#host/cli/text.ts';
 import { features } from '#features/index.ts';
+import { Cli, type FrameOptions } from '#host/cli/cli.ts';
 
 export { settingsFile };
 
@@ -28,6 +29,10 @@ export function readSettings(): Settings {
   if (first === undefined) followPasswords((first = settings));
   return settings;
 }
+
+/** Its settings are read when the command first needs them. */
+export const newCli = (options: FrameOptions, signal: AbortSignal): Cli =>
+  new Cli(options, signal, readSettings);
 
 /** Returns each setting with its value as text. If the settings are invalid, returns the mistakes and the defaults. */
 export function describeSettings() {

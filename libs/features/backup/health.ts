@@ -1,4 +1,3 @@
-import { Gauge } from '#core/platform/observability/metrics.ts';
 import type { HealthCheck } from '#core/health/index.ts';
 import { archiveFindings, archiveStatus } from './problems/archive.ts';
 import { detailsSql, type BackupDetails } from './problems/details.ts';
@@ -14,20 +13,17 @@ export const check: HealthCheck<BackupDetails> = {
     return archive === undefined ? {} : { archive };
   },
 
-  gauges(registry) {
-    const registers = [registry];
-    const lag = new Gauge({
-      name: 'pgquorum_archive_lag_seconds',
-      help: 'The age of the newest moment that can be restored. No value while no archive runs.',
-      labelNames: ['backup'],
-      registers,
-    });
-    const completeLag = new Gauge({
-      name: 'pgquorum_archive_complete_lag_seconds',
-      help: 'The age of the newest moment up to which the archive has the writes of all nodes, if it is known.',
-      labelNames: ['backup'],
-      registers,
-    });
+  gauges(gauge) {
+    const lag = gauge(
+      'pgquorum_archive_lag_seconds',
+      'The age of the newest moment that can be restored. No value while no archive runs.',
+      ['backup'],
+    );
+    const completeLag = gauge(
+      'pgquorum_archive_complete_lag_seconds',
+      'The age of the newest moment up to which the archive has the writes of all nodes, if it is known.',
+      ['backup'],
+    );
     return ({ archive }) => {
       lag.reset();
       completeLag.reset();

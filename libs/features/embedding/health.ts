@@ -5,7 +5,6 @@ import { actions, advise } from '#core/platform/errors/actions.ts';
 import { otherwise, type Evidence, type Finding, type Health, type HealthCheck } from '#core/health/index.ts';
 import { rowsSql } from '#core/postgres/expressions.ts';
 import { embeddingStateColumns, type EmbeddingState } from '#core/tables/index-state.ts';
-import { Gauge } from '#core/platform/observability/metrics.ts';
 
 type State = NonNullable<Health['embedding']>[number];
 
@@ -37,13 +36,12 @@ export const check: HealthCheck<Details> = {
     return embedding.length > 0 ? { embedding } : {};
   },
 
-  gauges(registry) {
-    const unembedded = new Gauge({
-      name: 'pgquorum_unembedded_rows',
-      help: 'Rows that have a text and no embedding, by state: waiting or failed. No value if there is none.',
-      labelNames: ['node', 'collection', 'state'],
-      registers: [registry],
-    });
+  gauges(gauge) {
+    const unembedded = gauge(
+      'pgquorum_unembedded_rows',
+      'Rows that have a text and no embedding, by state: waiting or failed. No value if there is none.',
+      ['node', 'collection', 'state'],
+    );
     return ({ embedding = [] }) => {
       unembedded.reset();
       for (const { node, collection, ...counts } of embedding)

@@ -20,7 +20,6 @@ import {
   type HealthLimits,
 } from '#core/health/index.ts';
 import { rowsSql } from '#core/postgres/expressions.ts';
-import { Gauge, type Registry } from '#core/platform/observability/metrics.ts';
 import { indexedRowsMin } from '#core/tables/vector-index.ts';
 import { searchMemoryLimitBytes } from './settings.ts';
 import { plainSearchesSql } from './indexer/plain-searches.pg.ts';
@@ -62,8 +61,17 @@ export const check: HealthCheck<Details, SearchMemoryState> = {
     };
   },
 
-  gauges(registry) {
-    const { unindexed, build } = indexGauges(registry);
+  gauges(gauge) {
+    const unindexed = gauge(
+      'pgquorum_unindexed_rows',
+      'The rows of a large collection whose index async has no codes yet. No value otherwise.',
+      ['node', 'collection'],
+    );
+    const build = gauge(
+      'pgquorum_index_build_ratio',
+      'How far the build of an index async is, from 0 to 1. No value while none is built.',
+      ['node', 'collection'],
+    );
     return ({ vectorIndexes = [] }) => {
       unindexed.reset();
       build.reset();
@@ -74,21 +82,6 @@ export const check: HealthCheck<Details, SearchMemoryState> = {
     };
   },
 };
-
-const indexGauges = (registry: Registry): Record<'unindexed' | 'build', Gauge<'node' | 'collection'>> => ({
-  unindexed: new Gauge({
-    name: 'pgquorum_unindexed_rows',
-    help: 'The rows of a large collection whose index async has no codes yet. No value otherwise.',
-    labelNames: ['node', 'collection'],
-    registers: [registry],
-  }),
-  build: new Gauge({
-    name: 'pgquorum_index_build_ratio',
-    help: 'How far the build of an index async is, from 0 to 1. No value while none is built.',
-    labelNames: ['node', 'collection'],
-    registers: [registry],
-  }),
-});
 
 function failed(
   { name: node, facts }: ExaminedNode,

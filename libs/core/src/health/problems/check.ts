@@ -1,7 +1,13 @@
 /** How a feature takes part in health. Pure. */
-import type { Registry } from '../../platform/observability/metrics.ts';
+import type { Gauge } from '../../platform/observability/metrics.ts';
 import type { Evidence } from './evidence.ts';
 import type { Finding, Health } from './problem.ts';
+
+export type MakeGauge = <const Label extends string>(
+  name: string,
+  help: string,
+  labels: readonly Label[],
+) => Gauge<Label>;
 
 /**
  * `Details` has the columns that the check reads on each node. `Own` is its state in this process, such as the memory
@@ -14,8 +20,8 @@ export interface HealthCheck<Details = unknown, Own = unknown> {
   findings(evidence: Evidence<Details>, ofCore: readonly Finding[], own: Own | undefined): Finding[];
   /** The fields that the feature adds to the answer of health. */
   status?(evidence: Evidence<Details>, own: Own | undefined): Partial<Health>;
-  /** Registers gauges. Returns the function that sets them before each scrape. */
-  gauges?(registry: Registry): (health: Health) => void;
+  /** Makes gauges. Returns the function that sets them before each scrape. */
+  gauges?(gauge: MakeGauge): (health: Health) => void;
 }
 
 /** The checks of a process, each with its state there. */

@@ -6,7 +6,7 @@ import type { CertificateExpiry } from './certificate-problems.ts';
 import type { ExaminedNode } from './evidence.ts';
 import type { Incident } from './incidents.ts';
 import { healthStatuses, problemCodes, requestKinds, type Health } from './problem.ts';
-import type { HealthCheck } from './check.ts';
+import type { HealthCheck, MakeGauge } from './check.ts';
 
 export interface Examination {
   readonly health: Health;
@@ -56,8 +56,9 @@ export class HealthMetrics {
   readonly #writer: Gauge<'node'>;
 
   constructor(registry: Registry, checks: readonly HealthCheck[]) {
-    this.#ofChecks = checks.flatMap((check) => check.gauges?.(registry) ?? []);
     const registers = [registry];
+    const gauge: MakeGauge = (name, help, labelNames) => new Gauge({ name, help, labelNames, registers });
+    this.#ofChecks = checks.flatMap((check) => check.gauges?.(gauge) ?? []);
     this.#health = new Gauge({
       name: 'pgquorum_health',
       help: '1 for the health of the cluster as this process sees it: healthy, degraded or unavailable.',
