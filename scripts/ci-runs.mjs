@@ -17,23 +17,20 @@ export function currentRun(env = process.env, folder = projectRoot) {
     return status === 0 ? stdout.trim() : '';
   };
   const last = existsSync(recordOf(env)) ? JSON.parse(readFileSync(recordOf(env), 'utf8')) : undefined;
-  const commit = git('rev-parse', 'HEAD');
-  const isRepeated = commit !== '' && last?.commit === commit;
   // Machines without a record must not all begin with the same number.
-  const counted = last === undefined ? git('rev-list', '--count', 'HEAD') : last.run + (isRepeated ? 0 : 1);
+  const counted = last === undefined ? git('rev-list', '--count', 'HEAD') : last.run + 1;
   const run = Number(env.CI_RUN || counted);
   if (!Number.isInteger(run) || run < 0)
     throw new Error(`CI_RUN is "${env.CI_RUN}", but must be a whole number`);
-  const checked = env.CI_BASE || (isRepeated ? last.base : last?.commit);
+  const checked = env.CI_BASE || last?.commit;
   const common = checked && git('merge-base', checked, 'HEAD');
   if (env.CI_BASE && !common) throw new Error(`CI_BASE is "${env.CI_BASE}", but must name a commit`);
   const base = common || git('rev-list', '--first-parent', '--max-count=31', 'HEAD').split('\n').at(-1);
-  const changed = git('diff', '--name-only', base, '--').split('\n').filter(Boolean);
-  return { run, commit, base, changed: [...(last?.postponed ?? []), ...changed] };
+  const changed = git('diff', '--name-only', '--no-renames', base, '--').split('\n').filter(Boolean);
+  return { run, commit: git('rev-parse', 'HEAD'), base, changed };
 }
 
-/** `postponed` has the test files for which the run had no time. The next run counts them as changed. */
-export function recordPassedRun({ run, commit, base, postponed }, env = process.env) {
+export function recordPassedRun({ run, commit }, env = process.env) {
   mkdirSync(dirname(recordOf(env)), { recursive: true });
-  writeFileSync(recordOf(env), JSON.stringify({ run, commit, base, postponed }));
+  writeFileSync(recordOf(env), JSON.stringify({ run, commit }));
 }

@@ -1,11 +1,9 @@
 /**
- * Decides which test files run when, from the lists in this file and the times in test/times.json. test.mjs runs them,
- * and test/tidy/suite.test.ts holds the budgets. docs/internals/testing.md describes the runs.
+ * Decides which test files run when. test.mjs runs them, and docs/internals/testing.md describes the runs.
  *
  * A job is one run of one file. Each job belongs to a group, and Jest is started once for each group.
  */
-import { createHash } from 'node:crypto';
-import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { mistakes } from './mistakes.mjs';
 import { filesBelow, projectRoot } from './prepare.mjs';
@@ -41,8 +39,23 @@ const chaos = pathsOf('guarantees/chaos', 'guarantees/chaos-drawn');
 /** These files try something else each time, so every run of CI has them. */
 const drawing = [...chaos, ...pathsOf('regress/suite')];
 
+/** These files take two and a half to eight minutes. They start first, so that all workers end together. */
+const long = pathsOf(
+  'console/operations',
+  'guarantees/resizing',
+  'leases/takeovers',
+  'merging/lifecycle',
+  'regions/idle',
+  'schemas/applications',
+  'schemas/clashes',
+  'schemas/fuzz',
+  'servers/cases',
+  'shards/edges',
+  'shards/sets',
+);
+
 /** The files that the lists name. */
-export const listed = [...mainPaths, ...houseRules, ...timed, ...onlyDelayed, ...alsoDelayed, ...drawing];
+export const listed = [mainPaths, houseRules, timed, onlyDelayed, alsoDelayed, drawing, long].flat();
 
 /** The groups in the order in which they run, and how many files of each run at once on two cores. */
 export const groups = {
@@ -76,157 +89,125 @@ function groupsOf(path) {
   return alsoDelayed.includes(path) ? ['others', 'delayed'] : ['others'];
 }
 
-const timesFile = join(projectRoot, 'test/times.json');
-
-/** The seconds of each file, by group. */
-export const recordedTimes = () => (existsSync(timesFile) ? JSON.parse(readFileSync(timesFile, 'utf8')) : {});
-
-/** `seconds` is undefined for a job without a recorded time. The soaks have commands of their own. */
+/** The jobs in the order in which they start. The soaks have commands of their own. */
 export function allJobs() {
-  const times = recordedTimes();
   return ['apps', 'libs', 'test']
     .flatMap((folder) => filesBelow(join(projectRoot, folder)))
     .map((file) => relative(projectRoot, file))
     .filter((path) => path.endsWith('.test.ts') && !path.startsWith('test/soak/'))
     .toSorted()
-    .flatMap((path) => groupsOf(path).map((group) => ({ group, path, seconds: times[group]?.[path] })));
+    .toSorted((a, b) => long.includes(b) - long.includes(a))
+    .flatMap((path) => groupsOf(path).map((group) => ({ group, path })));
 }
 
-/** How long these jobs take on two cores, by their recorded times. */
-export const secondsOf = (jobs) =>
-  jobs.reduce(
-    (sum, { group, seconds = 1 }) => sum + (group === 'delayed' ? 0 : seconds / groups[group].atOnce),
-    0,
-  );
+/** Deals the jobs out like cards, group by group, and returns those of one part. The first part has the index 1. */
+export const partOf = (jobs, index, count) =>
+  Object.keys(groups)
+    .flatMap((name) => jobs.filter(({ group }) => group === name))
+    .filter((_, at) => at % count === index - 1);
 
-/** How many times as long as recorded the typical job has taken. It is 1 if too few long jobs have run to tell. */
-export function slownessOf(results) {
-  const ratios = results
-    .filter(({ seconds }) => seconds >= 3)
-    .map(({ seconds, tookSeconds }) => tookSeconds / seconds)
-    .toSorted((a, b) => a - b);
-  return ratios.length < 10 ? 1 : ratios[ratios.length >> 1];
+/** The subject of a file in test/<subject>/ or test/features/<subject>/. A unit test has none. */
+export const subjectOf = (path) => /^test\/(?:features\/)?([^/]+)\//.exec(path)?.[1];
+
+/**
+ * The subjects that are due in the runs 0, 1 and 2 of every four. All other files are due in run 3. If one quarter
+ * takes much longer than the others, move a subject.
+ */
+export const quarters = [
+  ['cli', 'cluster', 'documents', 'health', 'leases', 'schemas', 'search', 'verify'],
+  ['api', 'backup', 'capture', 'console', 'embedding', 'gateway', 'guarantees', 'writer'],
+  ['membership', 'merging', 'regions', 'servers', 'shards', 'simulation', 'transactions'],
+];
+
+function quarterOf(path) {
+  const found = quarters.findIndex((subjects) => subjects.includes(subjectOf(path)));
+  return found === -1 ? 3 : found;
 }
 
-/** Keeps the scale of the recorded times, so that the budgets mean the same whichever machine has measured. */
-export function recordTimes(results, slowness) {
-  const times = Object.fromEntries(Object.keys(groups).map((group) => [group, {}]));
-  for (const { group, path, seconds } of allJobs()) {
-    const result = results.find((found) => found.group === group && found.path === path);
-    times[group][path] =
-      result === undefined ? seconds : Math.ceil((10 * result.tookSeconds) / slowness) / 10;
-  }
-  writeFileSync(timesFile, `${JSON.stringify(times, null, 2)}\n`);
-}
-
-/** Divides the jobs into parts that take about the same time. */
-export function partsOf(jobs, count) {
-  const parts = Array.from({ length: count }, () => []);
-  for (const job of jobs.toSorted((a, b) => secondsOf([b]) - secondsOf([a])))
-    parts.reduce((least, part) => (secondsOf(part) < secondsOf(least) ? part : least)).push(job);
-  return parts;
-}
-
-const turns = 4;
-/** The byte of a path's hash that gives its turn. If one turn outgrows the budget, another byte may divide better. */
-const turnByte = 43;
-
-/** In how many runs a file is due. That depends only on its path, so a new file or time takes no file's turn away. */
-function runsUntilDue(path, run) {
-  const turn = createHash('sha512').update(path).digest().readUInt8(turnByte) % turns;
-  return (turn + turns - (run % turns)) % turns;
-}
-
-/** The jobs that the run of CI with this number does after the guard, however long they take. */
-export const dueJobs = (jobs, run) =>
-  jobs.filter(
-    ({ group, path }) => drawing.includes(path) || (group !== 'guard' && runsUntilDue(path, run) === 0),
-  );
-
-/** A folder is tested in the folder of test/ with the same name, and in those that this table names. */
+/** A change concerns each subject that has the name of a folder in its path, and those that this table adds. */
 export const furtherSubjects = {
+  // The rooms of the core
+  ddl: ['schemas', 'collections'],
+  model: ['apply', 'conflicts'],
+  nodes: ['gateway', 'regions'],
+  platform: ['gateway'],
+  quorum: ['writes', 'regions'],
+  raft: ['cluster'],
+  rebalancing: ['shards'],
+  replication: ['apply', 'resync'],
+  tables: ['collections', 'capture', 'merging'],
+  topology: ['cluster'],
+  'two-phase': ['transactions'],
+  writer: ['sql', 'leases'],
+  // Folders inside the rooms
   access: ['security'],
-  api: ['gateway'],
-  client: ['api'],
   clashes: ['attach', 'schemas'],
-  collections: ['capture', 'merging'],
   columns: ['merging'],
   'dead-letters': ['apply'],
+  folding: ['crdt'],
+  identity: ['servers'],
+  indexes: ['search'],
+  'pg-upgrade': ['servers'],
+  routing: ['gateway'],
+  tenants: ['security'],
+  wal: ['capture'],
+  // Features whose tests stand under other names
+  attach: ['uninstall'],
+  'change-streams': ['changelog', 'kafka'],
+  'import-export': ['imports'],
+  // The applications and the other libraries
+  api: ['gateway'],
+  client: ['api'],
+  files: ['imports'],
+  gateway: ['api'],
+  host: ['api', 'cli', 'gateway'],
+  library: ['documents'],
+  'local-cluster': ['deployment', 'harness'],
+  proto: ['api', 'upgrade'],
+  replicator: ['guarantees'],
+  testing: ['harness', 'postgres'],
+  // The rest of the project
   docker: ['containers'],
   'docker-compose.yml': ['containers', 'deployment'],
   Dockerfile: ['containers'],
   docs: ['documents'],
-  embedded: ['deployment'],
-  events: ['changelog', 'conflicts'],
-  exports: ['imports'],
-  files: ['imports'],
-  folding: ['crdt'],
-  gateway: ['api'],
-  identity: ['servers'],
-  indexes: ['search'],
-  library: ['documents'],
+  harness: ['guarantees'],
   migrations: ['postgres', 'upgrade', 'uninstall'],
-  model: ['apply', 'conflicts'],
-  nodes: ['gateway', 'regions'],
   'package-lock.json': ['deployment'],
   'package.json': ['deployment'],
-  'pg-upgrade': ['servers'],
-  platform: ['gateway'],
-  proto: ['api', 'upgrade'],
-  raft: ['cluster'],
-  reads: ['writes', 'regions'],
-  replication: ['apply', 'resync'],
-  replicator: ['guarantees'],
-  routing: ['gateway', 'writes'],
-  schema: ['schemas', 'collections'],
   scripts: ['deployment'],
-  tenants: ['security'],
-  testing: ['harness', 'postgres'],
-  wal: ['capture'],
-  writers: ['leases'],
-  writes: ['regions'],
 };
 
-/** The folders of test/ that a change of this file concerns. A test file concerns only itself. */
-export function subjectsOf(path) {
-  if (path.endsWith('.test.ts')) return [];
-  const names = path.split('/');
-  if (names[0] === 'test') return names[1] === 'harness' ? ['harness', 'guarantees'] : [names[1]];
-  return names.flatMap((name) => [name, ...(furtherSubjects[name] ?? [])]);
-}
+/** The subjects that a change of this file concerns. A test file concerns only itself. */
+const subjectsOf = (path) =>
+  path.endsWith('.test.ts')
+    ? []
+    : path.split('/').flatMap((name) => [name, ...(furtherSubjects[name] ?? [])]);
 
 /** The files that this file imports by a relative path. */
 const importsOf = (path) =>
   [...textOf(path).matchAll(/ from '(\.[^']+)'/g)].map(([, target]) => join(dirname(path), target));
 
-/**
- * Chooses jobs that are not due, for the time that is left: first the changed test files, then the files of the changed
- * subjects or with a changed import, and then others. `unfitting` has the jobs of the first two kinds for which there
- * is no time.
- */
-export function furtherJobs(jobs, { run, changed, seconds }) {
-  const subjects = new Set(changed.flatMap(subjectsOf));
-  const isConcerned = (path) =>
-    (path.startsWith('test/') && subjects.has(path.split('/')[1])) ||
-    importsOf(path).some((imported) => changed.includes(imported));
-  const concerned = new Set(jobs.map(({ path }) => path).filter(isConcerned));
-  const urgencyOf = ({ path }) => (changed.includes(path) ? 2 : Number(concerned.has(path)));
-  // If two files are equally urgent, prefer the file that is halfway between its last turn and its next.
-  const distanceOf = ({ path }) => Math.abs(runsUntilDue(path, run) - turns / 2);
-  const due = dueJobs(jobs, run);
-  const candidates = jobs
-    .filter((job) => job.group !== 'guard' && !due.includes(job))
-    .toSorted((a, b) => urgencyOf(b) - urgencyOf(a) || distanceOf(a) - distanceOf(b));
-  const chosen = [];
-  for (const job of candidates) if (wallSecondsOf([...chosen, job]) <= seconds) chosen.push(job);
-  return { chosen, unfitting: candidates.filter((job) => urgencyOf(job) > 0 && !chosen.includes(job)) };
-}
+/** The name of the only test that Jest reports for a file that has missed its `startByMs`. */
+export const tooLate = 'not started before the deadline';
 
-/** Like `secondsOf`, but a group takes at least as long as its longest job. */
-export function wallSecondsOf(jobs) {
-  const ofGroup = (name) => {
-    const own = jobs.filter(({ group }) => (group === 'delayed' ? 'others' : group) === name);
-    return Math.max(secondsOf(own), ...own.map(({ seconds = 1 }) => seconds));
-  };
-  return Object.keys(groups).reduce((sum, name) => sum + ofGroup(name), 0);
+/**
+ * The jobs of a run of CI, after the guard. First come those that are due, however long they take. Then come the
+ * changed test files, and then the files with a changed subject or import. These have `startByMs`, the time after which
+ * they are left out. For a long file that is five minutes before the deadline, so that it ends soon after it too.
+ */
+export function jobsOfRun(jobs, { run, changed, deadlineMs }) {
+  const due = jobs.filter(
+    ({ group, path }) => drawing.includes(path) || (group !== 'guard' && quarterOf(path) === run % 4),
+  );
+  const rest = jobs.filter((job) => job.group !== 'guard' && !due.includes(job));
+  const subjects = new Set(changed.flatMap(subjectsOf));
+  const isConcerned = ({ path }) =>
+    subjects.has(subjectOf(path)) || importsOf(path).some((imported) => changed.includes(imported));
+  const further = new Set([
+    ...rest.filter(({ path }) => changed.includes(path)),
+    ...rest.filter(isConcerned),
+  ]);
+  const withDeadline = (job) => ({ ...job, startByMs: deadlineMs - (long.includes(job.path) ? 300_000 : 0) });
+  return [...due, ...[...further].map(withDeadline)];
 }

@@ -17,17 +17,16 @@ import {
   requireNode,
   runHere,
 } from './prepare.mjs';
-import { allJobs, dueJobs, furtherJobs, groups, partsOf, recordTimes, slownessOf } from './suite.mjs';
+import { allJobs, groups, jobsOfRun, partOf, tooLate } from './suite.mjs';
 import { runWatching } from './watch.mjs';
 
 const usage = `usage:
   npm test                      the guard
   npm test raft kafka/          the files whose path has one of these words
   npm run test:all              every file; with -- --part=2/6, one of six parts
-  npm run test:times [word…]    every file, or the guard and these files; records their times in test/times.json
   npm run test:long [word…]     the long form of random tests, which takes hours
   npm run test:delayed word…    these files, with random pauses before each statement
-  npm run test:ci               what CI runs after the guard; -- --minutes=20 is the time that it fills
+  npm run test:ci               what CI runs after the guard; after -- --minutes=20 it starts only due files
 options, after --: --watch, --coverage, --workers=<number>, -t <pattern of test names>
 `;
 
@@ -36,7 +35,7 @@ const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-fea
 const chaosSeconds = 240;
 
 const { options, words } = parseCommandLine();
-const isGuard = words.length === 0 && !(options.all || options.long || options.times || options.ci);
+const isGuard = words.length === 0 && !(options.all || options.long || options.ci);
 const jobs = chosenJobs();
 
 requireNode();
@@ -56,9 +55,7 @@ if (options.part !== undefined && process.env.CI && notes.length > 0)
   refuse(`in CI, a part must leave nothing out\n${notes.join('\n')}`);
 const outputs = mkdtempSync(join(tmpdir(), 'pgquorum-results-'));
 process.on('exit', () => rmSync(outputs, { recursive: true, force: true }));
-if (options.ci) report(await runAsCi());
-else if (options.times) report(await runAndRecord());
-else report(await runJobs(jobs));
+report(await (options.ci ? runAsCi() : runJobs(jobs)));
 
 function refuse(reason) {
   process.stderr.write(`${reason}\n${usage}`);
@@ -66,7 +63,7 @@ function refuse(reason) {
 }
 
 function parseCommandLine() {
-  const flags = ['all', 'times', 'long', 'delayed', 'ci', 'watch', 'coverage'];
+  const flags = ['all', 'long', 'delayed', 'ci', 'watch', 'coverage'];
   const known = Object.fromEntries([
     ...flags.map((name) => [name, { type: 'boolean' }]),
     ...['part', 'minutes', 'workers'].map((name) => [name, { type: 'string' }]),
@@ -79,14 +76,13 @@ function parseCommandLine() {
     const { values, positionals } = parseArgs({ options: known, allowPositionals: true });
     for (const name of ['minutes', 'workers'])
       if (!/^[1-9]\d*$/.test(values[name] ?? '1')) refuse(`--${name} must be a whole number from 1`);
-    const kinds = ['all', 'times', 'long', 'delayed', 'ci'].filter((name) => values[name]);
+    const kinds = ['all', 'long', 'delayed', 'ci'].filter((name) => values[name]);
     if (kinds.length > 1) refuse(`--${kinds[0]} and --${kinds[1]} exclude each other`);
     if (values.part !== undefined && !values.all) refuse('only test:all has parts');
-    if (values.minutes !== undefined && !values.ci) refuse('only test:ci has a time to fill');
+    if (values.minutes !== undefined && !values.ci) refuse('only test:ci has a deadline');
     if ((values.ci || values.part) && positionals.length > 0) refuse('this run chooses its files itself');
     if (values.delayed && positionals.length === 0) refuse('name the files that are to run with pauses');
-    if (values.name !== undefined && (values.times || positionals.length === 0))
-      refuse('-t needs the name of a file, and records no times');
+    if (values.name !== undefined && positionals.length === 0) refuse('-t needs the name of a file');
     const withoutRoot = (word) => word.replace(join(projectRoot, '/'), '').replace(/^\.\//, '');
     return { options: values, words: positionals.map(withoutRoot) };
   } catch (cause) {
@@ -106,11 +102,9 @@ function chosenJobs() {
   if (options.part !== undefined) {
     const [index, count] = /^([1-9]\d*)\/(\d+)$/.exec(options.part)?.slice(1).map(Number) ?? [];
     if (!(index <= count)) refuse(`there is no part ${options.part}`);
-    return partsOf(all, count)[index - 1];
+    return partOf(all, index, count);
   }
   if (isGuard) return all.filter(({ group }) => group === 'guard');
-  // The guard shows how fast this machine is.
-  if (options.times) return all.filter((job) => job.group === 'guard' || isNamed(job));
   if (words.length === 0 && !options.long) return all;
   // Each file runs once, with all its histories.
   const named = all
@@ -124,19 +118,7 @@ function chosenJobs() {
   return [...named, ...named.filter(mayBeDelayed).map(withPauses)];
 }
 
-/** The file that checks the recorded times runs last, when they are complete. */
-async function runAndRecord() {
-  const check = jobs.find(({ path }) => path === 'test/tidy/suite.test.ts');
-  const results = await runJobs(jobs.filter((job) => job !== check));
-  // If a program is missing, a file with skipped tests has taken too little time. It keeps the time that it has.
-  const isComplete = ({ skipped, seconds }) =>
-    missing.size === 0 || skipped.length === 0 || seconds === undefined;
-  const passed = results.filter((result) => result.failed.length === 0 && isComplete(result));
-  recordTimes(passed.filter(isNamed), slownessOf(passed));
-  return [...results, ...(await runJobs([check]))];
-}
-
-/** Runs the files that are due. Their times show how many further files fit into the rest of the time. */
+/** Runs the files that are due, and until the deadline those that the changes concern. */
 async function runAsCi() {
   const current = currentRun();
   const { run, base, changed } = current;
@@ -145,19 +127,18 @@ async function runAsCi() {
     `CI_RUN=${run} CI_BASE=${base}: ${changed.length} changed files; chaos through ${log}\n`,
   );
   const chaos = { PGQUORUM_TEST_LOG: log, PGQUORUM_TEST_SECONDS: String(chaosSeconds) };
-  const results = await runJobs(dueJobs(jobs, run), { chaos });
-  // A tenth is kept for starting Jest, and for the ends of the groups, when some workers are idle.
-  const seconds = (0.9 * (60 * (options.minutes ?? 20) - process.uptime())) / slownessOf(results);
-  const { chosen, unfitting } = furtherJobs(jobs, { run, changed, seconds });
-  results.push(...(await runJobs(chosen)));
-  const left = jobs.filter(({ group }) => group !== 'guard').length - results.length;
-  notes.push(`left out: ${left} files that are not due in run ${run}`);
-  const postponed = [...new Set(unfitting.map(({ path }) => path))];
-  if (postponed.length > 0)
-    notes.push(
-      `left out: these files, which the changes concern, come first in the next run: ${postponed.join(' ')}`,
-    );
-  if (results.every(({ failed }) => failed.length === 0)) recordPassedRun({ ...current, postponed });
+  const deadlineMs = performance.timeOrigin + 60_000 * (options.minutes ?? 20);
+  const chosen = jobsOfRun(jobs, { run, changed, deadlineMs });
+  // The due files that run alone come first. Otherwise they would add their time after the deadline.
+  const isFirst = ({ group, startByMs }) => groups[group].atOnce === 1 && startByMs === undefined;
+  const results = await runJobs(chosen.filter(isFirst), { chaos });
+  results.push(...(await runJobs(chosen.filter((job) => !isFirst(job)))));
+  const unchosen = jobs.filter(({ group }) => group !== 'guard').length - chosen.length;
+  notes.push(`left out: ${unchosen} files that are not due in run ${run}, and that no change concerns`);
+  const late = results.filter(({ isLate }) => isLate).map(({ path }) => path);
+  if (late.length > 0)
+    notes.push(`left out: these files, which the changes concern, were ${tooLate}: ${late.join(' ')}`);
+  if (results.every(({ failed }) => failed.length === 0)) recordPassedRun(current);
   return results;
 }
 
@@ -184,10 +165,12 @@ async function runGroup(name, ownJobs, ownEnv) {
   // There are more workers than cores, because tests spend part of their time waiting for servers.
   const workers =
     atOnce === 1 ? 1 : (options.workers ?? Math.min(Math.ceil((atOnce * availableParallelism()) / 2), 8));
+  const startByMs = Object.fromEntries(ownJobs.map((job) => [job.path, job.startByMs]));
   const args = [
     'node_modules/jest/bin/jest.js',
     '--testSequencer=./scripts/jest/sequencer.mjs',
     `--maxWorkers=${workers}`,
+    `--testEnvironmentOptions=${JSON.stringify({ startByMs })}`,
     '--json',
     `--outputFile=${output}`,
     ...(options.coverage ? ['--coverage', `--coverageDirectory=coverage/${name}`] : []),
@@ -208,9 +191,7 @@ async function runGroup(name, ownJobs, ownEnv) {
   const beganSeconds = process.uptime();
   const code = await runHere(projectNode, args, { env, stdio: ['ignore', 2, 2] });
   const files = existsSync(output) ? JSON.parse(readFileSync(output, 'utf8')).testResults : [];
-  const results = files
-    .map(resultOf)
-    .map((result) => ({ ...ownJobs.find(({ path }) => path === result.path), ...result }));
+  const results = files.map(resultOf);
   printTimes(name, process.uptime() - beganSeconds, results);
   const isExplained = code === 0 || results.some(({ failed }) => failed.length > 0);
   if (isExplained && results.length === ownJobs.length) return results;
@@ -313,14 +294,16 @@ function resultOf(file) {
     .map(
       ({ fullName, failureMessages }) => `${path}: ${fullName}: ${reasonOf(failureMessages[0] ?? '', path)}`,
     );
+  const isLate = file.assertionResults[0]?.title === tooLate;
   return {
     path,
+    isLate,
     tookSeconds: (file.endTime - file.startTime) / 1000,
     passed: namesOf('passed').length,
     // If a file could not be loaded, it has no failed tests.
     failed:
       failed.length === 0 && file.status === 'failed' ? [`${path}: ${reasonOf(file.message, path)}`] : failed,
-    skipped: namesOf('pending', 'todo'),
+    skipped: isLate ? [] : namesOf('pending', 'todo'),
   };
 }
 

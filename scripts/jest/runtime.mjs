@@ -10,10 +10,11 @@
  * this class relies on. docs/internals/decisions.md#tests has the measurements.
  */
 import { createRequire, enableCompileCache, registerHooks } from 'node:module';
-import { join, sep } from 'node:path';
+import { join, relative, sep } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
 import Runtime from 'jest-runtime';
 import { projectRoot } from '../prepare.mjs';
+import { tooLate } from '../suite.mjs';
 
 const require = createRequire(import.meta.url);
 const tests = pathToFileURL(join(projectRoot, 'test') + sep).href;
@@ -87,6 +88,7 @@ export default class NativeRuntime extends Runtime {
   constructor(...options) {
     super(...options);
     this.testPath = options[6];
+    this.startByMs = options[0].testEnvironmentOptions.startByMs ?? {};
     current = this;
     count += 1;
   }
@@ -106,7 +108,10 @@ export default class NativeRuntime extends Runtime {
     return path.endsWith('.ts') || super.unstable_shouldLoadAsEsm(path);
   }
 
+  /** A file that is too late (scripts/suite.mjs) is not loaded. Jest needs a test in each file, so it gets one. */
   async unstable_importModule(path) {
+    if (Date.now() > (this.startByMs[relative(projectRoot, path)] ?? Infinity))
+      return this.requireModuleOrMock(path, '@jest/globals').test.skip(tooLate, () => {});
     return await import(`${pathToFileURL(path).href}?run=${count}`);
   }
 

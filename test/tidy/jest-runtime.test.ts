@@ -21,6 +21,10 @@ interface Output {
 }
 
 const samples = join(import.meta.dirname, 'jest-samples');
+const startByMs = {
+  'test/tidy/jest-samples/second-sample.ts': Date.now() + 3_600_000,
+  'test/tidy/jest-samples/late-sample.ts': Date.now(),
+};
 let code: number | null;
 let stderr: string;
 let output: Output;
@@ -33,6 +37,7 @@ beforeAll(async () => {
     '--testMatch=**/*-sample.ts',
     '--testNamePattern=^chosen',
     '--runInBand',
+    `--testEnvironmentOptions=${JSON.stringify({ startByMs })}`,
     `--reporters=${join(samples, 'reporter.mjs')}`,
     '--json',
     '--coverage',
@@ -65,6 +70,7 @@ test('each chosen test runs once, with the modules of its own file, and a failur
     'chosen: never ends: failed',
     'chosen: throws outside of its promise: failed',
     'left out: pending',
+    'not started before the deadline: pending',
   ]);
   expect(code).toBe(1);
 });

@@ -1,6 +1,6 @@
-/** Holds the budgets of `npm test` and of CI, and checks how CI chooses its files (scripts/suite.mjs). */
+/** Checks how CI chooses its files (scripts/suite.mjs and scripts/ci-runs.mjs). */
 import { execFileSync } from 'node:child_process';
-import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
@@ -8,31 +8,20 @@ import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { projectFiles } from './tree.ts';
 
-/** The budgets are in the seconds of test/times.json. A slow machine takes one and a half times as long. */
-const guardSecondsMax = 160;
-const dueSecondsMax = 1600;
-
 interface Job {
   readonly group: string;
   readonly path: string;
-  readonly seconds?: number;
+  readonly startByMs?: number;
 }
 
 interface Suite {
   readonly listed: string[];
+  readonly quarters: string[][];
   readonly furtherSubjects: Record<string, string[]>;
+  readonly subjectOf: (path: string) => string | undefined;
   allJobs(): Job[];
-  recordedTimes(): Record<string, object>;
-  secondsOf(jobs: Job[]): number;
-  wallSecondsOf(jobs: Job[]): number;
-  slownessOf(results: (Job & { tookSeconds: number })[]): number;
-  partsOf(jobs: Job[], count: number): Job[][];
-  dueJobs(jobs: Job[], run: number): Job[];
-  subjectsOf(path: string): string[];
-  furtherJobs(
-    jobs: Job[],
-    options: { run: number; changed: string[]; seconds: number },
-  ): Record<'chosen' | 'unfitting', Job[]>;
+  partOf(jobs: Job[], index: number, count: number): Job[];
+  jobsOfRun(jobs: Job[], options: { run: number; changed: string[]; deadlineMs: number }): Job[];
 }
 
 interface Runs {
@@ -47,80 +36,70 @@ const runs = (await script('ci-runs.mjs')) as Runs;
 const jobs = suite.allJobs();
 const guard = jobs.filter(({ group }) => group === 'guard');
 const files = projectFiles(projectRoot);
+const { subjectOf } = suite;
 const pathsOf = (list: readonly { path: string }[]): string[] => list.map(({ path }) => path);
 
-test('each other file in test/ has a recorded time: `npm run test:times <name>` records it', () => {
-  const unrecorded = jobs.filter(({ path, seconds }) => path.startsWith('test/') && seconds === undefined);
-  expect(pathsOf(unrecorded)).toEqual(['test/tidy/suite.test.ts']);
-});
+const deadlineMs = 1_000_000;
+const jobsOfRun = (run: number, changed: string[] = []): Job[] =>
+  suite.jobsOfRun(jobs, { run, changed, deadlineMs });
 
-test('the lists and the times name only files that exist', () => {
-  const named = [...suite.listed, ...Object.values(suite.recordedTimes()).flatMap(Object.keys)];
-  expect(named.filter((path) => !pathsOf(jobs).includes(path))).toEqual([]);
-});
-
-test('`npm test` is within its budget', () => {
-  expect(suite.wallSecondsOf(guard)).toBeLessThanOrEqual(guardSecondsMax);
-});
-
-test.each([0, 1, 2, 3])('the files that are due in run %i of CI are within its budget', (run) => {
-  expect(suite.wallSecondsOf(suite.dueJobs(jobs, run))).toBeLessThanOrEqual(dueSecondsMax);
+test('the lists name only files and subjects that exist', () => {
+  expect(suite.listed.filter((path) => !pathsOf(jobs).includes(path))).toEqual([]);
+  const subjects = [...suite.quarters, ...Object.values(suite.furtherSubjects)].flat();
+  const exists = (subject: string) => jobs.some(({ path }) => subjectOf(path) === subject);
+  expect(subjects.filter((subject) => !exists(subject))).toEqual([]);
 });
 
 test('any four runs of CI in a row have every file but the soaks, and each has the chaos run', () => {
   const tests = pathsOf(files).filter((path) => path.endsWith('.test.ts') && !path.startsWith('test/soak/'));
   for (const first of [0, 1, 6, 1003]) {
-    const due = [0, 1, 2, 3].map((later) => suite.dueJobs(jobs, first + later));
+    const due = [0, 1, 2, 3].map((later) => jobsOfRun(first + later));
     expect(new Set(pathsOf([...guard, ...due.flat()]))).toEqual(new Set(tests));
     for (const ofRun of due) expect(pathsOf(ofRun)).toContain('test/guarantees/chaos.test.ts');
   }
 });
 
-test('CI fills its time with changed tests, then with changed subjects, and then with other files', () => {
-  const otherJobs = jobs.filter(({ group }) => group === 'others').map((job) => ({ ...job, seconds: 3 }));
-  const notDue = pathsOf(otherJobs.filter((job) => suite.dueJobs([job], 0).length === 0));
-  const backups = notDue.filter((path) => path.startsWith('test/backup/'));
-  const changed = [notDue.at(-1)!, 'libs/features/backup/take/backup-job.ts'];
-  const roomy = suite.furtherJobs(otherJobs, { run: 0, changed, seconds: 100 });
-  expect(roomy.chosen).toHaveLength(100);
-  expect(pathsOf(roomy.chosen.slice(1, 1 + backups.length)).toSorted()).toEqual(backups);
-  expect(roomy.unfitting).toEqual([]);
-  const tight = suite.furtherJobs(otherJobs, { run: 0, changed, seconds: 3 });
-  expect(tight.chosen[0]!.path).toBe(changed[0]);
-  expect(tight.unfitting).toHaveLength(backups.length - 2);
-  expect(suite.furtherJobs(jobs, { run: 0, changed, seconds: -1 }).chosen).toEqual([]);
+test('if everything changes, the due files come first, and only the others have a deadline', () => {
+  const due = jobsOfRun(0);
+  const all = jobsOfRun(0, pathsOf(files));
+  expect(all).toHaveLength(jobs.length - guard.length);
+  expect(all.slice(0, due.length)).toEqual(due);
+  expect(all.filter(({ startByMs = Infinity }) => startByMs > deadlineMs)).toEqual(due);
+  expect(due.filter(({ startByMs }) => startByMs !== undefined)).toEqual([]);
 });
 
-test('a changed fixture concerns the tests of other subjects that import it', () => {
-  const changed = ['test/guarantees/failpoints/killing.ts'];
-  const concerned = [0, 1].flatMap((run) => suite.furtherJobs(jobs, { run, changed, seconds: 0 }).unfitting);
-  expect(pathsOf(concerned)).toContain('test/resync/resync.test.ts');
-  expect(pathsOf(concerned)).not.toContain('test/search/filters.test.ts');
+test.each([
+  ['libs/features/backup/take/backup-job.ts', 'backup', 'take'],
+  ['libs/core/src/ddl/index.ts', 'schemas', 'law'],
+  ['test/guarantees/failpoints/killing.ts', 'resync', 'resync'],
+])('every run of CI after a change of %s has the test %s/%s', (changed, subject, name) => {
+  const { path } = jobs.find((job) => job.path.endsWith(`/${subject}/${name}.test.ts`))!;
+  for (const run of [0, 1, 2, 3]) expect(pathsOf(jobsOfRun(run, [changed]))).toContain(path);
 });
 
-test('each source of the product has a subject in test/', () => {
-  const subjects = readdirSync(join(projectRoot, 'test'));
-  const sources = pathsOf(files).filter((path) =>
-    /^(apps|libs)\/(?!testing\/)(?!.*(\.test|\/index(\.\w+)?)\.ts$).*\.ts$/.test(path),
+test('a changed test file comes before the changed subjects, and other files are not added', () => {
+  const changed = ['libs/features/backup/take/backup-job.ts', 'test/writer/late.test.ts'];
+  const [first, ...further] = pathsOf(jobsOfRun(0, changed).slice(jobsOfRun(0).length));
+  expect(first).toBe('test/writer/late.test.ts');
+  expect(new Set(further.map(subjectOf))).toEqual(new Set(['backup']));
+});
+
+test('the tests of a feature have its name as their subject', () => {
+  expect(subjectOf('test/features/backup/take.test.ts')).toBe('backup');
+});
+
+test('each room, feature, library and application has a subject', () => {
+  const folders = pathsOf(files).flatMap(
+    (path) => /^(?:apps|libs\/core\/src|libs\/features|libs)\/([^/]+)\/.*\.ts$/.exec(path)?.[1] ?? [],
   );
-  expect(sources.filter((path) => !suite.subjectsOf(path).some((name) => subjects.includes(name)))).toEqual(
-    [],
-  );
-  expect(subjects).toEqual(expect.arrayContaining(Object.values(suite.furtherSubjects).flat()));
+  const isTested = (name: string) =>
+    name in suite.furtherSubjects || jobs.some(({ path }) => subjectOf(path) === name);
+  expect([...new Set(folders)].filter((name) => !isTested(name))).toEqual([]);
 });
 
-test('the parts of a matrix have each job once, and take about the same time', () => {
-  const parts = suite.partsOf(jobs, 6);
-  expect(pathsOf(parts.flat()).toSorted()).toEqual(pathsOf(jobs));
-  const seconds = parts.map((part) => suite.secondsOf(part));
-  expect(Math.max(...seconds) / Math.min(...seconds)).toBeLessThan(1.2);
-});
-
-test('a slow machine is told from one slow file', () => {
-  const results = guard.map((job) => ({ ...job, tookSeconds: 2 * (job.seconds ?? 1) }));
-  expect(suite.slownessOf([...results, { group: 'guard', path: 'x', seconds: 9, tookSeconds: 9000 }])).toBe(
-    2,
-  );
+test('the parts of a matrix have each job once', () => {
+  const parts = [1, 2, 3, 4, 5, 6].flatMap((index) => suite.partOf(jobs, index, 6));
+  expect(pathsOf(parts).toSorted()).toEqual(pathsOf(jobs).toSorted());
 });
 
 test('a run of CI gets the next number and the changes since the last run that passed', () => {
@@ -144,16 +123,16 @@ test('a run of CI gets the next number and the changes since the last run that p
   git('init');
   runs.recordPassedRun(commit('a'), env);
   expect(commit('b')).toMatchObject({ run: 2, changed: ['b'] });
-  runs.recordPassedRun(commit('c'), env);
-  expect(runs.currentRun(env, folder)).toMatchObject({ run: 2, changed: ['b', 'c'] });
+  const afterFailure = commit('c');
+  expect(afterFailure).toMatchObject({ run: 2, changed: ['b', 'c'] });
+  runs.recordPassedRun(afterFailure, env);
+  expect(runs.currentRun(env, folder)).toMatchObject({ run: 3, changed: [] });
   expect(commit('d')).toMatchObject({ run: 3, changed: ['d'] });
   expect(runs.currentRun({ ...env, CI_RUN: '8', CI_BASE: 'HEAD~2' }, folder)).toMatchObject({
     run: 8,
     changed: ['c', 'd'],
   });
   expect(() => runs.currentRun({ ...env, CI_BASE: 'typo' }, folder)).toThrow('must name a commit');
-  runs.recordPassedRun({ ...commit('e'), postponed: ['e.test.ts'] }, env);
-  expect(commit('f')).toMatchObject({ run: 4, changed: ['e.test.ts', 'f'] });
 });
 
 test('tests have at most ten variables, and the page about testing names each', () => {
