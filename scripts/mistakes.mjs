@@ -32,7 +32,7 @@ const simulatedSets = {
 };
 
 const lateCommit = {
-  testFile: 'test/search/code-log.test.ts',
+  testFile: 'test/features/search/code-log.test.ts',
   test: 'a row is found whose transaction began before those in memory, and commits after them',
 };
 
@@ -59,7 +59,7 @@ export const mistakes = [
     file: `${features}/search/codes/log.pg.ts`,
     text: ' and g.collection is not null',
     replacement: '',
-    testFile: 'test/search/code-log.test.ts',
+    testFile: 'test/features/search/code-log.test.ts',
     test: 'a gateway leaves an edition that gets no more entries',
   },
   {
@@ -68,7 +68,7 @@ export const mistakes = [
     file: `${features}/search/queries/code-search.pg.ts`,
     text: "'e.code is null'",
     replacement: "'false'",
-    testFile: 'test/search/code-log.test.ts',
+    testFile: 'test/features/search/code-log.test.ts',
     test: 'that is inserted, or that an update lets pass, also one that began before the list was made',
   },
   {
@@ -77,7 +77,7 @@ export const mistakes = [
     file: `${features}/search/queries/code-search.pg.ts`,
     text: 'among ?? scan',
     replacement: 'scan',
-    testFile: 'test/search/code-log.test.ts',
+    testFile: 'test/features/search/code-log.test.ts',
     test: 'that is inserted, or that an update lets pass, also one that began before the list was made',
   },
   {
@@ -86,7 +86,7 @@ export const mistakes = [
     file: `${features}/search/codes/log.pg.ts`,
     text: ' || g.xmin',
     replacement: '',
-    testFile: 'test/search/code-log.test.ts',
+    testFile: 'test/features/search/code-log.test.ts',
     test: 'after the mark of its update was deleted',
   },
   {
@@ -95,7 +95,7 @@ export const mistakes = [
     file: `${core}/postgres/columns.pg.ts`,
     text: 'sum(a.xmin::text::bigint)',
     replacement: 'count(*)',
-    testFile: 'test/search/code-log.test.ts',
+    testFile: 'test/features/search/code-log.test.ts',
     test: 'that a change of its column lets pass',
   },
   {
@@ -113,7 +113,7 @@ export const mistakes = [
     file: `${features}/embedding/embedders/queue.pg.ts`,
     text: `and \${digestSql(textSql(table, 't'))} = u.digest offset 0`,
     replacement: 'offset 0',
-    testFile: 'test/embedding/embedding.test.ts',
+    testFile: 'test/features/embedding/embedding.test.ts',
     test: 'a text that changes while it is embedded does not get the old embedding',
   },
   {
@@ -122,7 +122,7 @@ export const mistakes = [
     file: `${features}/embedding/embedders/queue.pg.ts`,
     text: 'set pgquorum.derives = on;',
     replacement: '',
-    testFile: 'test/embedding/embedding.test.ts',
+    testFile: 'test/features/embedding/embedding.test.ts',
     test: 'the embedding makes no write of a user lose, and leaves no conflict',
   },
   {
@@ -131,7 +131,7 @@ export const mistakes = [
     file: `${core}/ddl/create/change.pg.ts`,
     text: 'reason !== null && options.needsAll === undefined',
     replacement: 'reason !== null && options.needsAll === null',
-    testFile: 'test/embedding/start.test.ts',
+    testFile: 'test/features/embedding/start.test.ts',
     test: 'an embedder does not start without a node that has an open transaction',
   },
   {
@@ -140,7 +140,7 @@ export const mistakes = [
     file: `${core}/ddl/create/restored-embedders.pg.ts`,
     text: 'v.clock ? n.number::text',
     replacement: 'v.clock ? n.spare::text',
-    testFile: 'test/embedding/start.test.ts',
+    testFile: 'test/features/embedding/start.test.ts',
     test: 'a node that was restored to a state before the embedder drops the vectors of its new writes',
   },
   {
@@ -149,7 +149,7 @@ export const mistakes = [
     file: `${features}/backup/restore/overwrite.pg.ts`,
     text: 'embeddedColumns(definition)',
     replacement: 'embeddedColumns(live.definition)',
-    testFile: 'test/embedding/start.test.ts',
+    testFile: 'test/features/embedding/start.test.ts',
     test: 'neither a backup nor a conflict brings back the vectors of a cancelled move',
   },
   {
@@ -158,7 +158,7 @@ export const mistakes = [
     file: `${core}/tables/column-changes.ts`,
     text: '${after}${byUser} then',
     replacement: '${after} then',
-    testFile: 'test/embedding/embedding.test.ts',
+    testFile: 'test/features/embedding/embedding.test.ts',
     test: 'rows that all nodes write without a pause get their embedding, which defeats no new text',
   },
   {
@@ -431,7 +431,7 @@ export const mistakes = [
     file: `${core}/changelog/wal/slot.pg.ts`,
     text: 'this.options.withApplied !== true && (await maySkipReplicated(client))',
     replacement: 'await maySkipReplicated(client)',
-    testFile: 'test/backup/archive.test.ts',
+    testFile: 'test/features/backup/archive.test.ts',
     test: 'a replay gives the tables that the node had at each moment, with the writes that it applied',
   },
   {
@@ -449,7 +449,7 @@ export const mistakes = [
     file: `${features}/backup/restore/missing.ts`,
     text: 'lacked.length > 0',
     replacement: 'lacked.length > 1',
-    testFile: 'test/backup/clocks.test.ts',
+    testFile: 'test/features/backup/clocks.test.ts',
     test: 'no moment is complete while a collection is in no backup',
   },
   {
@@ -458,7 +458,7 @@ export const mistakes = [
     file: `${features}/backup/take/backup-work.pg.ts`,
     text: '[...folders, ...archived]',
     replacement: 'archived',
-    testFile: 'test/backup/clocks.test.ts',
+    testFile: 'test/features/backup/clocks.test.ts',
     test: 'a backup that is dated in the future does not stay the newest',
   },
   {
@@ -512,7 +512,7 @@ export const mistakes = [
     file: `${features}/backup/archive/replay.pg.ts`,
     text: 'where v.deleted and ',
     replacement: 'where v.deleted and not v.applied and ',
-    testFile: 'test/backup/archive.test.ts',
+    testFile: 'test/features/backup/archive.test.ts',
     test: 'a replay gives the tables that the node had at each moment, with the writes that it applied',
   },
   {
@@ -593,7 +593,7 @@ export const mistakes = [
     file: `${features}/transactions/coordinator/commit.ts`,
     text: 'if (others.length > 0)',
     replacement: 'if (others.length > 1)',
-    testFile: 'test/transactions/coordinator.test.ts',
+    testFile: 'test/features/transactions/coordinator.test.ts',
     test: 'if one node cannot prepare, the others roll back',
   },
   {
@@ -602,7 +602,7 @@ export const mistakes = [
     file: `${features}/transactions/coordinator/commit.ts`,
     text: 'if (!verdict.isCommitted)',
     replacement: 'if (verdict.isCommitted === null)',
-    testFile: 'test/transactions/coordinator.test.ts',
+    testFile: 'test/features/transactions/coordinator.test.ts',
     test: 'if the log has aborted the transaction first, its prepared parts are rolled back',
   },
   {
@@ -611,7 +611,7 @@ export const mistakes = [
     file: `${core}/quorum/writes/catch-up.ts`,
     text: '!includes(own.get(id)?.seen ?? emptyClock, others.get(id) ?? emptyClock)',
     replacement: '!includes(others.get(id) ?? emptyClock, own.get(id)?.seen ?? emptyClock)',
-    testFile: 'test/transactions/coordinator.test.ts',
+    testFile: 'test/features/transactions/coordinator.test.ts',
     test: 'a locking read at QUORUM sees a write that a majority has and its own node lacks',
   },
   {

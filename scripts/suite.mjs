@@ -15,8 +15,8 @@ const mainPaths = pathsOf(
   'writes/writes', // HTTP
   'api/grpc',
   'changelog/replication', // SQL, directly and through Kafka
-  'search/search',
-  'backup/restore',
+  'features/search/search',
+  'features/backup/restore',
   'documents/readme', // the command line
 );
 
@@ -151,14 +151,10 @@ export const furtherSubjects = {
   routing: ['gateway'],
   tenants: ['security'],
   wal: ['capture'],
-  // Features whose tests stand under other names
-  attach: ['uninstall'],
-  'change-streams': ['changelog', 'kafka'],
-  'import-export': ['imports'],
   // The applications and the other libraries
   api: ['gateway'],
   client: ['api'],
-  files: ['imports'],
+  files: ['import-export'],
   gateway: ['api'],
   host: ['api', 'cli', 'gateway'],
   library: ['documents'],
@@ -172,7 +168,7 @@ export const furtherSubjects = {
   Dockerfile: ['containers'],
   docs: ['documents'],
   harness: ['guarantees'],
-  migrations: ['postgres', 'upgrade', 'uninstall'],
+  migrations: ['postgres', 'upgrade', 'attach'],
   'package-lock.json': ['deployment'],
   'package.json': ['deployment'],
   scripts: ['deployment'],

@@ -8,7 +8,7 @@ import { PgquorumClient, type Change, type WrittenItem } from '../../libs/client
 import { freshGateway } from '../harness/cluster.ts';
 import { FaultyProxy } from './client/faulty-proxy.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
-import { allOf } from '../imports/line-client.ts';
+import { allOf } from '../features/import-export/line-client.ts';
 import { operationOf } from '#testing/openapi-exchange.ts';
 import { allOperations } from '#testing/operations.ts';
 

@@ -13,7 +13,7 @@ import { removeReplicaWork } from '#core/membership/leaving/remove-work.pg.ts';
 import { removeReplicaJob } from '#core/topology/replica-request.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { up } from '../../apps/cli/src/supervisor/up.ts';
-import { attach, runAttachJob, startAttachJob } from '../attach/attaching.ts';
+import { attach, runAttachJob, startAttachJob } from '../features/attach/attaching.ts';
 import { freshGateway, startCluster, type Cluster } from '../harness/cluster.ts';
 import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { TopologyStore } from '#core/topology/control/store.pg.ts';

@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import { attachAll } from '../attach/attaching.ts';
+import { attachAll } from '../features/attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { deadLetters, expectAlike, ids, parked, unpaused } from './set-aside.ts';
 import { commitEach, countedRowByRow, holding, insert, marked, sizes } from './whole.ts';

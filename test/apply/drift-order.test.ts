@@ -5,7 +5,7 @@
 import { expect, jest, test } from '@jest/globals';
 import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { attachAll } from '../attach/attaching.ts';
+import { attachAll } from '../features/attach/attaching.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { deadLetters, ids, unpaused } from './set-aside.ts';
 import { commitEach } from './whole.ts';

@@ -9,7 +9,7 @@ import { query } from '#testing/query.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { importLines } from '../imports/line-client.ts';
+import { importLines } from '../features/import-export/line-client.ts';
 
 const rows = isLong ? 200_000 : 4000;
 

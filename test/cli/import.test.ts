@@ -1,4 +1,4 @@
-/** Tests `pgquorum import`. The file formats are tested in test/imports/files.test.ts. */
+/** Tests `pgquorum import`. The file formats are tested in test/features/import-export/files.test.ts. */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -20,7 +20,7 @@ afterAll(async () => {
 
 const run = (args: readonly string[], options?: RunOptions) =>
   runCli(['import', ...args], {
-    cwd: join(projectRoot, 'test/imports/samples'),
+    cwd: join(projectRoot, 'test/features/import-export/samples'),
     env: { PGQUORUM_URL: `http://127.0.0.1:${gateway.gateway.httpPort}` },
     ...options,
   });

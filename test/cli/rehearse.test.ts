@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
-import { objectsOf } from '../attach/schema-dump.ts';
+import { objectsOf } from '../features/attach/schema-dump.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { runCli } from './run.ts';
 

@@ -3,7 +3,7 @@ import { createHash } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { allOf } from '../imports/line-client.ts';
+import { allOf } from '../features/import-export/line-client.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 

@@ -46,7 +46,7 @@ const labelled = (within: Page | Locator, label: string): Locator =>
   within.getByLabel(label, { exact: true });
 const rowsOf = (page: Page, name: string): Locator =>
   page.getByRole('table', { name, exact: true }).locator('tbody tr');
-const sample = (name: string): string => join(projectRoot, 'test/imports/samples', name);
+const sample = (name: string): string => join(projectRoot, 'test/features/import-export/samples', name);
 
 /** Drops a file on the page, as a person does. */
 const drop = (page: Page, name: string, bytes: Buffer) =>

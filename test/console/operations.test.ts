@@ -17,7 +17,7 @@ import { readClusterFile, type ClusterFile } from '#host/cli/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { jsonOfCli, program } from '../cli/run.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
-import { allowRedoSql, lostPartSql, refuseRedoSql } from '../transactions/lost-part.ts';
+import { allowRedoSql, lostPartSql, refuseRedoSql } from '../features/transactions/lost-part.ts';
 import { describeInBrowser } from './browser.ts';
 
 const keys = {

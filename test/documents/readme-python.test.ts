@@ -30,7 +30,7 @@ describeWithPython('Python over gRPC', () => {
   });
 
   test('hears of errors, deadlines, streams and health by what it generates from the .proto files', async () => {
-    const printed = await run('test/attach/foreign-clients/generated.py', cluster.grpcAddress);
+    const printed = await run('test/features/attach/foreign-clients/generated.py', cluster.grpcAddress);
     expect(JSON.parse(printed)).toEqual({
       health: 'SERVING',
       written: ['generated'],

@@ -9,8 +9,8 @@ import { withClient, withDatabase } from '#local-cluster/database.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { pythonClientsProblem, runClients } from '../attach/foreign-clients/python-clients.ts';
-import { objectsOf } from '../attach/schema-dump.ts';
+import { pythonClientsProblem, runClients } from '../features/attach/foreign-clients/python-clients.ts';
+import { objectsOf } from '../features/attach/schema-dump.ts';
 import { psql } from '../cli/administrator.ts';
 import { readerOf } from './transcript.ts';
 

@@ -1,7 +1,7 @@
 /** Transactions arrive whole, and in the order of their origin. The chaos run tests the same tables under load. */
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import { attach } from '../attach/attaching.ts';
+import { attach } from '../features/attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import * as schema from '../harness/workloads/shop-schema.ts';
 

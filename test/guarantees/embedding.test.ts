@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { embedded, queuesAreEmpty } from '../embedding/rows.ts';
+import { embedded, queuesAreEmpty } from '../features/embedding/rows.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attachTable, openConflicts } from '../merging/tables.ts';
 

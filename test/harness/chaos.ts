@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { findFakeClock } from '#testing/fake-clock.ts';
-import { pgBin } from '../backup/taking.ts';
+import { pgBin } from '../features/backup/taking.ts';
 import {
   healthHasNoProblem,
   nothingIsLeft,

@@ -5,7 +5,7 @@ import { expect, test } from '@jest/globals';
 import { certificatesInFiles } from '#core/health/certificates.pg.ts';
 import { expiriesOf } from '#core/health/problems/certificate-problems.ts';
 import { secretsOf } from '#core/platform/secrets/secrets.ts';
-import { temporaryFolder } from '../backup/target-contract.ts';
+import { temporaryFolder } from '../features/backup/target-contract.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { Authority } from '../security/authority.ts';
 import { tlsBefore } from '../security/tls-front.ts';

@@ -3,7 +3,7 @@ import { rmSync } from 'node:fs';
 import { join, dirname } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { run } from '#local-cluster/process.ts';
-import { blockWith, Shell } from '../uninstall/pages.ts';
+import { blockWith, Shell } from '../features/attach/uninstall/pages.ts';
 import { audit, goBack, impatient, startWriting, written } from './writers.ts';
 
 test('a node that is restored from a base backup under load catches up by itself', async () => {

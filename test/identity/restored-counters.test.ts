@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { OriginCatalog, readStates } from '#core/changelog/index.pg.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
 import { ApplySession, applyTransaction } from '#core/replication/index.pg.ts';
-import { attachAll } from '../attach/attaching.ts';
+import { attachAll } from '../features/attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { copyFolder } from './copies.ts';
 

@@ -9,7 +9,7 @@ import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { readClusterFile } from '#host/cli/cluster-file.ts';
-import { temporaryFolder } from '../backup/target-contract.ts';
+import { temporaryFolder } from '../features/backup/target-contract.ts';
 import { runCli } from '../cli/run.ts';
 import { AppProcess } from '../harness/processes.ts';
 import type { Env } from '../harness/program.ts';

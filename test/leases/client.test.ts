@@ -5,7 +5,7 @@ import { PgquorumClient } from '../../libs/client/index.ts';
 import { FaultyProxy } from '../api/client/faulty-proxy.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { leaseCluster } from './stores.ts';
-import { allOf } from '../imports/line-client.ts';
+import { allOf } from '../features/import-export/line-client.ts';
 
 let cluster: Cluster;
 let proxy: FaultyProxy;

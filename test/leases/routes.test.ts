@@ -11,7 +11,7 @@ import type { Cluster } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 import { errorInfoOf, failure, GrpcClient } from '../support/grpc-client.ts';
 import { granted, leaseCluster, storeOf } from './stores.ts';
-import { allOf } from '../imports/line-client.ts';
+import { allOf } from '../features/import-export/line-client.ts';
 
 let cluster: Cluster;
 let gateway: TestGateway;

@@ -1,6 +1,6 @@
 /** A column is added by hand, node by node, while writes go on. The test decides when the change log runs. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { attachAll } from '../attach/attaching.ts';
+import { attachAll } from '../features/attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 let cluster: Cluster;

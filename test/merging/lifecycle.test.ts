@@ -6,7 +6,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { changeLogs } from '#testing/change-logs.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Change } from '../../libs/client/index.ts';
-import { pgBin } from '../backup/taking.ts';
+import { pgBin } from '../features/backup/taking.ts';
 import { jsonOfCli } from '../cli/run.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { baseBackup, copyFolder, identityOf } from '../identity/copies.ts';

@@ -1,7 +1,7 @@
 /** Counters that users' triggers change while a gateway writes. The test decides when the change log runs. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import { attachAll } from '../attach/attaching.ts';
+import { attachAll } from '../features/attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 let cluster: Cluster;

@@ -10,7 +10,7 @@ import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
-import { pgBin } from '../backup/taking.ts';
+import { pgBin } from '../features/backup/taking.ts';
 import { jsonOfCli } from '../cli/run.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { untilHealthy } from '../health/health-fixture.ts';

@@ -5,7 +5,7 @@ import { latestRequestsMax } from '#core/changelog/wal/reread.pg.ts';
 import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
-import { attachAll } from '../attach/attaching.ts';
+import { attachAll } from '../features/attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 import { startRegions, roundTrips, scale, type RegionalCluster } from './distances.ts';

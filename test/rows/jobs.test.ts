@@ -23,7 +23,7 @@ import { PgquorumClient, type Lease, type StartedJob } from '../../libs/client/i
 import { jsonOfCli, runCli } from '../cli/run.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { startCluster } from '../harness/cluster.ts';
-import { allOf } from '../imports/line-client.ts';
+import { allOf } from '../features/import-export/line-client.ts';
 import { moveOnce } from '../shards/moving.ts';
 import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';
 import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';

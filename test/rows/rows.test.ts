@@ -13,7 +13,7 @@ import {
   type ListRequest,
 } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { allOf } from '../imports/line-client.ts';
+import { allOf } from '../features/import-export/line-client.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 

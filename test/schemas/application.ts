@@ -7,7 +7,7 @@ import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { dumpSchemas } from '../attach/schema-dump.ts';
+import { dumpSchemas } from '../features/attach/schema-dump.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
 import { healthOf } from '../health/health-fixture.ts';
 

@@ -127,7 +127,7 @@ async function expectPrices(table: string, prices: number[]): Promise<void> {
     async () => {
       const alembic = (revision: string): string[] => [
         python,
-        join(projectRoot, 'test/attach/foreign-clients/run.py'),
+        join(projectRoot, 'test/features/attach/foreign-clients/run.py'),
         JSON.stringify([['migrating', 'alembic', appUrl(cluster, 0), 'upgrade', revision]]),
       ];
       await whileWriting(async () => {

@@ -9,8 +9,12 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Clash } from '#core/replication/apply/parking/clash.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { pythonClientsProblem, runClients, type Step } from '../attach/foreign-clients/python-clients.ts';
-import { restoreProblem } from '../attach/schema-dump.ts';
+import {
+  pythonClientsProblem,
+  runClients,
+  type Step,
+} from '../features/attach/foreign-clients/python-clients.ts';
+import { restoreProblem } from '../features/attach/schema-dump.ts';
 import { runCli } from '../cli/run.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { followAdvice, untilProblem } from '../health/health-fixture.ts';

@@ -8,7 +8,7 @@ import { renewTriggers } from '#core/tables/renew-triggers.pg.ts';
 import { uninstall } from '#features/attach/uninstall/uninstall.pg.ts';
 import { withClient } from '#local-cluster/database.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { archivedKeys, scheduleOn } from '../backup/scheduling.ts';
+import { archivedKeys, scheduleOn } from '../features/backup/scheduling.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { asApp, atOnce, quietly, rowsConverged, schemasConverged, startApplication } from './application.ts';
 import { checksOf } from './table-checks.ts';

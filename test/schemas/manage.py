@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 from django.conf import settings
 from django.core.management import execute_from_command_line
 
-sys.path.insert(0, os.path.join(os.path.dirname(__file__), "../attach/foreign-clients"))
+sys.path.insert(0, os.path.join(os.path.dirname(__file__), "../features/attach/foreign-clients"))
 at = urlsplit(os.environ["DATABASE_URL"])
 contrib = "admin auth contenttypes flatpages messages redirects sessions sites staticfiles"
 wagtail = "admin contrib.forms contrib.redirects documents embeds images search sites snippets users"

@@ -9,7 +9,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { keyHash } from '#core/model/placement/key-hash.ts';
 import { quoteName, quoteText } from '#core/postgres/identifier.ts';
 import { eventually } from '#testing/wait.ts';
-import { archivedKeys, scheduleOn } from '../backup/scheduling.ts';
+import { archivedKeys, scheduleOn } from '../features/backup/scheduling.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { asApp, atOnce, outcome, startApplication } from './application.ts';
 import { edgeValues } from './edge-values.ts';

@@ -10,7 +10,7 @@ import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { attachAll } from '../attach/attaching.ts';
+import { attachAll } from '../features/attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 let cluster: Cluster;

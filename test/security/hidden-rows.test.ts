@@ -5,7 +5,7 @@
 import { expect, test } from '@jest/globals';
 import { listCollections } from '#core/tables/catalog.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { attachAll } from '../attach/attaching.ts';
+import { attachAll } from '../features/attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const hide = (cluster: Cluster, place: number) =>

@@ -6,9 +6,9 @@ import { schemaChangeScript } from '#core/ddl/changes/script.ts';
 import { dropCollection } from '#core/ddl/create/change.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { attachAll } from '../attach/attaching.ts';
+import { attachAll } from '../features/attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { blockWith, Shell, traces } from '../uninstall/pages.ts';
+import { blockWith, Shell, traces } from '../features/attach/uninstall/pages.ts';
 
 let cluster: Cluster;
 let role: string;

@@ -11,7 +11,7 @@ import { followPasswords } from '#core/postgres/passwords.ts';
 import { findProgram, runProgram } from '#core/postgres/programs.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { pgBin } from '../backup/taking.ts';
+import { pgBin } from '../features/backup/taking.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { SecretFolder } from './secret-folder.ts';

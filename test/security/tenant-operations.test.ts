@@ -15,7 +15,7 @@ import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type PgquorumError, type StartedJob } from '../../libs/client/index.ts';
 import { listen } from '../changelog/change-listener.ts';
 import { jsonOfCli } from '../cli/run.ts';
-import { allOf } from '../imports/line-client.ts';
+import { allOf } from '../features/import-export/line-client.ts';
 import { shardedCluster, type ShardedCluster } from '../shards/sharded.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 import type { routes } from '../../libs/client/calls.ts';

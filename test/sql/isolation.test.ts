@@ -10,7 +10,7 @@ import { run } from '#local-cluster/process.ts';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { embedded, queuesAreEmpty } from '../embedding/rows.ts';
+import { embedded, queuesAreEmpty } from '../features/embedding/rows.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { createPortRole, patientEnv, portUrl, writerPlace } from '../harness/sql-port.ts';
 import { appUrl, asApp, migrationRole, startApplication } from '../schemas/application.ts';

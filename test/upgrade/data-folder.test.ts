@@ -11,7 +11,7 @@ import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { readClusterFile } from '#host/cli/cluster-file.ts';
-import { temporaryFolder } from '../backup/target-contract.ts';
+import { temporaryFolder } from '../features/backup/target-contract.ts';
 import { runCli } from '../cli/run.ts';
 import { firstSteps } from '../documents/readme-cluster.ts';
 import { AppProcess } from '../harness/processes.ts';

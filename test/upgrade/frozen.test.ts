@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { packageVersion, projectRoot } from '#core/platform/config/project-root.ts';
 import { loadMigrations } from '#core/postgres/migrate.pg.ts';
-import { temporaryFolder } from '../backup/target-contract.ts';
+import { temporaryFolder } from '../features/backup/target-contract.ts';
 
 const textOf = (path: string, root = projectRoot): string => readFileSync(join(root, path), 'utf8');
 const list = 'test/upgrade/SHA256SUMS';

@@ -1,6 +1,6 @@
 /** The writes from which the golden changes and the golden backup were made. The cluster has two nodes. */
-import { largeText } from '../backup/archiving.ts';
-import { crdtRules } from '../backup/restoring.ts';
+import { largeText } from '../features/backup/archiving.ts';
+import { crdtRules } from '../features/backup/restoring.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 export async function createSample(cluster: Cluster): Promise<void> {

@@ -4,7 +4,7 @@ import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, expect, test } from '@jest/globals';
-import { attachAll } from '../attach/attaching.ts';
+import { attachAll } from '../features/attach/attaching.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { pretendCaughtUp, runVerify } from './run-verify.ts';
 

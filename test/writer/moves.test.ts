@@ -1,7 +1,7 @@
 /** The writer without faults: how it begins, how it moves, and who shows it. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import { pgBin } from '../backup/taking.ts';
+import { pgBin } from '../features/backup/taking.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { metricsPortIn } from '../support/metric-lines.ts';
 import { attachSchema, has, isOpen, moveTo, opened, patient, prefer } from './writer.ts';

@@ -7,7 +7,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { ReplicaWaits } from '#core/writer/waits/replica-waits.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { pgBin } from '../backup/taking.ts';
+import { pgBin } from '../features/backup/taking.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { partition } from '../harness/faults/network.ts';
 import { replicatorFrozen, serverFrozen, serverKilled } from '../harness/faults/processes.ts';

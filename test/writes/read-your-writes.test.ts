@@ -4,7 +4,7 @@ import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
-import { importLines } from '../imports/line-client.ts';
+import { importLines } from '../features/import-export/line-client.ts';
 
 let cluster: Cluster;
 let gateways: TestGateway[];

@@ -6,7 +6,7 @@ import { expect } from '@jest/globals';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { whileQuiesced } from '#core/ddl/changes/quiesce.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { objectsOf } from '../../attach/schema-dump.ts';
+import { objectsOf } from '../../features/attach/schema-dump.ts';
 import { migrationRole, prepareForMigrations } from '../../schemas/application.ts';
 import {
   adding,

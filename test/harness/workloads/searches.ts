@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { PgquorumClient, PgquorumError, type VectorItem } from '../../../libs/client/index.ts';
-import { indexedOn, notFoundSql } from '../../search/vector-index.ts';
+import { indexedOn, notFoundSql } from '../../features/search/vector-index.ts';
 import { withUserSession } from '../checkers/states.ts';
 import type { Choice } from '../choice.ts';
 import { patient, surely, type Client, type Heal, type Load, type Run } from '../run.ts';

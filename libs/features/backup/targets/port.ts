@@ -1,6 +1,6 @@
 /**
  * The storage under a backup target: a folder, or a prefix in an S3 bucket. Only `BackupTarget` calls it, with names
- * that it has checked. Every implementation passes test/backup/target-contract.ts.
+ * that it has checked. Every implementation passes test/features/backup/target-contract.ts.
  *
  * A failure of the storage is a `PgquorumError` that names the place, the cause and the remedy.
  */
