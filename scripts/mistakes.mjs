@@ -226,7 +226,7 @@ export const mistakes = [
   {
     guarantee: 'Convergent',
     name: 'restored-node-is-no-holder',
-    file: `${core}/rebalancing/moves/holders.ts`,
+    file: `${core}/rebalancing/moves/former-replicas.ts`,
     text: 'if (strays.length > 0)',
     replacement: 'if (strays.length < 0)',
     ...simulatedSets,

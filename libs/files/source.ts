@@ -205,14 +205,14 @@ function rolesOf(name: string, sample: readonly ReadRow[], choice: Choice): Role
  */
 function textsIn(columns: readonly string[], sample: readonly ReadRow[], field?: string): string | undefined {
   const [head] = field?.split('.') ?? [];
-  const holder = head === undefined ? undefined : [head, 'metadata'].find((name) => columns.includes(name));
+  const parent = head === undefined ? undefined : [head, 'metadata'].find((name) => columns.includes(name));
   const wordsIn = (column: string): number =>
     sample.reduce((sum, { values }) => {
       const value = values[column];
       return sum + (typeof value === 'string' && !/^\s*[[{]/.test(value) ? value.split(' ').length : 0);
     }, 0);
   const [most] = columns.toSorted((a, b) => wordsIn(b) - wordsIn(a));
-  return holder ?? (wordsIn(most!) >= 3 * sample.length ? most : columns.find((name) => name === 'text'));
+  return parent ?? (wordsIn(most!) >= 3 * sample.length ? most : columns.find((name) => name === 'text'));
 }
 
 /**

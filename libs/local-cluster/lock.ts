@@ -1,5 +1,5 @@
 /**
- * A lock file that names its holder by pid and start time. So a lock is not valid any more after a crash, even if
+ * A lock file that names its owner by pid and start time. So a lock is not valid any more after a crash, even if
  * another process has the same pid now. The lock is taken by creating a hard link to a complete file, so nobody ever
  * reads half a lock.
  */
@@ -26,9 +26,9 @@ export function tryLock(path: string): HeldLock | ProcessIdentity {
       } catch (cause) {
         if ((cause as NodeJS.ErrnoException).code !== 'EEXIST') throw cause;
       }
-      const holder = readHolder(path);
-      if (holder !== undefined && isRunning(holder)) return holder;
-      removeStale(path, holder);
+      const owner = readOwner(path);
+      if (owner !== undefined && isRunning(owner)) return owner;
+      removeStale(path, owner);
     }
   } finally {
     rmSync(mine, { force: true });
@@ -51,7 +51,7 @@ export async function waitForLock(path: string, timeoutMs: number): Promise<Held
 }
 
 /** The process that is named in a lock file. Undefined if the file does not exist or cannot be read. */
-export function readHolder(path: string): ProcessIdentity | undefined {
+export function readOwner(path: string): ProcessIdentity | undefined {
   try {
     const { pid, startedAt } = JSON.parse(readFileSync(path, 'utf8')) as ProcessIdentity;
     return { pid, startedAt };
@@ -72,7 +72,7 @@ function removeStale(path: string, seen: ProcessIdentity | undefined): void {
     if ((cause as NodeJS.ErrnoException).code === 'ENOENT') return;
     throw cause;
   }
-  const moved = readHolder(aside);
+  const moved = readOwner(aside);
   if (moved !== undefined && moved.pid !== seen?.pid && isRunning(moved)) {
     try {
       linkSync(aside, path);
@@ -84,6 +84,6 @@ function removeStale(path: string, seen: ProcessIdentity | undefined): void {
 }
 
 function releaseOwn(path: string, me: ProcessIdentity): void {
-  const holder = readHolder(path);
-  if (holder?.pid === me.pid && holder.startedAt === me.startedAt) rmSync(path, { force: true });
+  const owner = readOwner(path);
+  if (owner?.pid === me.pid && owner.startedAt === me.startedAt) rmSync(path, { force: true });
 }

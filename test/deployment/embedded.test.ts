@@ -16,7 +16,7 @@ import { firstClosedFolder, makeTraversableFolder, serverAccount } from '#local-
 import { EmbeddedCluster } from '#local-cluster/cluster.pg.ts';
 import { openDataFolder } from '#local-cluster/data-folder.ts';
 import { withClient } from '#local-cluster/database.pg.ts';
-import { isHeld, readHolder, tryLock } from '#local-cluster/lock.ts';
+import { isHeld, readOwner, tryLock } from '#local-cluster/lock.ts';
 import { EmbeddedNode } from '#local-cluster/node.pg.ts';
 import { freePorts } from '#local-cluster/ports.ts';
 import { identify } from '#local-cluster/process.ts';
@@ -192,10 +192,10 @@ describe('a lock file', () => {
     writeFileSync(path, JSON.stringify({ pid: process.pid, startedAt: 'at another time' }));
     const first = tryLock(path);
     expect(isHeld(first)).toBe(true);
-    expect(readHolder(path)?.pid).toBe(process.pid);
+    expect(readOwner(path)?.pid).toBe(process.pid);
     expect(isHeld(tryLock(path))).toBe(false);
     if (isHeld(first)) first.release();
-    expect(readHolder(path)).toBeUndefined();
+    expect(readOwner(path)).toBeUndefined();
     writeFileSync(path, 'half a lo');
     expect(isHeld(tryLock(path))).toBe(true);
   });

@@ -18,7 +18,7 @@ import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { readHolder } from '#local-cluster/lock.ts';
+import { readOwner } from '#local-cluster/lock.ts';
 import { identify, run } from '#local-cluster/process.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
 import { isLong } from '#testing/variables.ts';
@@ -196,7 +196,7 @@ test('npx pgquorum up runs a cluster in the folder, writes nothing into the pack
     expect(await pgquorum('backup', 'verify', '--restore', '--api-key', key)).toMatch(
       /docs: 1 rows? w\w+ restored/,
     );
-    const supervisor = readHolder(join(data, 'lock'))!;
+    const supervisor = readOwner(join(data, 'lock'))!;
     expect(await pgquorum('down')).toBe('pgquorum stopped\n');
     expect(identify(supervisor.pid)).toBeUndefined();
     expect(running.log()).not.toContain('was killed');

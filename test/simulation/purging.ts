@@ -3,7 +3,7 @@
  * are raised, then tombstones are deleted.
  */
 import { includes, type Clock } from '#core/model/clocks/clock.ts';
-import { nextRound, type HolderReport, type PurgeRounds } from '#core/model/versioning/purge.ts';
+import { nextRound, type ReplicaReport, type PurgeRounds } from '#core/model/versioning/purge.ts';
 import type { Step } from './history.ts';
 import type { Fault } from './message.ts';
 import type { SimNode } from './node.ts';
@@ -60,7 +60,7 @@ export class Purging {
     this.#rounds = next.rounds;
   }
 
-  #report(holder: SimNode): HolderReport | undefined {
+  #report(holder: SimNode): ReplicaReport | undefined {
     if (this.#links.isAway(holder)) return undefined;
     const merged = this.#nodes.map((origin): [string, number] => [
       String(origin.number),

@@ -9,8 +9,8 @@ import { TableLocks } from '#core/nodes/table-locks.pg.ts';
 import { emitTransactionEvents } from '#core/two-phase/events.pg.ts';
 import { transactionTextSql } from '#core/changelog/wal/create-slot.pg.ts';
 import { explain } from '#core/health/problems/causes.ts';
-import { readLockHolders } from '#core/health/problems/lock-holders.pg.ts';
-import { explainLock } from '#core/health/problems/lock-holders.ts';
+import { readBlockers } from '#core/health/problems/blockers.pg.ts';
+import { explainLock } from '#core/health/problems/blockers.ts';
 import type { Finding } from '#core/health/problems/problem.ts';
 import { FactsReader } from '#core/health/status/report.pg.ts';
 import { positionNow, readEvents } from '#core/jobs/events/log.pg.ts';
@@ -208,7 +208,7 @@ describe('without a replicator', () => {
       return (await gateway.sql<{ text: string }>(0, `select ${transactionTextSql(xid)} as text`))[0]!.text;
     };
     for (const advice of [
-      explainLock(finding, await readLockHolders(pool)),
+      explainLock(finding, await readBlockers(pool)),
       explain(await textOf('pgq%'), 'n1'),
     ]) {
       expect(advice).toMatchObject({ why: expect.stringContaining(id), actions: [{ command: resolve }] });

@@ -11,7 +11,7 @@ import { downNodes, presentNodes, shardMaps, type Topology } from '#core/topolog
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { random, sleep, wallClockMs } from '#core/platform/runtime.ts';
 import { changeEntry } from '#core/rebalancing/moves/change.ts';
-import { reconcileHolder } from '#core/rebalancing/moves/holders.ts';
+import { reconcileFormer } from '#core/rebalancing/moves/former-replicas.ts';
 import type { ShardCluster, ShardCopier, ShardReplica } from '#core/rebalancing/moves/port.ts';
 import { SetNode, type Call } from './node.ts';
 
@@ -242,7 +242,7 @@ export class SetCluster {
       const replicas = from.replicas.filter((replica) => replica !== name);
       await this.tries(() => changeEntry(port, { from, to: { replicas, next: null } }));
     }
-    await reconcileHolder(port, { own: this.replicaOf(node, call), topology, signal: this.signal });
+    await reconcileFormer(port, { own: this.replicaOf(node, call), topology, signal: this.signal });
   }
 
   async #lead(): Promise<void> {

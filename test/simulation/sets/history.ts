@@ -11,7 +11,7 @@ import { until } from '#core/platform/loops.ts';
 import { random, sleep, wallClockMs } from '#core/platform/runtime.ts';
 import { changeEntry } from '#core/rebalancing/moves/change.ts';
 import type { CopyPlace } from '#core/rebalancing/moves/copy-shard.ts';
-import { isFormerHolder } from '#core/rebalancing/moves/holders.ts';
+import { isFormerReplica } from '#core/rebalancing/moves/former-replicas.ts';
 import { switchShard } from '#core/rebalancing/moves/move.ts';
 import { planRound, underReplicated, type Goal, type ShardChange } from '#core/rebalancing/plan/planner.ts';
 import { leader, SetCluster } from './cluster.ts';
@@ -88,7 +88,7 @@ export class History {
     await this.#reach({ kind: 'leave', nodes: names, successors });
     for (const node of names.map((name) => cluster.nodes.get(name)!)) {
       await until(
-        () => !isFormerHolder(cluster.topology, node.name) && node.leftovers.length === 0,
+        () => !isFormerReplica(cluster.topology, node.name) && node.leftovers.length === 0,
         patience,
       );
       const logs = cluster.members.map((member) => cluster.replicaOf(member, cluster.callFrom(leader)));
@@ -230,7 +230,7 @@ export class History {
         node.topology === topology &&
         node.isComplete &&
         node.leftovers.length === 0 &&
-        !isFormerHolder(topology, node.name);
+        !isFormerReplica(topology, node.name);
       return (
         members.every(isDone) &&
         underReplicated(topology).length === 0 &&

@@ -1,5 +1,5 @@
 /**
- * Stores and reads the jobs of one node, in pgquorum.job. A running job belongs to the holder of its advisory lock
+ * Stores and reads the jobs of one node, in pgquorum.job. A running job belongs to the owner of its advisory lock
  * (run-job.pg.ts). Cancelling a job does not need that lock.
  */
 import type pg from 'pg';

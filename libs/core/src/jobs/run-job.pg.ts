@@ -2,7 +2,7 @@
  * Runs one job once. The run holds the job's advisory lock on a connection of its own. If the runner dies, the
  * connection ends, the server releases the lock, and another runner continues from the checkpoint. The run writes
  * everything about the job through this connection, so a runner that has lost the lock cannot write any more.
- * Invariant: only the holder of the lock moves a job into or out of the state `running`.
+ * Invariant: only the owner of the lock moves a job into or out of the state `running`.
  */
 import type pg from 'pg';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';

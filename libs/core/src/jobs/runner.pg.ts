@@ -1,14 +1,14 @@
 /**
  * Runs the jobs of one node, a limited number at a time. Any number of runners may serve the same node, because the
- * lock of each job has one holder (run-job.pg.ts). A frozen holder keeps its lock. So each runner also watches the jobs
- * of other runners, and ends the session of a holder that has fallen silent.
+ * lock of each job has one owner (run-job.pg.ts). A frozen owner keeps its lock. So each runner also watches the jobs
+ * of other runners, and ends the session of an owner that has fallen silent.
  */
 import type pg from 'pg';
 import type { Logger } from '../platform/observability/logger.ts';
 import { every, type Schedule } from '../platform/loops.ts';
 import { locks } from '../postgres/locks.ts';
 import { Sessions } from '../postgres/sessions.pg.ts';
-import { SilentHolder } from '../postgres/lock-holders.pg.ts';
+import { SilentOwner } from '../postgres/lock-owners.pg.ts';
 import { WorkChecks } from '../postgres/work-checks.pg.ts';
 import type { ClusterNode } from '../postgres/cluster-node.ts';
 import type { JobWorks } from './job.ts';
@@ -17,7 +17,7 @@ import { runJob } from './run-job.pg.ts';
 const candidatesMax = 200;
 const openJobsSql = `exists (select from pgquorum.job j where j.state in ('waiting', 'running'))`;
 /**
- * The holder of a job's lock counts as frozen if it sends no statement during this many polls. A live holder regularly
+ * The owner of a job's lock counts as frozen if it sends no statement during this many polls. A live owner regularly
  * queries whether its job was cancelled.
  */
 const silentPollsMax = 20;
@@ -98,7 +98,7 @@ export async function runJobs(options: RunnerOptions, schedule: Schedule): Promi
  */
 class OthersJobs {
   readonly #options: RunnerOptions;
-  #holders = new Map<string, SilentHolder>();
+  #owners = new Map<string, SilentOwner>();
 
   constructor(options: RunnerOptions) {
     this.#options = options;
@@ -112,11 +112,11 @@ class OthersJobs {
         and j.kind = any($1::text[]) and j.id <> all($2::uuid[]) order by j.created_at, j.id limit ${watchedMax}`,
       values: [Object.keys(works), own],
     });
-    this.#holders = new Map(
-      rows.map(({ id }) => [id, this.#holders.get(id) ?? new SilentHolder(silentPollsMax)]),
+    this.#owners = new Map(
+      rows.map(({ id }) => [id, this.#owners.get(id) ?? new SilentOwner(silentPollsMax)]),
     );
     for (const { id, key } of rows)
-      if (await this.#holders.get(id)!.poll(client, key))
+      if (await this.#owners.get(id)!.poll(client, key))
         logger.warn(
           { job: id },
           'the replicator that runs a job no longer responds: its session is terminated',

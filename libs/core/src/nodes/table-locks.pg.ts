@@ -14,9 +14,9 @@ import {
   describePrepared,
   describeSession,
   howToEnd,
-  preparedHolderSql,
+  preparedOwnerSql,
   type HoldingSession,
-} from '../postgres/lock-holder.ts';
+} from '../postgres/lock-owner.ts';
 import { msSql } from '../postgres/expressions.ts';
 import { answerTimeoutMs } from '../postgres/timeouts.ts';
 import type { TableUse } from './routed-node.ts';
@@ -46,7 +46,7 @@ const locksSql = `select c.name as collection, l.relation::regclass::text as rel
     case when not l.granted then (pg_blocking_pids(l.pid))[1] end as "waitsFor", a.usename as role,
     a.application_name as application, ${msSql('a.xact_start')} as "sinceMs",
     case when l.pid is null or not l.granted and (pg_blocking_pids(l.pid))[1] = 0
-      then ${preparedHolderSql('l.relation')} end as prepared
+      then ${preparedOwnerSql('l.relation')} end as prepared
   from pg_locks l left join pg_index i on i.indexrelid = l.relation
   join pgquorum.collection c on coalesce(i.indrelid, l.relation)
     in (c.relation::oid, to_regclass('pgquorum.' || quote_ident('version_' || c.name))::oid)

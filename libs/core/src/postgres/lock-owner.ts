@@ -20,7 +20,7 @@ export interface HoldingSession {
  * SQL: the name of a prepared transaction of this database. Postgres does not say which one blocks, so this is the
  * oldest one with a lock on the relation, or else the oldest of all.
  */
-export const preparedHolderSql = (relation: string): string => `(select x.gid from pg_prepared_xacts x
+export const preparedOwnerSql = (relation: string): string => `(select x.gid from pg_prepared_xacts x
   where x.database = current_database()
   order by exists (select from pg_locks own join pg_locks held using (virtualtransaction)
     where own.transactionid = x.transaction and own.pid is null and held.relation = ${relation}) desc, x.prepared
@@ -50,9 +50,9 @@ export function howToEndPrepared(name: string | null = null): Advice {
 }
 
 /** `does` is the rest of the sentence, for example "holds a lock". */
-export function describeSession(holder: HoldingSession, does: string): string {
-  const { pid, role, application, sinceMs } = holder;
-  if (pid === 0) return `${describePrepared(holder.prepared)} ${does}`;
+export function describeSession(owner: HoldingSession, does: string): string {
+  const { pid, role, application, sinceMs } = owner;
+  if (pid === 0) return `${describePrepared(owner.prepared)} ${does}`;
   const since =
     sinceMs === null
       ? ' (grant pg_read_all_stats to the role of pgquorum to see since when)'

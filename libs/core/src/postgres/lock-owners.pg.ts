@@ -3,20 +3,20 @@
  */
 import type pg from 'pg';
 
-export interface LockHolderQuery {
+export interface LockOwnerQuery {
   /** The quoted name or the oid of a table or a sequence. The partitions of a table count too. */
   readonly table: string;
   readonly mode: 'RowShareLock' | 'RowExclusiveLock';
   /**
-   * An earlier result of `listLockHolders`. If set, only those of its transactions that are still open are returned.
+   * An earlier result of `listLockOwners`. If set, only those of its transactions that are still open are returned.
    */
   readonly among: readonly string[] | null;
 }
 
 /** The virtual ids of the transactions that hold this lock, including prepared ones. */
-export async function listLockHolders(
+export async function listLockOwners(
   client: pg.ClientBase,
-  { table, mode, among }: LockHolderQuery,
+  { table, mode, among }: LockOwnerQuery,
 ): Promise<string[]> {
   const { rows } = await client.query<{ id: string }>(
     `select distinct l.virtualtransaction as id from pg_locks l
@@ -29,12 +29,12 @@ export async function listLockHolders(
 }
 
 /*
- * Ends the session of a frozen holder of an advisory lock. A frozen holder keeps its connection, so its lock would
+ * Ends the session of a frozen owner of an advisory lock. A frozen owner keeps its connection, so its lock would
  * never become free.
  *
- * A live holder regularly sends a statement on that connection. A waiting process polls for such signs of life, and
- * ends the session after a number of polls in a row without one. It counts polls instead of time, so that no holder is
- * taken for dead after the whole machine was suspended. A holder whose session is ended by mistake loses only the lock.
+ * A live owner regularly sends a statement on that connection. A waiting process polls for such signs of life, and
+ * ends the session after a number of polls in a row without one. It counts polls instead of time, so that no owner is
+ * taken for dead after the whole machine was suspended. An owner whose session is ended by mistake loses only the lock.
  */
 
 const holdsKeySql = (key: string): string =>
@@ -52,13 +52,13 @@ export const holdsLockSql = (key: string): string =>
   `${holdsKeySql(key)} and l.database = (select d.oid from pg_database d where d.datname = current_database())`;
 /** The condition `holdsLockSql`, with the key in $1. */
 const holding = holdsLockSql('$1::bigint');
-const holderSql = `select l.pid, a.backend_start::text || a.state_change::text as activity from pg_locks l
+const ownerSql = `select l.pid, a.backend_start::text || a.state_change::text as activity from pg_locks l
   left join pg_stat_activity a on a.pid = l.pid where ${holding}`;
 /** Terminates the sessions that hold the lock, but only those of our own role, which are all that we may terminate. */
-const endHoldersSql = `select pg_terminate_backend(l.pid) from pg_locks l join pg_stat_activity a on a.pid = l.pid
+const endOwnersSql = `select pg_terminate_backend(l.pid) from pg_locks l join pg_stat_activity a on a.pid = l.pid
   and a.usename = current_user where ${holding} and l.pid <> pg_backend_pid()`;
 
-export class SilentHolder {
+export class SilentOwner {
   readonly #pollsMax: number;
   #activity: string | null = null;
   #silent = 0;
@@ -67,14 +67,14 @@ export class SilentHolder {
     this.#pollsMax = pollsMax;
   }
 
-  /** Polls once. Returns true if it ended the holder's session. */
+  /** Polls once. Returns true if it ended the owner's session. */
   async poll(client: Pick<pg.Client, 'query'>, key: string): Promise<boolean> {
-    const { rows } = await client.query<{ activity: string | null }>(holderSql, [key]);
+    const { rows } = await client.query<{ activity: string | null }>(ownerSql, [key]);
     const now = rows[0]?.activity ?? null;
     this.#silent = now !== null && now === this.#activity ? this.#silent + 1 : 0;
     this.#activity = now;
     if (this.#silent < this.#pollsMax) return false;
-    await client.query(endHoldersSql, [key]);
+    await client.query(endOwnersSql, [key]);
     return true;
   }
 }

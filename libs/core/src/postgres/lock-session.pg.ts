@@ -3,8 +3,8 @@
  * this process got without waiting. A process that has to wait for a lock uses a separate connection, and keeps the
  * lock there: a statement that waits would delay all others on the connection.
  *
- * The session sends a statement regularly, so that others can distinguish a live holder from a frozen one
- * (lock-holders.pg.ts). If a statement gets no answer, nobody knows whether it was executed. So the connection is
+ * The session sends a statement regularly, so that others can distinguish a live owner from a frozen one
+ * (lock-owners.pg.ts). If a statement gets no answer, nobody knows whether it was executed. So the connection is
  * closed then, which releases all its locks.
  */
 import type pg from 'pg';
@@ -26,8 +26,8 @@ const renewEveryMs = 2000;
 const answerValidMs = 900;
 const answerWithinMs = 10_000;
 /**
- * TCP keepalives, in case the holder's machine disappears without closing its connections. The server then closes the
- * connections before other processes would consider the holder frozen.
+ * TCP keepalives, in case the owner's machine disappears without closing its connections. The server then closes the
+ * connections before other processes would consider the owner frozen.
  */
 export const keepAliveSql =
   'set tcp_keepalives_idle = 3; set tcp_keepalives_interval = 2; set tcp_keepalives_count = 2';
@@ -76,8 +76,8 @@ export class LockSession {
     const shared = sessions[name];
     const open = shared.get(node);
     if (open !== undefined) {
-      const holder = await open;
-      if (holder.#enter()) return holder;
+      const owner = await open;
+      if (owner.#enter()) return owner;
       if (shared.get(node) === open) shared.delete(node);
       return LockSession.on(node, name);
     }

@@ -110,7 +110,7 @@ export const locks = {
   unconfirmed: keyOf('unconfirmed writes'),
   /**
    * Transactions that depend on a lease (fenced transactions) share this lock while they commit. A change of a lease's
-   * holder takes it exclusively.
+   * owner takes it exclusively.
    */
   leases: 'pgquorum.lease_lock_key()',
 } as const;

@@ -2,18 +2,18 @@
  * Lets one process at a time do something for a node. The process holds an advisory lock on a connection that is
  * kept for locks (lock-session.pg.ts). locks.ts lists these locks.
  *
- * - A holder that ends closes its connection. A waiting process then gets the lock at once.
- * - A holder that freezes keeps its connection. A live holder regularly sends a statement on it. Waiting processes end
- *   the connection of a holder that has been silent too long (lock-holders.pg.ts).
+ * - An owner that ends closes its connection. A waiting process then gets the lock at once.
+ * - An owner that freezes keeps its connection. A live owner regularly sends a statement on it. Waiting processes end
+ *   the connection of an owner that has been silent too long (lock-owners.pg.ts).
  * - Any role that may connect can take advisory locks. So the key is random, and stored in a row that only we can
  *   change (pgquorum.lock). If another role has the lock, a waiting process generates a new key. A process that gets
  *   the lock checks that its key is still valid. Replacing the key and checking it both lock the row of the key.
- * - Other sessions of a holder may outlive the lock. Where that must not happen, the session registers as a member of
- *   the lock (`join`). The next holder first ends all remaining members, and a session that tries to join later is
+ * - Other sessions of an owner may outlive the lock. Where that must not happen, the session registers as a member of
+ *   the lock (`join`). The next owner first ends all remaining members, and a session that tries to join later is
  *   refused. A statement on the connection of the lock itself (`query`) cannot outlive the lock either.
  *
- * So two holders never write through member sessions at the same time. For a moment, a holder may not know that the
- * server has closed its connection. So everything that a holder does on sessions that are not members is checked again
+ * So two owners never write through member sessions at the same time. For a moment, an owner may not know that the
+ * server has closed its connection. So everything that an owner does on sessions that are not members is checked again
  * in the transaction that writes.
  */
 import type pg from 'pg';
@@ -24,7 +24,7 @@ import { unlessAborted } from '../platform/runtime.ts';
 import { closeClient, withConnection, type ConnectOptions } from './connect.pg.ts';
 import { keepAliveSql, LockSession, type SharedSession } from './lock-session.pg.ts';
 import type { NodeLockName } from './locks.ts';
-import { holdsLockSql, holdsSql, SilentHolder } from './lock-holders.pg.ts';
+import { holdsLockSql, holdsSql, SilentOwner } from './lock-owners.pg.ts';
 import { transaction } from './transaction.pg.ts';
 
 /**
@@ -59,19 +59,19 @@ interface Held {
 }
 
 export class NodeLock {
-  readonly #holder: LockSession;
+  readonly #owner: LockSession;
   readonly #resource: string;
   readonly #held: Held;
   readonly #lost = new AbortController();
-  readonly #onLost = () => this.#lost.abort(this.#error(this.#holder.lost.reason));
+  readonly #onLost = () => this.#lost.abort(this.#error(this.#owner.lost.reason));
   #isReleased = false;
 
-  private constructor(holder: LockSession, resource: string, held: Held) {
-    this.#holder = holder;
+  private constructor(owner: LockSession, resource: string, held: Held) {
+    this.#owner = owner;
     this.#resource = resource;
     this.#held = held;
-    if (holder.lost.aborted) this.#onLost();
-    else holder.lost.addEventListener('abort', this.#onLost, { once: true });
+    if (owner.lost.aborted) this.#onLost();
+    else owner.lost.addEventListener('abort', this.#onLost, { once: true });
   }
 
   /**
@@ -126,24 +126,24 @@ export class NodeLock {
     signal: AbortSignal,
     beside: SharedSession,
   ): Promise<NodeLock | null> {
-    const holder = await LockSession.on(node, beside);
+    const owner = await LockSession.on(node, beside);
     let taken: string | undefined;
     try {
-      const key = await keyOf(holder, resource);
-      if (await holder.tryLock(key)) {
+      const key = await keyOf(owner, resource);
+      if (await owner.tryLock(key)) {
         taken = key;
-        const held = await validate(holder, resource, key);
+        const held = await validate(owner, resource, key);
         if (held !== null) {
-          await endMembers(holder, resource, signal);
-          return new NodeLock(holder, resource, held);
+          await endMembers(owner, resource, signal);
+          return new NodeLock(owner, resource, held);
         }
       }
     } catch (cause) {
       // The session stays open for other locks, so this lock must be released explicitly.
-      await holder.leave(taken);
+      await owner.leave(taken);
       throw cause;
     }
-    await holder.leave(taken);
+    await owner.leave(taken);
     return null;
   }
 
@@ -189,7 +189,7 @@ export class NodeLock {
 
   /** Throws `lock_lost` if the lock is gone. */
   async check(): Promise<void> {
-    await this.#holder.check().catch((cause: unknown) => {
+    await this.#owner.check().catch((cause: unknown) => {
       throw this.#error(cause);
     });
   }
@@ -201,7 +201,7 @@ export class NodeLock {
   readonly query = (async (statement: string | pg.QueryConfig, values?: unknown[]) => {
     if (this.#isReleased) throw this.#error();
     this.throwIfLost();
-    return this.#holder.query(statement, values);
+    return this.#owner.query(statement, values);
   }) as pg.ClientBase['query'];
 
   /**
@@ -215,7 +215,7 @@ export class NodeLock {
 
   /** Listens on the connection that holds the lock, until the signal aborts. */
   listen(channel: string, listener: (payload?: string) => void, signal: AbortSignal): Promise<void> {
-    return this.#holder.listen(channel, listener, signal);
+    return this.#owner.listen(channel, listener, signal);
   }
 
   #error(cause?: unknown): PgquorumError {
@@ -225,18 +225,18 @@ export class NodeLock {
   }
 
   /**
-   * Makes a session on the same node a member of the lock. When the lock is lost, the next holder ends the session
+   * Makes a session on the same node a member of the lock. When the lock is lost, the next owner ends the session
    * before it begins its work. Throws `lock_lost`.
    */
   async join(client: pg.Client): Promise<void> {
     if (this.#isReleased) throw this.#error();
     await client.query(memberSql);
-    // The order matters: the session first becomes visible as a member, then checks the lock. So the next holder sees
+    // The order matters: the session first becomes visible as a member, then checks the lock. So the next owner sees
     // every session that passes the check.
     await client.query(addMemberSuffixSql, [this.#resource]);
     const { rowCount: held } = await client.query(isValidSql, [this.#held.key, this.#held.pid]);
-    // A shared session may have released the lock meanwhile, and taken it again for the next holder.
-    if (this.#isReleased || this.#holder.lost.aborted || held === 0) throw this.#error();
+    // A shared session may have released the lock meanwhile, and taken it again for the next owner.
+    if (this.#isReleased || this.#owner.lost.aborted || held === 0) throw this.#error();
   }
 
   /**
@@ -258,8 +258,8 @@ export class NodeLock {
   async release(): Promise<void> {
     if (this.#isReleased) return;
     this.#isReleased = true;
-    this.#holder.lost.removeEventListener('abort', this.#onLost);
-    await this.#holder.leave(this.#held.key);
+    this.#owner.lost.removeEventListener('abort', this.#onLost);
+    await this.#owner.leave(this.#held.key);
   }
 }
 
@@ -337,7 +337,7 @@ async function replaceStrangersKey(client: pg.Client, resource: string, key: str
   if ((await client.query(strangerSql, [key])).rowCount === 0) return;
   await transaction(client, async () => {
     await client.query('select from pgquorum.lock where resource = $1 for update', [resource]);
-    // The row is locked now, so no process of ours can validate the old key meanwhile. Check the holder again.
+    // The row is locked now, so no process of ours can validate the old key meanwhile. Check the owner again.
     if ((await client.query(strangerSql, [key])).rowCount === 0) return;
     await client.query(`update pgquorum.lock set key = ${randomKeySql} where resource = $1 and key = $2`, [
       resource,
@@ -352,7 +352,7 @@ async function waitForLock(
   signal: AbortSignal,
   { onStandby }: NodeLockOptions,
 ): Promise<Held> {
-  const holder = new SilentHolder(silentPollsMax);
+  const owner = new SilentOwner(silentPollsMax);
   for (let attempts = 0; ; attempts += 1) {
     signal.throwIfAborted();
     const key = await keyOf(client, resource);
@@ -364,7 +364,7 @@ async function waitForLock(
     }
     if (attempts === 0) onStandby?.();
     await replaceStrangersKey(client, resource, key);
-    if (attempts > 0) await holder.poll(client, key);
+    if (attempts > 0) await owner.poll(client, key);
   }
 }
 
@@ -374,7 +374,7 @@ async function lock(client: pg.Client, key: string, atOnce: boolean): Promise<bo
   return rows[0]!.held;
 }
 
-/** Ends the member sessions that earlier holders of the lock have left behind, and waits until none remains. */
+/** Ends the member sessions that earlier owners of the lock have left behind, and waits until none remains. */
 async function endMembers(client: Querying, resource: string, signal: AbortSignal): Promise<void> {
   const endSql = `select pg_terminate_backend(a.pid) from pg_stat_activity a where ${isMemberSql('$1')}`;
   const areGone = async (): Promise<boolean> => (await client.query(endSql, [resource])).rowCount === 0;

@@ -4,7 +4,7 @@
  * can try the change on the nodes before it proposes (ddl/create/change.pg.ts). Pure.
  */
 import type { CollectionTable, CollectionDefinition } from '../tables/definition.ts';
-import { everyHolder, holdersOf, withFormer, type ShardEntry, type ShardMap } from '../model/shards/entry.ts';
+import { replicasAndFormer, allReplicasOf, withFormer, type ShardEntry, type ShardMap } from '../model/shards/entry.ts';
 import { PgquorumError, unreachable } from '../platform/errors/error.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import { checkNoAlias, checkUnaliased } from './aliases.ts';
@@ -55,10 +55,10 @@ export interface ShardCommand extends Pick<
 }
 
 /**
- * `release-shards` removes a node from the former holders of shards, and `hold-shards` adds it again. Shard entries
+ * `release-shards` removes a node from the former replicas of shards, and `hold-shards` adds it again. Shard entries
  * with another epoch stay as they are.
  */
-export interface HolderCommand {
+export interface FormerCommand {
   readonly kind: 'release-shards' | 'hold-shards';
   readonly name: string;
   readonly shards: readonly Pick<ShardEntry, 'collection' | 'shard' | 'epoch'>[];
@@ -179,21 +179,21 @@ export function changedShard(topology: Topology, command: ShardCommand, index: n
       'stale_shard_map',
       `another process changed shard ${command.shard} of ${command.collection} at the same time`,
     );
-  const held = holdersOf(before);
+  const held = allReplicasOf(before);
   refuseLeaving(
     topology,
-    holdersOf(wanted).filter((name) => !held.includes(name)),
+    allReplicasOf(wanted).filter((name) => !held.includes(name)),
   );
   const live = collection.live!;
   const isPresent = (name: string): boolean => nodeNamed(topology, name) !== undefined;
-  const entry = withFormer({ ...wanted, epoch: index }, everyHolder(before).filter(isPresent));
+  const entry = withFormer({ ...wanted, epoch: index }, replicasAndFormer(before).filter(isPresent));
   return { ...collection, live: { ...live, map: live.map.with(command.shard, entry) } };
 }
 
 /** Returns the collections that change. */
-export function changedHolders(
+export function changedFormer(
   topology: Topology,
-  { kind, name, shards }: HolderCommand,
+  { kind, name, shards }: FormerCommand,
 ): DecidedCollection[] {
   if (nodeNamed(topology, name) === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
   return [...Map.groupBy(shards, (shard) => shard.collection)].flatMap(([collection, named]) => {
@@ -201,19 +201,19 @@ export function changedHolders(
     const epochs = new Map(named.map(({ shard, epoch }) => [shard, epoch]));
     const changed = (entry: ShardEntry): ShardEntry => {
       if (epochs.get(entry.shard) !== entry.epoch) return entry;
-      const others = entry.former?.filter((holder) => holder !== name) ?? [];
+      const others = entry.former?.filter((other) => other !== name) ?? [];
       return withFormer(entry, kind === 'hold-shards' ? [...others, name] : others);
     };
     return live === null ? [] : { ...decided, live: { ...live, map: live.map.map(changed) } };
   });
 }
 
-/** Removes a node from the former holders of all shards. Returns the collections that change. */
-export const withoutHolder = (topology: Topology, name: string): DecidedCollection[] =>
+/** Removes a node from the former replicas of all shards. Returns the collections that change. */
+export const withoutFormer = (topology: Topology, name: string): DecidedCollection[] =>
   [...topology.collections.values()].flatMap(({ live, ...decided }) => {
     if (live?.map.some(({ former }) => former?.includes(name)) !== true) return [];
     const map = live.map.map((entry) =>
-      withFormer(entry, entry.former?.filter((holder) => holder !== name) ?? []),
+      withFormer(entry, entry.former?.filter((other) => other !== name) ?? []),
     );
     return { ...decided, live: { ...live, map } };
   });
@@ -238,7 +238,7 @@ function refuseLeaving(topology: Topology, names: readonly string[]): void {
       throw new PgquorumError('membership_busy', `node ${name} is being removed`);
 }
 
-export function describeCollectionCommand(command: CollectionCommand | ShardCommand | HolderCommand): string {
+export function describeCollectionCommand(command: CollectionCommand | ShardCommand | FormerCommand): string {
   switch (command.kind) {
     case 'release-shards':
       return `node ${command.name} has given up ${command.shards.length} shards`;

@@ -20,12 +20,12 @@ import { type FollowCommand, followed } from './followed-schema.ts';
 import { changedLiveness } from './liveness.ts';
 import {
   changedCollection,
-  changedHolders,
+  changedFormer,
   changedShard,
   describeCollectionCommand,
-  withoutHolder,
+  withoutFormer,
   type CollectionCommand,
-  type HolderCommand,
+  type FormerCommand,
   type ShardCommand,
 } from './collection-commands.ts';
 import { withSets } from './replica-sets.ts';
@@ -47,12 +47,12 @@ export type Command =
   /** Applies all of its commands, or none. */
   | { readonly kind: 'change-collections'; readonly commands: readonly CollectionCommand[] }
   | ShardCommand
-  | HolderCommand
+  | FormerCommand
   | PlaceCommand
   | EdgeCommand
   | AliasCommand
   | FollowCommand
-  /** The purge horizons that every holder of a shard has stored. Nodes that join later take them from the topology. */
+  /** The purge horizons that every replica of a shard has stored. Nodes that join later take them from the topology. */
   | {
       readonly kind: 'raise-horizons';
       readonly name: string;
@@ -138,7 +138,7 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
       return withCollection(topology, changedShard(topology, command, index));
     case 'release-shards':
     case 'hold-shards':
-      return changedHolders(topology, command).reduce(withCollection, topology);
+      return changedFormer(topology, command).reduce(withCollection, topology);
     case 'open-edges':
     case 'close-edges':
       return withEdges(topology, index, { command, at });
@@ -204,7 +204,7 @@ function withNodes(topology: Topology, changed: readonly TopologyNode[], index: 
   const next: Topology = { ...topology, nodes };
   return changed
     .filter(({ name }) => nodeNamed(next, name) === undefined)
-    .flatMap(({ name }) => withoutHolder(next, name))
+    .flatMap(({ name }) => withoutFormer(next, name))
     .reduce(withCollection, next);
 }
 

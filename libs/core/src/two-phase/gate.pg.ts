@@ -10,7 +10,7 @@
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { until } from '../platform/loops.ts';
-import { listLockHolders } from '../postgres/lock-holders.pg.ts';
+import { listLockOwners } from '../postgres/lock-owners.pg.ts';
 import { awaitAll } from '../postgres/await-all.ts';
 import { transactionWith } from '../postgres/transaction.pg.ts';
 import type { Reached } from '../replication/index.pg.ts';
@@ -128,8 +128,8 @@ class NodeGates {
    * previous call recorded are kept.
    */
   async notePassed(again = false): Promise<number> {
-    // This lists the holders of any gate on the node, because the table lock does not show which gates they hold.
-    this.#passed = await listLockHolders(this.#client, {
+    // This lists the owners of any gate on the node, because the table lock does not show which gates they hold.
+    this.#passed = await listLockOwners(this.#client, {
       table: 'pgquorum.transaction_gate',
       mode: 'RowShareLock',
       among: again ? this.#passed : null,

@@ -37,10 +37,10 @@ test('a marker counts more than any decision, and a newer decision more than an 
 });
 
 test('the holders of a part are its replicas now, those after a move, or all nodes with data', () => {
-  const holders = (map: unknown[] | null) => [...sharesOf(topology({ map }), part).keys()];
-  expect(holders([['n2'], ['n3']])).toEqual(['n2', 'n3']);
-  expect(holders([])).toEqual(['n1', 'n2', 'n3']);
-  expect(holders(null)).toEqual([]);
+  const nodes = (map: unknown[] | null) => [...sharesOf(topology({ map }), part).keys()];
+  expect(nodes([['n2'], ['n3']])).toEqual(['n2', 'n3']);
+  expect(nodes([])).toEqual(['n1', 'n2', 'n3']);
+  expect(nodes(null)).toEqual([]);
 });
 
 test('the change log brings a part that its node has committed, or will commit', () => {

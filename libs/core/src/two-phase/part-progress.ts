@@ -6,7 +6,7 @@
  * Otherwise each replica must redo the part from the write set in the Raft log, because a node does not forward changes
  * that it has applied.
  */
-import { holdersOf } from '../model/shards/entry.ts';
+import { allReplicasOf } from '../model/shards/entry.ts';
 import { collectionNamed, livenessOf, nodeNamed, presentNodes, type Topology } from '../topology/index.ts';
 
 /** The knowledge of one node about a transaction. */
@@ -52,7 +52,7 @@ export interface Share {
   readonly epochs: readonly number[] | null;
 }
 
-/** Returns the shares of the part, by the name of the node that holds them. A dropped collection has no holders. */
+/** Returns the shares of the part, by the name of the node that holds them. A dropped collection has no replicas. */
 export function sharesOf(topology: Topology, { collections }: DecidedPart): Map<string, Share[]> {
   const shares = new Map<string, Share[]>();
   for (const { name, role, change } of presentNodes(topology)) {
@@ -61,7 +61,7 @@ export function sharesOf(topology: Topology, { collections }: DecidedPart): Map<
       const map = collectionNamed(topology, collection).live?.map;
       if (map === undefined) return [];
       if (map.length === 0) return [{ collection, shards, epochs: null }];
-      const entries = map.filter((entry) => shards.includes(entry.shard) && holdersOf(entry).includes(name));
+      const entries = map.filter((entry) => shards.includes(entry.shard) && allReplicasOf(entry).includes(name));
       if (entries.length === 0) return [];
       return [
         {

@@ -9,7 +9,7 @@ import type pg from 'pg';
 import { confirmedSql } from '../changelog/index.pg.ts';
 import { nodeLockKeySql } from '../postgres/node-lock.pg.ts';
 import { awaitAll } from '../postgres/await-all.ts';
-import { holdsLockSql } from '../postgres/lock-holders.pg.ts';
+import { holdsLockSql } from '../postgres/lock-owners.pg.ts';
 import { reachedSql } from '../replication/apply/reached.ts';
 import type { Node } from '../nodes/index.pg.ts';
 import { answersOf } from '../nodes/index.ts';

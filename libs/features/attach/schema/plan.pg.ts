@@ -353,13 +353,13 @@ async function rowRefusals(
   const refusals: Refusal[] = [];
   const compared = request.merge === undefined ? tables.filter(({ action }) => action === 'attach') : [];
   await inLanes(compared, tablesAtOnce, async (work) => {
-    const holders = nodes.filter(({ name }) =>
+    const withTable = nodes.filter(({ name }) =>
       work.nodes.some(({ node, table }) => node === name && table?.hasRows),
     );
-    if (holders.length < 2) return;
+    if (withTable.length < 2) return;
     const like = modelOf(work);
     const table = attachedTable(work.collection!, like, attachedDefinition(like, work.request));
-    const versionless = holders.map((node) => ({ node, versioned: false }));
+    const versionless = withTable.map((node) => ({ node, versioned: false }));
     const report = await compareRows(versionless, { ...table, updatedAt: null }, like.columns);
     if (isSame(report)) return;
     const counts = report.nodes.map(({ node, rows }) => `${rows} on ${node}`).join(', ');

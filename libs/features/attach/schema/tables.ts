@@ -206,8 +206,8 @@ function whyLocal(surveyed: Surveyed, { request, replicatesDdl, topology }: Tabl
   const isThis = ({ schema, name }: TableName): boolean =>
     schema === surveyed.schema && name === surveyed.name;
   if (!isNamed && declaredLocal(topology).some(isThis)) return 'declared local';
-  const holders = nodes.filter(({ table }) => table !== null);
-  if (nodes[0]!.table === null) return `only on ${holders.map(({ node }) => node).join(', ')}`;
+  const withTable = nodes.filter(({ table }) => table !== null);
+  if (nodes[0]!.table === null) return `only on ${withTable.map(({ node }) => node).join(', ')}`;
   if (recordsMigrations(surveyed.name) && !replicatesDdl) return 'each node records its own migrations';
   if (reason === 'not_attached') return null;
   if (!canHaveKey(modelOf(surveyed))) return 'partitioned by an expression, so it can have no primary key';

@@ -208,8 +208,8 @@ class Uninstall {
 
   async #compare(nodes: readonly Open[]): Promise<void> {
     const { all, topology } = this.#found;
-    const holders = presentNodes(topology).filter(({ role }) => role !== 'witness');
-    const lacking = holders.find(
+    const dataNodes = presentNodes(topology).filter(({ role }) => role !== 'witness');
+    const lacking = dataNodes.find(
       ({ name }) => all.find((database) => database.name === name)!.kind !== 'node',
     );
     if (lacking !== undefined)

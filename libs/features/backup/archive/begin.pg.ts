@@ -47,34 +47,34 @@ export async function beginArchive(request: ArchiveRequest): Promise<BegunArchiv
   const slot = archiveSlot(cluster, node.number, randomHex(4));
   // A replication connection accepts only simple queries. After it has created the slot, it must run no further query,
   // because that would end the exported snapshot.
-  const holder = await connect(node.address, { application, replication: true });
+  const owner = await connect(node.address, { application, replication: true });
   try {
-    await requireConfirmedOn(holder, node, request.signal);
-    await holder.query('set idle_in_transaction_session_timeout = 0');
-    await holder.query(`select pg_advisory_lock(${locks.archive(quoteText(slot))})`);
-    await holder.query(
+    await requireConfirmedOn(owner, node, request.signal);
+    await owner.query('set idle_in_transaction_session_timeout = 0');
+    await owner.query(`select pg_advisory_lock(${locks.archive(quoteText(slot))})`);
+    await owner.query(
       `insert into pgquorum.archive (slot, backup, place, number)
         values (${[slot, backup, place].map(quoteText).join(', ')}, ${node.number})`,
     );
-    const { snapshot, position } = await createExporting(holder, slot, request);
+    const { snapshot, position } = await createExporting(owner, slot, request);
     const at = await withConnection(node.address, { application, answerWithinMs: 60_000 }, (client) =>
       describe(client, { slot, snapshot, position }),
     );
-    return { snapshot, position, at, [Symbol.asyncDispose]: () => closeClient(holder) };
+    return { snapshot, position, at, [Symbol.asyncDispose]: () => closeClient(owner) };
   } catch (cause) {
-    await closeClient(holder);
+    await closeClient(owner);
     throw cause;
   }
 }
 
 async function createExporting(
-  holder: pg.Client,
+  owner: pg.Client,
   slot: string,
   request: ArchiveRequest,
 ): Promise<{ snapshot: string; position: Position }> {
   try {
-    const { rows } = await watchSlotCreation(holder, { ...request, node: request.node.address }, () =>
-      holder.query<{ consistent_point: string; snapshot_name: string }>(
+    const { rows } = await watchSlotCreation(owner, { ...request, node: request.node.address }, () =>
+      owner.query<{ consistent_point: string; snapshot_name: string }>(
         `CREATE_REPLICATION_SLOT ${quoteName(slot)} LOGICAL pgoutput EXPORT_SNAPSHOT`,
       ),
     );

@@ -19,7 +19,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { connectionProblem, withConnection } from '#core/postgres/connect.pg.ts';
 import { locks } from '#core/postgres/locks.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
-import { holdsLockSql } from '#core/postgres/lock-holders.pg.ts';
+import { holdsLockSql } from '#core/postgres/lock-owners.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
 import { findManifest } from '../format/backups.ts';
 import { openTarget, type TargetSettings } from '../targets/open.ts';

@@ -1,6 +1,6 @@
 /**
  * A hold keeps retention from removing a backup that somebody reads or writes. It is a small file in the folder of the
- * backup, because the reader may be another cluster. The holder rewrites the file every minute, so the hold of a
+ * backup, because the reader may be another cluster. The owner rewrites the file every minute, so the hold of a
  * process that has died expires.
  *
  * A reader takes the hold first, and then reads the manifest. Retention removes the manifest first, and then checks for
@@ -26,16 +26,16 @@ export interface Hold extends AsyncDisposable {
 }
 
 /**
- * Takes a hold on a backup. `holder` is the id of a job. If the target cannot be written, there is no hold and no
+ * Takes a hold on a backup. `owner` is the id of a job. If the target cannot be written, there is no hold and no
  * error: a restore must work with read-only credentials, and from a full disk.
  */
 export async function holdBackup(
   target: BackupTarget,
   id: string,
-  holder: string,
+  owner: string,
   options: Cancellable = {},
 ): Promise<Hold> {
-  const name = `${holdsFolder(id)}/${holder}`;
+  const name = `${holdsFolder(id)}/${owner}`;
   const ended = new AbortController();
   const renew = (signal?: AbortSignal) => target.write(name, `${wallClockText()}\n`, { plain: true, signal });
   await renew(options.signal).catch((cause: unknown) => {
@@ -44,7 +44,7 @@ export async function holdBackup(
   const renewing = (async () => {
     const { signal } = ended;
     for (await pause(renewEveryMs, signal); !signal.aborted; await pause(renewEveryMs, signal)) {
-      // Ignore a failure: the next renewal may succeed. If the target stays unreachable, the holder's own work fails.
+      // Ignore a failure: the next renewal may succeed. If the target stays unreachable, the owner's own work fails.
       await renew(signal).catch(() => undefined);
     }
   })();

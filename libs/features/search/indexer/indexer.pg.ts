@@ -21,7 +21,7 @@ import { monotonicMs } from '#core/platform/runtime.ts';
 import { isKind, isLockConflict, isStatementError, isTemporary } from '#core/postgres/classify.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { quoteTable } from '#core/postgres/identifier.ts';
-import { listLockHolders } from '#core/postgres/lock-holders.pg.ts';
+import { listLockOwners } from '#core/postgres/lock-owners.pg.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
 import {
@@ -219,7 +219,7 @@ class Indexer {
   /** Whether one of the transactions still runs that were writing to the table at the first call for `step`. */
   async #hasOlderWriters(step: string, table: string): Promise<boolean> {
     const among = this.#awaited.get(step) ?? null;
-    const writers = await listLockHolders(this.#client, { table, mode: 'RowExclusiveLock', among });
+    const writers = await listLockOwners(this.#client, { table, mode: 'RowExclusiveLock', among });
     if (writers.length > 0) this.#awaited.set(step, writers);
     else this.#awaited.delete(step);
     return writers.length > 0;

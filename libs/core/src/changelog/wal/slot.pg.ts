@@ -26,7 +26,7 @@ import {
 } from '../../postgres/driver/replication.pg.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
-import { holdsLockSql } from '../../postgres/lock-holders.pg.ts';
+import { holdsLockSql } from '../../postgres/lock-owners.pg.ts';
 import { hasCondition, type Condition } from '../../postgres/sqlstate.ts';
 import { lsnFromText, lsnText } from '../lsn.ts';
 import { requireConfirmedOn } from './confirmed.pg.ts';

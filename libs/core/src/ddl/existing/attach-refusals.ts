@@ -52,12 +52,12 @@ export function checkAttachable(
 ): AttachCheck {
   const { schema, name: table } = request.table;
   const target = quoteTable(request.table);
-  const holders = nodes.flatMap((node) => (node.table === null ? [] : [{ ...node, table: node.table }]));
-  if (holders.length === 0)
+  const withTable = nodes.flatMap((node) => (node.table === null ? [] : [{ ...node, table: node.table }]));
+  if (withTable.length === 0)
     return refused(`there is no table ${target} on any node`, 'create the table on one node');
   if (schema === 'pgquorum' || schema === 'information_schema' || schema.startsWith('pg_'))
     return refused(`${target} is a system table`, 'attach a table of your own');
-  const notes = holders.flatMap((node) =>
+  const notes = withTable.flatMap((node) =>
     [
       ...kindNotes(node.table),
       ...partitionNotes(node.table),
@@ -71,8 +71,8 @@ export function checkAttachable(
       ...feedNotes(node.table, name),
     ].map((note): Refusal => ({ node: node.node, ...note })),
   );
-  const first = holders[0]!;
-  const differences = holders.slice(1).flatMap((node) =>
+  const first = withTable[0]!;
+  const differences = withTable.slice(1).flatMap((node) =>
     tableDifferences(first.table, node.table).map((difference): Refusal => ({
       node: node.node,
       reason: `${target} differs from the table on node ${first.node}: ${difference}`,
@@ -82,8 +82,8 @@ export function checkAttachable(
   return {
     refusals: [...notes, ...differences, ...sequenceRefusals(nodes, request)],
     warnings: [
-      ...new Set(holders.flatMap((node) => warningsOf(node))),
-      ...slowIndexes(holders),
+      ...new Set(withTable.flatMap((node) => warningsOf(node))),
+      ...slowIndexes(withTable),
       ...migrationRecords(table),
     ],
   };
@@ -415,9 +415,9 @@ function sequenceRefusals(nodes: readonly NodeTable[], { allow }: AttachRequest)
  * Warns of vector indexes on an empty table, because they slow down copying the rows of other nodes into it. If attach
  * creates the table itself, it builds these indexes after the copy.
  */
-function slowIndexes(holders: readonly { readonly node: string; readonly table: ExistingTable }[]): string[] {
-  if (!holders.some(({ table }) => table.hasRows)) return [];
-  return holders.flatMap(({ node, table }) => {
+function slowIndexes(withTable: readonly { readonly node: string; readonly table: ExistingTable }[]): string[] {
+  if (!withTable.some(({ table }) => table.hasRows)) return [];
+  return withTable.flatMap(({ node, table }) => {
     const names = table.indexes.filter(isVectorIndex).map(({ name }) => quoteName(name));
     return table.hasRows || names.length === 0
       ? []

@@ -124,7 +124,7 @@ export async function changeIndexes(
 }
 
 /**
- * Tries the advisory lock on the indexes, and never waits for it. The holder's concurrent index build waits for all
+ * Tries the advisory lock on the indexes, and never waits for it. The owner's concurrent index build waits for all
  * running statements, so it would deadlock with a statement that waits for this lock.
  */
 async function tryLockIndexes(client: pg.Client, collection: string): Promise<boolean> {

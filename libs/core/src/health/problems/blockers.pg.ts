@@ -4,9 +4,9 @@
  */
 import type pg from 'pg';
 import { sleep } from '../../platform/runtime.ts';
-import { preparedHolderSql } from '../../postgres/lock-holder.ts';
+import { preparedOwnerSql } from '../../postgres/lock-owner.ts';
 import { msSql } from '../../postgres/expressions.ts';
-import type { LockHolder } from './lock-holders.ts';
+import type { Blocker } from './blockers.ts';
 
 /** The locks are sampled twice, this far apart. Only transactions in both samples count, so short ones are ignored. */
 const betweenSamplesMs = 100;
@@ -16,7 +16,7 @@ const parkedReadMax = 1000;
  * This query begins with our sessions that wait, and with all sessions that hold or want a lock on one of our tables.
  * Then it follows who waits for whom: an `alter table` in the way may itself wait for a forgotten transaction.
  */
-const holdersSql = `with recursive locks as materialized (
+const blockersSql = `with recursive locks as materialized (
     select l.locktype, l.database, l.relation, l.transactionid, l.virtualtransaction, l.mode, l.granted,
       coalesce(l.pid, 0) as pid from pg_locks l
   ), ours as (
@@ -47,23 +47,23 @@ const holdersSql = `with recursive locks as materialized (
     (select coalesce(json_agg(json_build_object('pid', c.pid, 'role', a.usename, 'application', a.application_name,
         'sinceMs', ${msSql('coalesce(a.xact_start, a.state_change)')}, 'table', c.name, 'collection', c.collection,
         'waiter', c.waiter, 'stopsWrites', c.stops_writes, 'precedesParked', c.precedes_parked,
-        'prepared', case when c.pid = 0 then ${preparedHolderSql('c.name::regclass')} end, 'transaction',
+        'prepared', case when c.pid = 0 then ${preparedOwnerSql('c.name::regclass')} end, 'transaction',
         (select min(l.pid || ' ' || l.virtualtransaction) from locks l where l.pid = c.pid))), '[]')
       from chain c left join pg_stat_activity a on a.pid = c.pid
-      where not exists (select from locks w where w.pid = c.pid and not w.granted)) as holders`;
+      where not exists (select from locks w where w.pid = c.pid and not w.granted)) as blockers`;
 
 interface Sample {
   readonly open: readonly string[];
-  readonly holders: readonly (LockHolder & { readonly transaction: string })[];
+  readonly blockers: readonly (Blocker & { readonly transaction: string })[];
 }
 
-export async function readLockHolders(pool: pg.Pool): Promise<LockHolder[]> {
+export async function readBlockers(pool: pg.Pool): Promise<Blocker[]> {
   const sample = async (): Promise<Sample> =>
-    (await pool.query<Sample>({ name: 'lock holders', text: holdersSql })).rows[0]!;
+    (await pool.query<Sample>({ name: 'blockers', text: blockersSql })).rows[0]!;
   const first = await sample();
   await sleep(betweenSamplesMs);
   const samples = [first, await sample()];
   return samples
-    .flatMap(({ holders }) => holders)
+    .flatMap(({ blockers }) => blockers)
     .filter(({ transaction }) => samples.every(({ open }) => open.includes(transaction)));
 }

@@ -5,7 +5,7 @@
  */
 import { kafkaProblemPattern } from '../../changelog/kafka/address.ts';
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
-import { describePrepared, howToEndPrepared } from '../../postgres/lock-holder.ts';
+import { describePrepared, howToEndPrepared } from '../../postgres/lock-owner.ts';
 import { sqlStateInText } from '../../postgres/sqlstate.ts';
 import type { Explanation } from './problem.ts';
 

@@ -23,8 +23,8 @@ import { needsWitnesses } from './control-problems.ts';
 import { newestMember, type Evidence, type ExaminedNode, type HealthLimits } from './evidence.ts';
 import { findProblems, healthOf, oncePerCause } from './findings.ts';
 import { findIncidents } from './incidents.ts';
-import { readLockHolders } from './lock-holders.pg.ts';
-import { explainLock } from './lock-holders.ts';
+import { readBlockers } from './blockers.pg.ts';
+import { explainLock } from './blockers.ts';
 import type { Examination } from './metrics.ts';
 import { FirstSeen, type Finding } from './problem.ts';
 import { readNodeSchema } from './schema-objects.pg.ts';
@@ -169,11 +169,11 @@ export class Examiner {
     const asked = this.#nodes.all.filter(({ name }) =>
       findings.some(({ node, mayWait }) => node === name && mayWait !== undefined),
     );
-    const holders = await Promise.all(
-      asked.map(({ statusPool }) => readLockHolders(statusPool).catch(unknownIfFailed)),
+    const blockers = await Promise.all(
+      asked.map(({ statusPool }) => readBlockers(statusPool).catch(unknownIfFailed)),
     );
     return findings.map((finding) => {
-      const here = holders[asked.findIndex(({ name }) => name === finding.node)] ?? [];
+      const here = blockers[asked.findIndex(({ name }) => name === finding.node)] ?? [];
       return finding.mayWait === undefined ? finding : { ...finding, ...explainLock(finding, here) };
     });
   }

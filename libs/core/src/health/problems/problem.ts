@@ -206,7 +206,7 @@ export interface Finding extends Omit<HealthProblem, 'since' | 'actions'>, Advic
   readonly object?: string;
   /**
    * Set if a lock on `node` may be the cause. If such a lock is found, the explanation is replaced by one that names
-   * the lock's holder.
+   * the lock's owner.
    */
   readonly mayWait?: LockedWork | undefined;
 }

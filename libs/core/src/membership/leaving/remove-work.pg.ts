@@ -250,7 +250,7 @@ class Removal implements AsyncDisposable {
   }
 
   /**
-   * Moves the shards away while the node is still a full member. The node may be the only holder of a shard, and must
+   * Moves the shards away while the node is still a full member. The node may be the only replica of a shard, and must
    * then accept writes during the move.
    */
   async #moveShards(): Promise<void> {

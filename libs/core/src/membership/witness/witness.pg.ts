@@ -200,10 +200,10 @@ async function retire(name: string, { nodes, by }: WitnessOptions): Promise<Topo
   if (witness?.role !== 'witness') throw new PgquorumError('node_not_found', `witness ${name}`);
   const answers = (member: number): boolean => reached.some((status) => status.member === member);
   // No row depends on a witness. So if only witnesses are missing, the nodes may go on without a majority.
-  const holders = presentNodes(topology).filter(
+  const dataNodes = presentNodes(topology).filter(
     ({ role, change }) => role !== 'witness' && change !== 'lost',
   );
-  const mayRegroup = !answers(witness.member) && holders.every(({ member }) => answers(member));
+  const mayRegroup = !answers(witness.member) && dataNodes.every(({ member }) => answers(member));
   const others = latestStatus(reached)!.voters.filter((member) => member !== witness.member);
   const answering = others.filter(answers);
   if (answering.length * 2 <= others.length && !mayRegroup)
@@ -222,7 +222,7 @@ async function retire(name: string, { nodes, by }: WitnessOptions): Promise<Topo
   } catch (cause) {
     if (!mayRegroup || !hasCode(cause, 'replicas_unavailable')) throw cause;
     await store.release();
-    const remaining = reached.filter(({ member }) => holders.some((node) => node.member === member));
+    const remaining = reached.filter(({ member }) => dataNodes.some((node) => node.member === member));
     await decideOrRegroup(
       remaining.map(({ address }) => address),
       begin,

@@ -8,7 +8,7 @@
  * Every node has a copy of the whole map (pgquorum.shard_map), and a row with its own role for each shard
  * (pgquorum.shard_role). A node's copy may lag behind the Raft log at any time. The following rules still hold:
  * - The epoch of a changed entry is its index in the Raft log, so the epoch only grows.
- * - Every change is in the change log of its origin, and every holder of the shard reads that log. A node skips a
+ * - Every change is in the change log of its origin, and every replica of the shard reads that log. A node skips a
  *   change only in a transaction that holds a shared lock on the node's role row, while the role is `none`. So once the
  *   role `joining` is committed, the node applies every change. All changes that it skipped lie before the positions
  *   that its edges (its incoming replication streams) had at that commit. An edge that opens after that commit records
@@ -36,7 +36,7 @@ export interface ShardEntry {
   readonly next: readonly string[] | null;
   /**
    * Only in the topology: nodes that have held the shard, and may have writes that the replicas lack. These nodes keep
-   * exchanging changes with the replicas until a Raft decision releases them (rebalancing/moves/holders.ts).
+   * exchanging changes with the replicas until a Raft decision releases them (rebalancing/moves/former-replicas.ts).
    */
   readonly former?: readonly string[];
   /** Set when a move ends: `node` has copied the shard under `epoch`, and the copy was verified. */
@@ -59,16 +59,16 @@ export const shardText = ({
 }): string => `${collection} ${shard}`;
 
 /** All nodes that hold the shard now or will hold it after the move. */
-export const holdersOf = ({ replicas, next }: Pick<ShardEntry, 'replicas' | 'next'>): string[] => [
+export const allReplicasOf = ({ replicas, next }: Pick<ShardEntry, 'replicas' | 'next'>): string[] => [
   ...new Set([...replicas, ...(next ?? [])]),
 ];
 
-/** Like `holdersOf`, but also with the nodes that held the shard earlier and still replicate it (`former`). */
-export const everyHolder = (entry: ShardEntry): string[] => [...holdersOf(entry), ...(entry.former ?? [])];
+/** Like `allReplicasOf`, but also with the nodes that held the shard earlier and still replicate it (`former`). */
+export const replicasAndFormer = (entry: ShardEntry): string[] => [...allReplicasOf(entry), ...(entry.former ?? [])];
 
-/** Sets the former holders. Nodes that hold the shard now are left out. */
+/** Sets the former replicas. Nodes that hold the shard now are left out. */
 export function withFormer({ former: _, ...entry }: ShardEntry, names: readonly string[]): ShardEntry {
-  const former = [...new Set(names)].filter((name) => !holdersOf(entry).includes(name));
+  const former = [...new Set(names)].filter((name) => !allReplicasOf(entry).includes(name));
   return former.length === 0 ? entry : { ...entry, former };
 }
 

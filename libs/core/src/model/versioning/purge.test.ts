@@ -11,7 +11,7 @@ import {
   nextRound,
   noHorizon,
   raiseHorizon,
-  type HolderReport,
+  type ReplicaReport,
   type PurgeHorizon,
   type PurgeRounds,
 } from './purge.ts';
@@ -94,7 +94,7 @@ function play(list: readonly Step[]) {
     place.returned.push(...admitted.returned.map(({ row }) => row));
     for (const row of history) place.known.add(row);
   };
-  const reportOf = (place: Place, at: number): HolderReport => {
+  const reportOf = (place: Place, at: number): ReplicaReport => {
     const merged = places.map((other, from): [string, number] => [
       String(from + 1),
       from === at
@@ -315,7 +315,7 @@ describe('a tombstone counts', () => {
 });
 
 describe('a horizon is raised', () => {
-  const holders = (merged: Clock, counters: readonly (number | undefined)[]) =>
+  const replicas = (merged: Clock, counters: readonly (number | undefined)[]) =>
     new Map(
       counters.map((counter, at) => [
         (at + 1) as NodeNumber,
@@ -323,12 +323,12 @@ describe('a horizon is raised', () => {
       ]),
     );
   const time = { nowMs: 0, graceMs: 0 };
-  const begun = nextRound(null, holders({}, [5, 7]), time).rounds;
-  const second = nextRound(begun, holders({ 1: 5, 2: 7 }, [6, 7]), time).rounds;
+  const begun = nextRound(null, replicas({}, [5, 7]), time).rounds;
+  const second = nextRound(begun, replicas({ 1: 5, 2: 7 }, [6, 7]), time).rounds;
 
   test('to what the round before had asked, once everyone has merged what this one asked', () => {
-    expect(nextRound(begun, holders({ 1: 5, 2: 7 }, [6, 7]), time).raiseTo).toBe(null);
-    expect(nextRound(second, holders({ 1: 6, 2: 7 }, [8, 9]), time)).toEqual({
+    expect(nextRound(begun, replicas({ 1: 5, 2: 7 }, [6, 7]), time).raiseTo).toBe(null);
+    expect(nextRound(second, replicas({ 1: 6, 2: 7 }, [8, 9]), time)).toEqual({
       raiseTo: { 1: 5, 2: 7 },
       rounds: { asked: { 1: 8, 2: 9 }, askedAtMs: 0, done: { 1: 6, 2: 7 } },
     });
@@ -336,13 +336,13 @@ describe('a horizon is raised', () => {
 
   test('not while one holder is behind or can not be asked, nor before the grace period is over', () => {
     const waits = { rounds: second, raiseTo: null };
-    expect(nextRound(second, holders({ 1: 5, 2: 7 }, [8, 9]), time)).toEqual(waits);
-    expect(nextRound(second, holders({ 1: 9, 2: 9 }, [8, undefined]), time)).toEqual(waits);
-    expect(nextRound(second, holders({ 1: 9, 2: 9 }, [8, 9]), { nowMs: 9, graceMs: 10 })).toEqual(waits);
+    expect(nextRound(second, replicas({ 1: 5, 2: 7 }, [8, 9]), time)).toEqual(waits);
+    expect(nextRound(second, replicas({ 1: 9, 2: 9 }, [8, undefined]), time)).toEqual(waits);
+    expect(nextRound(second, replicas({ 1: 9, 2: 9 }, [8, 9]), { nowMs: 9, graceMs: 10 })).toEqual(waits);
   });
 
   test('to the counters of retired numbers only after they have passed both rounds', () => {
-    const idle = holders({ 1: 6, 2: 7 }, [6, 7]);
+    const idle = replicas({ 1: 6, 2: 7 }, [6, 7]);
     const noticed = nextRound(second, idle, time, { 3: 4 });
     const waited = nextRound(noticed.rounds, idle, time, { 3: 4 });
     expect([noticed.raiseTo, waited.raiseTo, nextRound(waited.rounds, idle, time).raiseTo]).toEqual([
@@ -353,7 +353,7 @@ describe('a horizon is raised', () => {
   });
 
   test('from the beginning when the holders change', () => {
-    const { rounds, raiseTo } = nextRound(second, holders({ 1: 9, 2: 9, 3: 9 }, [8, 9, 9]), time);
+    const { rounds, raiseTo } = nextRound(second, replicas({ 1: 9, 2: 9, 3: 9 }, [8, 9, 9]), time);
     expect({ done: rounds!.done, raiseTo }).toEqual({ done: null, raiseTo: null });
   });
 });

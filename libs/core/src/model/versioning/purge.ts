@@ -6,8 +6,8 @@
  * tombstone still exists or not. Deleting the tombstone only frees space.
  *
  * Invariant: when the horizon of any node is raised to a clock,
- * 1. every node that holds the shard (a holder) has merged every write that the clock covers, and
- * 2. every write that not all holders have merged was made by a node that had merged all that the clock covers.
+ * 1. every replica of the shard has merged every write that the clock covers, and
+ * 2. every write that not all replicas have merged was made by a node that had merged all that the clock covers.
  *
  * Rule 1 means: if a version arrives that the horizon covers, but the key's clock `seen` does not, then the version was
  * merged here before, lost to a tombstone, and was purged with it. The version is not applied, because that would bring
@@ -16,13 +16,13 @@
  * Rule 2 means: no write that is concurrent with the tombstone can still arrive. Such a write would conflict with the
  * tombstone on one node, and find no tombstone on another.
  *
- * A tombstone is deleted only after the horizon was raised on every holder. Otherwise a node without the tombstone
+ * A tombstone is deleted only after the horizon was raised on every replica. Otherwise a node without the tombstone
  * could make a write that has not seen it. That write would be in conflict with the tombstone on nodes whose horizon is
  * not raised yet.
  *
- * The rounds of `nextRound` ensure both rules. The rules would break if a holder is left out (even one that is down,
+ * The rounds of `nextRound` ensure both rules. The rules would break if a replica is left out (even one that is down,
  * joining, leaving or not cleaned), if changes that were set aside (parked changes, dead letters) count as merged, or
- * if a holder has forgotten what it had merged. So a node that was restored, or that copies its data from others,
+ * if a replica has forgotten what it had merged. So a node that was restored, or that copies its data from others,
  * adopts the horizon of the other nodes only when it has all their data. States that are copied to such a node are
  * merged without `admit`.
  */
@@ -66,9 +66,9 @@ export function raiseHorizon(
 }
 
 /** What one node that holds the shard reports in a purge round. */
-export interface HolderReport {
+export interface ReplicaReport {
   /**
-   * For each origin, the counter up to which this holder has merged every write to the shard. Parked changes and dead
+   * For each origin, the counter up to which this replica has merged every write to the shard. Parked changes and dead
    * letters do not count as merged.
    */
   readonly merged: Clock;
@@ -81,42 +81,42 @@ export interface HolderReport {
 
 export interface PurgeRounds {
   /**
-   * The write counter of each holder, read after that holder had merged everything in `done`. The next round begins
-   * when every holder has merged the writes up to these counters.
+   * The write counter of each replica, read after that replica had merged everything in `done`. The next round begins
+   * when every replica has merged the writes up to these counters.
    */
   readonly asked: Clock;
   readonly askedAtMs: number;
   /** The counters of retired node numbers that tombstones had seen when `asked` was read, if any. */
   readonly retired?: Clock;
-  /** The write counters of the previous round, up to which all holders have merged. Null in the first round. */
+  /** The write counters of the previous round, up to which all replicas have merged. Null in the first round. */
   readonly done: Clock | null;
 }
 
 /**
- * Advances the purge rounds of a shard. A round ends when every holder has merged the counters that were read at its
- * beginning (`asked`). Then the horizon can be raised on all holders to the counters of the previous round (`done`).
- * This is safe because all holders have merged the writes up to `asked`, and each later write was made by a holder that
- * had already merged `done`.
+ * Advances the purge rounds of a shard. A round ends when every replica has merged the counters that were read at its
+ * beginning (`asked`). Then the horizon can be raised on all replicas to the counters of the previous round (`done`).
+ * This is safe because all replicas have merged the writes up to `asked`, and each later write was made by a replica
+ * that had already merged `done`.
  *
- * `reports` contains every holder, with undefined for one that did not answer. If the set of holders has changed, the
+ * `reports` contains every replica, with undefined for one that did not answer. If the set of replicas has changed, the
  * rounds start again. A round takes at least `graceMs`, so tombstones are kept for at least that time.
  *
  * Nobody reports a counter for the number of a removed node, or for the former number of a restored one. A tombstone
  * that has seen a write of such a number would stay for ever. So the counters in `retired` pass through the same
- * rounds. Those numbers write no more. Each round compares the holders, so all of them have every write of those
+ * rounds. Those numbers write no more. Each round compares the replicas, so all of them have every write of those
  * numbers that was not lost with its node. A lost write below such a counter counts as purged, even if the old disk of
  * its node is restored later.
  */
 export function nextRound(
   rounds: PurgeRounds | null,
-  reports: ReadonlyMap<NodeNumber, HolderReport | undefined>,
+  reports: ReadonlyMap<NodeNumber, ReplicaReport | undefined>,
   time: { readonly nowMs: number; readonly graceMs: number },
   retired: Clock = emptyClock,
 ): { readonly rounds: PurgeRounds | null; readonly raiseTo: Clock | null } {
   const counters: Record<string, number> = {};
-  for (const [holder, report] of reports) {
+  for (const [replica, report] of reports) {
     if (report === undefined) return { rounds, raiseTo: null };
-    counters[holder as number] = report.counter;
+    counters[replica as number] = report.counter;
   }
   const asks = {
     asked: counters,
@@ -134,7 +134,7 @@ export function nextRound(
 
 const sameHolders = (a: Clock, b: Clock): boolean =>
   Object.keys(a).length === Object.keys(b).length &&
-  Object.keys(a).every((holder) => Object.hasOwn(b, holder));
+  Object.keys(a).every((replica) => Object.hasOwn(b, replica));
 
 export interface Admitted<R> {
   /** The state into which `states` are merged: the local state, or an empty one if the key is purged. */

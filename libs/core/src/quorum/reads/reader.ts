@@ -240,13 +240,13 @@ export class Reader {
   /** Returns another node that holds the shards of all items. */
   #otherThan(node: RoutedNode, collection: CollectionRow, items: readonly KeyItem[]): RoutedNode | null {
     const { nodes, placement } = this.#router;
-    const holders = items.map(({ shard }) => placement.replicasOf(collection, shard));
+    const replicaNames = items.map(({ shard }) => placement.replicasOf(collection, shard));
     const others = nodes
-      .inOrder(holders[0]!, usualReplica(collection))
+      .inOrder(replicaNames[0]!, usualReplica(collection))
       .filter((peer) => peer !== node && peer.isUp && !nodes.lacks(peer, collection.name));
     return (
       others.find(
-        (peer) => peer.silentMs < stalledMs && holders.every((names) => names.includes(peer.name)),
+        (peer) => peer.silentMs < stalledMs && replicaNames.every((names) => names.includes(peer.name)),
       ) ?? null
     );
   }

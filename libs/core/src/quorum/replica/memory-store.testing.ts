@@ -100,7 +100,7 @@ export class MemoryStore {
     bodies: new Map(),
     applied: new Map(),
   };
-  /** The holders of the locks, by `keyName`. */
+  /** The owners of the locks, by `keyName`. */
   readonly locks = new Map<string, object>();
   skewMs = 0;
   /** False after a restart, until the other nodes have confirmed its identity. */

@@ -7,14 +7,14 @@
  * LSN) that is taken on each origin now. A source may be used only when it has applied everything up to the barriers of
  * all origins, and has no parked changes of the collection.
  *
- * The origins are the holders of the shard, also the former ones. If an origin cannot be reached, the copy waits until
+ * The origins are the replicas of the shard, also the former ones. If an origin cannot be reached, the copy waits until
  * the leader has declared it down. Then the target records that it has missed changes of that origin, and copies them
  * when the origin is back (docs/internals/decisions.md, "Shards"). A node that is lost forever is retired, and then it
  * does not count. A source may lack changes that became dead letters, or that were lost because its triggers did not
  * run. The verification finds such changes, because it merges what any replica has.
  */
 import type { KeyTexts } from '../../model/changes/change.ts';
-import { everyHolder, type ShardEntry } from '../../model/shards/entry.ts';
+import { replicasAndFormer, type ShardEntry } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { downNodes } from '../../topology/index.ts';
@@ -100,7 +100,7 @@ async function usableSource(options: ShardCopyOptions, begun: CopyPlace | null):
   const { shards, entry, target, signal } = options;
   const { collection, shard } = entry;
   const topology = await shards.topology();
-  const origins = shards.nodes.filter(({ name }) => name !== target && everyHolder(entry).includes(name));
+  const origins = shards.nodes.filter(({ name }) => name !== target && replicasAndFormer(entry).includes(name));
   await using reached = await shards.reach([target, ...origins.map(({ name }) => name)]);
   const liveOne = (name: string): ShardReplica | undefined =>
     reached.live.find((replica) => replica.name === name);

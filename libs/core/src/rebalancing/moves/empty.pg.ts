@@ -45,10 +45,10 @@ async function cleanOnce(client: pg.Client, sessions: Sessions<ClusterNode>): Pr
     if (map === undefined) continue;
     for (const shard of await shardsToClean(client, table)) {
       const entry = map.find((candidate) => candidate.shard === shard);
-      const holder = (holding: string) => sessions.onIfUp(holding);
+      const replica = (holding: string) => sessions.onIfUp(holding);
       if (
         entry === undefined ||
-        !(await cleanShard({ client, table, entry, holder, isPermanent: true })).empty
+        !(await cleanShard({ client, table, entry, replica, isPermanent: true })).empty
       )
         left.push(name);
     }

@@ -1,29 +1,29 @@
 /**
- * A node is a holder of a shard from the time when a move of the shard to the node is planned, until a decision
+ * A node counts as a replica of a shard from the time when a move of the shard to the node is planned, until a decision
  * releases the node. During that time it replicates to the current replicas. So writes that it has accepted while it
  * was cut off still reach them.
  *
  * Invariant: a node is released only if it refuses writes to the shard, has deleted its rows, and the current replicas
  * have applied its change log. The node deletes a row only when all replicas have that row
  * (replication/purging/cleaner.pg.ts). A node that has rows again, because it was restored from a backup, becomes a
- * holder again.
+ * replica again.
  */
 import { shardMaps, type Topology } from '../../topology/index.ts';
-import { everyHolder, holdersOf, shardText, type ShardEntry } from '../../model/shards/entry.ts';
+import { replicasAndFormer, allReplicasOf, shardText, type ShardEntry } from '../../model/shards/entry.ts';
 import { drain } from '../../replication/index.ts';
 import type { ShardCluster, ShardReplica } from './port.ts';
 
 const drainMs = 5000;
 
-/** Whether the node is a former holder of any shard. */
-export const isFormerHolder = (topology: Topology, name: string): boolean =>
+/** Whether the node is a former replica of any shard. */
+export const isFormerReplica = (topology: Topology, name: string): boolean =>
   [...shardMaps(topology).values()].some((map) => map.some(({ former }) => former?.includes(name)));
 
 /**
- * Releases the node `own` from shards that it has cleaned, and makes it a holder again of shards of which it has rows.
+ * Releases the node `own` from shards that it has cleaned, and makes it a replica again of shards of which it has rows.
  * The node must be reconciled with `topology`, so that it has its shard roles and the triggers that refuse writes.
  */
-export async function reconcileHolder(
+export async function reconcileFormer(
   cluster: ShardCluster,
   {
     own,
@@ -35,7 +35,7 @@ export async function reconcileHolder(
   const leftovers = new Map((await own.leftovers()).map((left) => [shardText(left), left]));
   const entries = [...shardMaps(topology).values()].flat();
   const strays = entries.filter(
-    (entry) => leftovers.get(shardText(entry))?.epoch === entry.epoch && !everyHolder(entry).includes(name),
+    (entry) => leftovers.get(shardText(entry))?.epoch === entry.epoch && !replicasAndFormer(entry).includes(name),
   );
   if (strays.length > 0) await cluster.decide({ kind: 'hold-shards', name, shards: strays.map(placeOf) });
 
@@ -43,11 +43,11 @@ export async function reconcileHolder(
     (entry) => entry.former?.includes(name) === true && !leftovers.has(shardText(entry)),
   );
   if (cleaned.length === 0) return;
-  await using reached = await cluster.reach(cleaned.flatMap(holdersOf));
+  await using reached = await cluster.reach(cleaned.flatMap(allReplicasOf));
   const lags = await drain([own], reached.live, { withinMs: drainMs, signal });
-  const hasLog = (holder: string): boolean =>
-    reached.live.some((replica) => replica.name === holder) && !lags.some(({ target }) => target === holder);
-  const shards = cleaned.filter((entry) => holdersOf(entry).every(hasLog)).map(placeOf);
+  const hasLog = (other: string): boolean =>
+    reached.live.some((replica) => replica.name === other) && !lags.some(({ target }) => target === other);
+  const shards = cleaned.filter((entry) => allReplicasOf(entry).every(hasLog)).map(placeOf);
   if (shards.length > 0) await cluster.decide({ kind: 'release-shards', name, shards });
 }
 

@@ -9,7 +9,7 @@
  * - switching: the target becomes a replica, and the old replica becomes `leaving`. From then on, the old replica
  *   refuses requests of gateways that have the old epoch, and the gateways turn to the new replica.
  * - cleaning: the replicator of the old replica deletes the rows that all replicas have
- *   (replication/purging/cleaner.pg.ts). The old replica goes on replicating until it is released (holders.ts).
+ *   (replication/purging/cleaner.pg.ts). The old replica goes on replicating until it is released (former-replicas.ts).
  *
  * If the move is cancelled before the switch, the map becomes as it was before, and what the target has copied is
  * deleted there. After the switch there is nothing to cancel.

@@ -181,16 +181,16 @@ export function shardCopier(settings: CopierSettings): ShardCopier {
         },
         report,
       );
-      const holders = pass.nodes.some(({ name }) => name === target)
+      const replicas = pass.nodes.some(({ name }) => name === target)
         ? pass.nodes.filter((node) => node.name !== target && node.holds(shard))
         : [];
-      const compared = holders.length;
+      const compared = replicas.length;
       if (compared * 2 >= sources.length) {
         await using sessions = new Sessions(nodes, {
           application: 'pgquorum shards',
           answerWithinMs: 60_000,
         });
-        for (const { name, table } of holders) {
+        for (const { name, table } of replicas) {
           const inShard = `r.collection = ${quoteText(collection)} and ${shardOfKeySql('r.key', table)} = ${shard}`;
           await copyReservations(
             await sessions.on(name),

@@ -1,7 +1,7 @@
 /**
  * The loop `shards` of a replicator makes one node agree with the shard map. Only one process runs it for a node.
  * - It deletes the data of shards that the node does not hold, and then proposes to release the node from these shards,
- *   so that it stops replicating them (holders.ts).
+ *   so that it stops replicating them (former-replicas.ts).
  * - The map may name the node as a replica of a shard that it has never copied, because a change of the map was
  *   interrupted, or because the node was restored to an earlier state. The node then removes itself from the shard's
  *   replicas at once. Otherwise it would be asked for data that it does not have. The other replicas serve the shard,
@@ -29,7 +29,7 @@ import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { cleanShard, shardsToClean, type CleanResult } from '../../replication/index.pg.ts';
 import { changeEntry } from './change.ts';
 import { copyLeftovers } from './copy-shard.ts';
-import { isFormerHolder, reconcileHolder } from './holders.ts';
+import { isFormerReplica, reconcileFormer } from './former-replicas.ts';
 import type { MoverSettings } from './mover.pg.ts';
 import { PostgresShardReplica, shardCopier, shardsOn } from './shards.pg.ts';
 
@@ -117,7 +117,7 @@ async function keepUp(
       if (monotonicMs() < releaseAtMs || releasing.isBusy) return schedule.everyMs;
       const topology = await reconciledTopology(client);
       if (topology === null) return schedule.everyMs;
-      if (isClean && index >= 0 && !isFormerHolder(topology, options.node.name))
+      if (isClean && index >= 0 && !isFormerReplica(topology, options.node.name))
         done = { index, untilMs: monotonicMs() + strayEveryMs };
       else {
         releaseAtMs = monotonicMs() + releaseEveryMs;
@@ -152,7 +152,7 @@ async function release(
   signal: AbortSignal,
 ): Promise<void> {
   await withConnection(node.address, shardConnection, (client) =>
-    reconcileHolder(shardsOn(nodes), {
+    reconcileFormer(shardsOn(nodes), {
       own: new PostgresShardReplica({ name: node.name, node, client }),
       topology,
       signal,
@@ -270,11 +270,11 @@ class Cleaning {
   async #clean({ name, table }: CollectionRow, entry: ShardEntry, signal: AbortSignal): Promise<void> {
     const { node, logger } = this.#options;
     const place = { collection: name, shard: entry.shard };
-    const holder = (holding: string): Promise<pg.Client | null> => this.#peers.onIfUp(holding);
+    const replica = (holding: string): Promise<pg.Client | null> => this.#peers.onIfUp(holding);
     try {
-      const client = await holder(node.name);
+      const client = await replica(node.name);
       if (client === null) return;
-      const { kept, empty } = await cleanShard({ client, table, entry, holder, signal });
+      const { kept, empty } = await cleanShard({ client, table, entry, replica, signal });
       if (empty) logger.debug(place, 'deleted the rows of a shard that this node no longer holds');
       this.#noteKept(entry, kept);
     } catch (cause) {

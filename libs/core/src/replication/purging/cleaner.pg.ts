@@ -34,7 +34,7 @@ import { becomeReplica } from '../../postgres/rights.pg.ts';
 import { classifySqlState, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { includes, type Clock } from '../../model/clocks/clock.ts';
-import { holdersOf, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
+import { allReplicasOf, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
 import { readHorizon } from './horizon.pg.ts';
 
 export interface CleanOptions {
@@ -42,8 +42,8 @@ export interface CleanOptions {
   readonly table: CollectionTable;
   /** The shard's entry in the map, as this node knows it. */
   readonly entry: ShardEntry;
-  /** Returns a connection to a holder of the shard by its name, or null if the holder is unreachable. */
-  readonly holder: (name: string) => Promise<pg.Client | null>;
+  /** Returns a connection to a replica of the shard by its name, or null if the replica is unreachable. */
+  readonly replica: (name: string) => Promise<pg.Client | null>;
   readonly limit?: number;
   /** The node will never take writes again, so states with a time in the future are deleted too. */
   readonly isPermanent?: boolean;
@@ -147,30 +147,30 @@ export async function readPage(
 }
 
 /**
- * Returns the states that all holders of the shard have. Returns null if a holder is unreachable or knows another shard
- * map.
+ * Returns the states that all replicas of the shard have. Returns null if a replica is unreachable or knows another
+ * shard map.
  */
 async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Promise<LocalState[] | null> {
   const { table, entry } = options;
   let covered = [...page];
-  for (const name of holdersOf(entry)) {
-    const holder = await options.holder(name);
-    if (holder === null) return null;
-    const { rows } = await holder.query<{ role: ShardRole; epoch: string }>(
+  for (const name of allReplicasOf(entry)) {
+    const replica = await options.replica(name);
+    if (replica === null) return null;
+    const { rows } = await replica.query<{ role: ShardRole; epoch: string }>(
       'select role, epoch::text as epoch from pgquorum.shard_role where collection = $1 and shard = $2',
       [entry.collection, entry.shard],
     );
     const role = rows[0]?.role;
     if (Number(rows[0]?.epoch) !== entry.epoch || (role !== 'replica' && role !== 'joining')) return null;
-    const seen = await holder.query<{ place: number; seen: Clock }>(
+    const seen = await replica.query<{ place: number; seen: Clock }>(
       `select u.place::int as place, coalesce(v.seen, v.clock) as seen from ${wantedKeys(table)}
         join ${versionTable(table)} v on ${hasGivenKeySql(inVersions(table), 'v')}`,
       keyArrays(table, covered),
     );
-    await waitFlushed(holder);
+    await waitFlushed(replica);
     const has = new Map(seen.rows.map((row) => [row.place - 1, row.seen]));
-    // If this node was restored, it may have keys that the holder has purged. Those count as covered by its horizon.
-    const horizon = await readHorizon(holder, { table, shard: entry.shard });
+    // If this node was restored, it may have keys that the replica has purged. Those count as covered by its horizon.
+    const horizon = await readHorizon(replica, { table, shard: entry.shard });
     const purged = role === 'replica' && horizon !== null && horizon.hlc > 0n ? horizon.clock : {};
     covered = covered.filter((key, at) => includes(has.get(at) ?? purged, key.seen));
     if (covered.length === 0) return [];

@@ -3,8 +3,8 @@
  * since. The tombstones are gone, so nothing else shows that these rows were deleted. The rows would stay on this node,
  * and an update of such a row would bring it back on all nodes.
  *
- * The rule (model/versioning/purge.ts): a holder of the shard has merged everything under its purge horizon. So a key
- * was purged if the holder lacks it, and the key's clock `seen` on this node is under that horizon. `dropPurged` runs
+ * The rule (model/versioning/purge.ts): a replica of the shard has merged everything under its purge horizon. So a key
+ * was purged if the replica lacks it, and the key's clock `seen` on this node is under that horizon. `dropPurged` runs
  * before anybody reads from this node again. Rows that were written here after the restore have a newer dot, and stay.
  *
  * The horizons themselves are not copied: this node still lacks what was written after the state to which it was

@@ -2,16 +2,16 @@
  * The purge horizon of a shard on one node, and the tombstones under it. Whoever purges must keep this order
  * (model/versioning/purge.ts has the rule for what may be purged):
  *
- * 1. Ask every holder of the shard what it has merged, then call `readCommittedCounter` on every holder. The results
+ * 1. Ask every replica of the shard what it has merged, then call `readCommittedCounter` on every replica. The results
  *    are the reports for `nextRound`.
- * 2. If a round yields a clock, call `raiseHorizon` with it on EVERY holder of the shard. Each of these transactions
+ * 2. If a round yields a clock, call `raiseHorizon` with it on EVERY replica of the shard. Each of these transactions
  *    must commit with `synchronous_commit = on`.
- * 3. After all of them have committed, call `readCommittedCounter` on every holder again. It waits for transactions
+ * 3. After all of them have committed, call `readCommittedCounter` on every replica again. It waits for transactions
  *    that may have read the old horizon in order to insert a key. Such a transaction would find neither the new horizon
  *    nor the deleted tombstone, and would not know what was seen of the key (tables/trigger.ts). This does not
  *    cover a transaction at REPEATABLE READ that read before step 2 and writes only after this step.
- * 4. Only then call `deleteTombstones` on each holder with the same clock, in steps, until it deletes fewer than
- *    `limit`. If the purging process fails in between, or a holder does not answer, the next purge starts at step 2
+ * 4. Only then call `deleteTombstones` on each replica with the same clock, in steps, until it deletes fewer than
+ *    `limit`. If the purging process fails in between, or a replica does not answer, the next purge starts at step 2
  *    again, with this clock or a greater one.
  *
  * Nobody else writes pgquorum.horizon for a shard. No locks are needed except those on the rows:
@@ -30,7 +30,7 @@ import { until } from '../../platform/loops.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import { hlcFromMs } from '../../model/clocks/hlc.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { listLockHolders } from '../../postgres/lock-holders.pg.ts';
+import { listLockOwners } from '../../postgres/lock-owners.pg.ts';
 import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
 import type { PurgeHorizon } from '../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -43,7 +43,7 @@ export interface ShardOf {
 
 /**
  * SQL condition for versions that count as absent under a clock: `isPurged`, without the check that the row is absent.
- * `alias` is the alias of the version table, `clock` an SQL expression. Comparisons between holders leave out such
+ * `alias` is the alias of the version table, `clock` an SQL expression. Comparisons between replicas leave out such
  * versions on each side.
  */
 export const purgedSql = (table: CollectionTable, alias: string, clock: string): string =>
@@ -108,7 +108,7 @@ export async function raiseHorizon(
 }
 
 export interface DeleteTombstones extends ShardOf {
-  /** Every holder must have raised its horizon to this clock. */
+  /** Every replica must have raised its horizon to this clock. */
   readonly clock: Clock;
   readonly limit: number;
 }
@@ -156,7 +156,7 @@ export async function readCommittedCounter(client: pg.ClientBase, signal: AbortS
   // A transaction that has called nextval on the sequence holds RowExclusiveLock on it until the transaction ends.
   let open: readonly string[] | null = null;
   const areEnded = async (): Promise<boolean> => {
-    open = await listLockHolders(client, { table: 'pgquorum.dot', mode: 'RowExclusiveLock', among: open });
+    open = await listLockOwners(client, { table: 'pgquorum.dot', mode: 'RowExclusiveLock', among: open });
     return open.length === 0;
   };
   await until(areEnded, { everyMs: 50, signal });

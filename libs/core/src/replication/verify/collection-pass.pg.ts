@@ -236,7 +236,7 @@ export class CollectionPass implements AsyncDisposable {
   async #unversioned(shards: ReadonlySet<number>): Promise<void> {
     const limit = this.#pageKeys;
     const repairs = this.#options.repair.kind !== 'none';
-    // Several holders may have a row without a version for the same key. One check of the key covers all holders, so
+    // Several replicas may have a row without a version for the same key. One check of the key covers all replicas, so
     // skip the keys that were checked already.
     const checked = new Set<string>();
     for (const node of this.nodes) {
@@ -260,10 +260,10 @@ export class CollectionPass implements AsyncDisposable {
 
   /** Compares one shard and repairs it if asked to. Returns the number of versions compared. */
   async shard(shard: number): Promise<number> {
-    const holders = this.#holders(shard);
+    const replicas = this.#replicas(shard);
     const buckets = this.#differing.get(shard);
-    if (buckets !== undefined && holders.length > 1)
-      for await (const keys of this.#differingKeys({ shard, buckets }, holders))
+    if (buckets !== undefined && replicas.length > 1)
+      for await (const keys of this.#differingKeys({ shard, buckets }, replicas))
         await this.#checkKeys(shard, keys);
     const counts = [...this.#digests.values()].map((list) =>
       list.reduce((sum, digest) => sum + (digest.shard === shard ? digest.keys : 0), 0),
@@ -308,7 +308,7 @@ export class CollectionPass implements AsyncDisposable {
   isWhole(shard: number): boolean {
     return (
       this.complete &&
-      this.#holders(shard).length > 0 &&
+      this.#replicas(shard).length > 0 &&
       this.nodes.every((node) => {
         const role = node.roleOf(shard);
         const digests = this.#digests.get(node.name) ?? [];
@@ -317,7 +317,7 @@ export class CollectionPass implements AsyncDisposable {
     );
   }
 
-  #holders(shard: number): VerifyNode[] {
+  #replicas(shard: number): VerifyNode[] {
     return this.nodes.filter((node) => node.holds(shard));
   }
 
@@ -326,20 +326,20 @@ export class CollectionPass implements AsyncDisposable {
   }
 
   /**
-   * Returns the keys of these buckets in which holders seem to differ, in pages. Each page covers the same range of
-   * keys on all holders.
+   * Returns the keys of these buckets in which replicas seem to differ, in pages. Each page covers the same range of
+   * keys on all replicas.
    */
   async *#differingKeys(
     place: { readonly shard: number; readonly buckets: readonly number[] },
-    holders: readonly VerifyNode[],
+    replicas: readonly VerifyNode[],
   ): AsyncGenerator<KeyTexts[]> {
     const limit = this.#pageKeys;
     for (let after: KeyTexts | null = null; ;) {
       const read = (upTo: KeyTexts | null) =>
-        Promise.all(holders.map((node) => node.keys(place, { after, limit, upTo })));
+        Promise.all(replicas.map((node) => node.keys(place, { after, limit, upTo })));
       let pages = await read(null);
       const ends = pages.flatMap((page) => (page.length === limit ? [page.at(-1)!.key] : []));
-      const upTo: KeyTexts | null = ends.length === 0 ? null : await holders[0]!.firstOf(ends);
+      const upTo: KeyTexts | null = ends.length === 0 ? null : await replicas[0]!.firstOf(ends);
       if (upTo !== null) pages = await read(upTo);
       const keys = differing(pages);
       if (keys.length > 0) yield keys;
@@ -347,7 +347,7 @@ export class CollectionPass implements AsyncDisposable {
       after = upTo;
     }
     // The pages above come from the version table, so they lack keys that have conflict records but no version.
-    const loose = await Promise.all(holders.map((node) => node.looseRecords(place, limit)));
+    const loose = await Promise.all(replicas.map((node) => node.looseRecords(place, limit)));
     const keys = new Map(loose.flat().map((key) => [keyText(key), key]));
     if (keys.size > 0) yield [...keys.values()];
   }
@@ -359,14 +359,14 @@ export class CollectionPass implements AsyncDisposable {
     guests: readonly VerifyNode[] = [],
   ): Promise<void> {
     const { cluster, collection, repair, joining, limiters, logger, signal } = this.#options;
-    const holders = this.#holders(shard);
-    if (holders.length === 0) return;
+    const replicas = this.#replicas(shard);
+    if (replicas.length === 0) return;
     const horizon = this.#horizons.get(shard) ?? emptyClock;
-    const { found: all, open } = await this.#confirm([...holders, ...guests], keys, horizon);
+    const { found: all, open } = await this.#confirm([...replicas, ...guests], keys, horizon);
     const found = all.filter((difference) => !lacksOnly(difference, this.#unreachable));
     const late = all.filter((difference) => !found.includes(difference));
     // The shard was moved meanwhile. A node that no longer holds it may lack keys, or have new ones, and that is no
-    // error. The next pass compares the new holders.
+    // error. The next pass compares the new replicas.
     if (found.length > 0 && joining === undefined && (await this.#hasMoved(shard))) {
       this.#report.inFlight += found.length + open.length;
       this.#undecided.add(shard);
@@ -374,7 +374,7 @@ export class CollectionPass implements AsyncDisposable {
     }
     if (open.length > 0 && this.#lagging) this.#undecided.add(shard);
     const even = !this.#uneven.has(shard);
-    const options = { cluster, collection, repair, holders, guests, horizon, even, limiters, logger, signal };
+    const options = { cluster, collection, repair, replicas, guests, horizon, even, limiters, logger, signal };
     const repaired = await repairKeys(options, found);
     const left = this.#left.get(shard) ?? { inVersions: 0, inRows: 0 };
     this.#left.set(shard, left);
@@ -418,18 +418,18 @@ export class CollectionPass implements AsyncDisposable {
   }
 
   async #confirm(
-    holders: readonly VerifyNode[],
+    replicas: readonly VerifyNode[],
     keys: readonly KeyTexts[],
     horizon: Clock,
   ): Promise<{ found: Confirmed[]; open: Undecided[] }> {
     const found: Confirmed[] = [];
-    let then: Undecided[] = differingOf(keys, await readViews(holders, keys));
+    let then: Undecided[] = differingOf(keys, await readViews(replicas, keys));
     let isCaughtUp = true;
     const { checksMax = checksMaxDefault } = this.#options;
     for (let round = 0; round < checksMax && then.length > 0 && isCaughtUp; round += 1) {
       isCaughtUp = await this.#caughtUp(then.map(({ key }) => keyText(key)));
       const now = await readViews(
-        holders,
+        replicas,
         then.map((difference) => difference.key),
       );
       const moving: Undecided[] = [];

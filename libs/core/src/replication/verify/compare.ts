@@ -144,7 +144,7 @@ export interface BucketDigest {
   readonly digest: string;
 }
 
-/** Returns the buckets in which the holders of a shard differ, by shard. */
+/** Returns the buckets in which the replicas of a shard differ, by shard. */
 export function differingBuckets(
   digests: ReadonlyMap<string, readonly BucketDigest[]>,
   holds: (node: string, shard: number) => boolean,
@@ -161,8 +161,8 @@ export function differingBuckets(
   }
   const differing = new Map<number, number[]>();
   for (const { shard, bucket, texts } of found.values()) {
-    const holders = [...digests.keys()].filter((node) => holds(node, shard));
-    if (new Set(holders.map((node) => texts.get(node) ?? '')).size < 2) continue;
+    const replicas = [...digests.keys()].filter((node) => holds(node, shard));
+    if (new Set(replicas.map((node) => texts.get(node) ?? '')).size < 2) continue;
     const list = differing.get(shard);
     if (list === undefined) differing.set(shard, [bucket]);
     else list.push(bucket);

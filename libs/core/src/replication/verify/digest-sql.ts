@@ -1,5 +1,5 @@
 /**
- * SQL that computes what nodes compare. Each key gets a hash over everything that must be equal on all its holders;
+ * SQL that computes what nodes compare. Each key gets a hash over everything that must be equal on all its replicas;
  * these hashes are combined into one digest per shard and bucket. Without `deep` only the version table and open
  * conflict records are read, but no rows and no vectors. With `deep` the rows count too, by the texts of their columns
  * (vectors by their binary form, which is equally exact and takes a tenth of the time).

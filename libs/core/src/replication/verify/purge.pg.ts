@@ -23,7 +23,7 @@ import {
   readRetiredCounters,
 } from '../purging/horizon.pg.ts';
 import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
-import { nextRound, type HolderReport, type PurgeRounds } from '../../model/versioning/purge.ts';
+import { nextRound, type ReplicaReport, type PurgeRounds } from '../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { saveRounds, readRounds } from './verified.pg.ts';
@@ -115,7 +115,7 @@ export class Purger {
     if ('waits' in asked) return asked;
     const { counters } = asked;
     const reports = new Map(
-      nodes.map(({ node }): [NodeNumber, HolderReport] => [
+      nodes.map(({ node }): [NodeNumber, ReplicaReport] => [
         node.number,
         { merged: this.#merged, counter: counters[node.number as number]! },
       ]),
@@ -138,7 +138,7 @@ export class Purger {
   /**
    * Continues the purge rounds of a shard (`nextRound`). If they yield a clock, raises the horizon to it on every node.
    */
-  async #round(shard: ShardNumber, reports: ReadonlyMap<NodeNumber, HolderReport>): Promise<Raised | null> {
+  async #round(shard: ShardNumber, reports: ReadonlyMap<NodeNumber, ReplicaReport>): Promise<Raised | null> {
     const { collection, home, nodes, graceMs } = this.#options;
     const place = { collection, shard: shard as number };
     const before = await readRounds(home.client, place);

@@ -43,15 +43,15 @@ export interface RepairOptions {
   readonly collection: string;
   readonly repair: Repair;
   /** The nodes that hold the shard of the keys. */
-  readonly holders: readonly VerifyNode[];
+  readonly replicas: readonly VerifyNode[];
   /**
-   * Nodes that do not hold the shard, but have data of these keys. That data is copied to the holders. Later it is
+   * Nodes that do not hold the shard, but have data of these keys. That data is copied to the replicas. Later it is
    * cleaned up on these nodes, like all rows on a node that does not hold their shard.
    */
   readonly guests: readonly VerifyNode[];
   readonly horizon: Clock;
   /**
-   * True if all holders have the same purge horizon, so that none of them was restored to an earlier state. A holder
+   * True if all replicas have the same purge horizon, so that none of them was restored to an earlier state. A replica
    * that lacks a key's version has then lost the key, and has not purged it.
    */
   readonly even: boolean;
@@ -61,15 +61,15 @@ export interface RepairOptions {
 }
 
 export async function readViews(
-  holders: readonly VerifyNode[],
+  replicas: readonly VerifyNode[],
   keys: readonly KeyTexts[],
 ): Promise<Map<string, KeyViews>> {
-  const found = await Promise.all(holders.map((node) => node.views(keys)));
+  const found = await Promise.all(replicas.map((node) => node.views(keys)));
   return new Map(
     keys.map((key) => [
       keyText(key),
       new Map(
-        holders.map((node, at): [string, KeyView] => [node.name, found[at]!.get(keyText(key)) ?? absentView]),
+        replicas.map((node, at): [string, KeyView] => [node.name, found[at]!.get(keyText(key)) ?? absentView]),
       ),
     ]),
   );
@@ -87,18 +87,18 @@ export async function repairKeys(
   const mergeable = differences.filter((difference) => !bypassedTriggers(difference.kind));
   await mergeAll(options, mergeable, refused);
   const keys = differences.map((difference) => difference.key);
-  let views = await readViews(options.holders, keys);
-  if (await prefer(options, keys, views, refused)) views = await readViews(options.holders, keys);
+  let views = await readViews(options.replicas, keys);
+  if (await prefer(options, keys, views, refused)) views = await readViews(options.replicas, keys);
   return differences.map((difference) =>
     outcomeOf(difference, views.get(keyText(difference.key))!, refused, options),
   );
 }
 
 async function stamp(
-  { holders, guests, collection, logger }: RepairOptions,
+  { replicas, guests, collection, logger }: RepairOptions,
   differences: readonly FoundDifference[],
 ): Promise<void> {
-  for (const { name, node } of [...holders, ...guests]) {
+  for (const { name, node } of [...replicas, ...guests]) {
     const keys = differences
       .filter(({ views }) => views.get(name)!.present && views.get(name)!.version === null)
       .map(({ key }) => key);
@@ -111,9 +111,9 @@ async function mergeAll(
   found: readonly FoundDifference[],
   refused: Map<string, Repaired>,
 ): Promise<void> {
-  const { holders, guests, repair, even } = options;
-  const hub = holders.find((node) => repair.kind === 'prefer' && node.name === repair.node) ?? holders[0]!;
-  const others = holders.filter((node) => node !== hub);
+  const { replicas, guests, repair, even } = options;
+  const hub = replicas.find((node) => repair.kind === 'prefer' && node.name === repair.node) ?? replicas[0]!;
+  const others = replicas.filter((node) => node !== hub);
   const pairs = [
     ...[...others, ...guests].map((other) => ({ source: other, target: hub })),
     ...others.map((other) => ({ source: hub, target: other })),
@@ -201,9 +201,9 @@ async function prefer(
   views: ReadonlyMap<string, KeyViews>,
   refused: Map<string, Repaired>,
 ): Promise<boolean> {
-  const { repair, holders } = options;
+  const { repair, replicas } = options;
   if (repair.kind !== 'prefer') return false;
-  const preferred = holders.find((node) => node.name === repair.node);
+  const preferred = replicas.find((node) => node.name === repair.node);
   if (preferred === undefined) return false;
   const wanted = keys.flatMap((key) => {
     const found = views.get(keyText(key))!;
@@ -214,7 +214,7 @@ async function prefer(
   if (wanted.length === 0) return false;
   const written = new Set(await preferRows(preferred.client, preferred.table, wanted));
   const copied = wanted.map((row) => row.key).filter((key) => written.has(keyText(key)));
-  for (const other of holders)
+  for (const other of replicas)
     if (other !== preferred)
       await copy(options, { source: preferred, target: other, lost: false }, copied, refused);
   return true;

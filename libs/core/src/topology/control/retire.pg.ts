@@ -14,7 +14,7 @@ import type pg from 'pg';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { isMemberSql, nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
-import { holdsLockSql } from '../../postgres/lock-holders.pg.ts';
+import { holdsLockSql } from '../../postgres/lock-owners.pg.ts';
 import { until } from '../../platform/loops.ts';
 import { beginResyncWithin } from '../../changelog/index.pg.ts';
 import { slotPrefix } from '../../model/names.ts';

@@ -5,7 +5,7 @@
  * Each write is one statement, and takes no lock that users or appliers could hold.
  */
 import type pg from 'pg';
-import { holdsLockSql } from '../../postgres/lock-holders.pg.ts';
+import { holdsLockSql } from '../../postgres/lock-owners.pg.ts';
 import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { msSql } from '../../postgres/expressions.ts';

@@ -4,7 +4,7 @@
  * the signal aborts, after the lanes have emptied the queue.
  *
  * A lock on the target ensures that only one process runs the edge; other processes stand by. The start position is
- * read after the lock is taken and after all sessions of the previous holder have ended. So the position is never
+ * read after the lock is taken and after all sessions of the previous owner have ended. So the position is never
  * before one that was confirmed to the log. The log may have deleted everything that was confirmed.
  *
  * An idle edge has no session of its own. It sends its periodic statements on the session that holds its lock. All
