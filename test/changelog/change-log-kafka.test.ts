@@ -4,7 +4,7 @@ import { randomUUID } from 'node:crypto';
 import { Kafka, logLevel } from 'kafkajs';
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { beforeAll } from '#core/model/changes/change.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
@@ -18,7 +18,7 @@ async function openKafkaLog(): Promise<ChangeLogHarness> {
   const topic = `pgquorum.contract.${randomUUID()}`;
   const source = new BatchSource();
   const options = { kafka, topic, origin: source.origin, codec: changeCodec() };
-  const writer = await KafkaLogWriter.open({ ...options, originName: 'eu', settings: {} });
+  const writer = await KafkaLogAppender.open({ ...options, originName: 'eu', settings: {} });
   const withAdmin = async (use: (admin: ReturnType<Kafka['admin']>) => Promise<void>): Promise<void> => {
     const admin = new Kafka({ brokers: kafka.brokers, logLevel: logLevel.NOTHING }).admin();
     await admin.connect();

@@ -8,7 +8,7 @@ changeLogContract('memory', {
   open: async () => {
     const source = new BatchSource();
     const log = new MemoryLog({ origin: source.origin });
-    const writer = log.writer();
+    const writer = log.appender();
     return {
       collection,
       write: (ops) => writer.append(source.parts(ops)),

@@ -23,7 +23,7 @@ test('a reader is in resync before it applies a change from beyond the gap, and 
         cluster: cluster.name,
         origin,
         openReader: (start) => openWal(origin, start),
-        openWriter: () => Promise.resolve(log.writer()),
+        openAppender: () => Promise.resolve(log.appender()),
         batchSize: 1,
         idleProgressMs: 0,
       },

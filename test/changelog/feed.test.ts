@@ -6,7 +6,7 @@ import type { LogBatch } from '#core/model/changes/change.ts';
 import { runFeed, type FeedOptions } from '#core/changelog/kafka/feed.pg.ts';
 import { runRepublish } from '#features/change-streams/formats/republish.pg.ts';
 import { MemoryLog } from '#core/changelog/memory.ts';
-import type { ChangeLogWriter } from '#core/changelog/port.ts';
+import type { ChangeLogAppender } from '#core/changelog/port.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -17,7 +17,7 @@ interface Fed {
   readonly origin: ClusterNode;
   readonly client: pg.Client;
   readonly feed: (
-    wrap?: (writer: ChangeLogWriter) => ChangeLogWriter,
+    wrap?: (writer: ChangeLogAppender) => ChangeLogAppender,
     sent?: FeedOptions['sent'],
   ) => {
     readonly stop: () => void;
@@ -54,7 +54,7 @@ async function withFeed(work: (fed: Fed) => Promise<void>): Promise<void> {
                 transactionBytesMax: 64 * 1024 * 1024,
                 keepsBefore: true,
               }),
-            openWriter: () => Promise.resolve(wrap(log.writer())),
+            openAppender: () => Promise.resolve(wrap(log.appender())),
             batchSize: 1,
             idleProgressMs: 0,
             sent,
@@ -204,7 +204,7 @@ test('what a topic for others has lost is published again', async () => {
           origin,
           format: 'debezium',
           openReader: () => log.reader(),
-          openWriter: () => Promise.resolve(published.writer()),
+          openAppender: () => Promise.resolve(published.appender()),
         },
         stop.signal,
       );

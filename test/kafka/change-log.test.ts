@@ -17,7 +17,7 @@ import {
   keysOf,
   newLog,
   openReader,
-  openWriter,
+  openAppender,
   read,
   withAdmin,
 } from './kafka-log-fixture.ts';
@@ -43,8 +43,8 @@ async function silentBroker() {
 describeWithKafka('the topic of an origin', () => {
   test('is made with settings under which no change disappears unseen', async () => {
     const log = await newLog();
-    await openWriter(log);
-    await openWriter(log);
+    await openAppender(log);
+    await openAppender(log);
     const { resources } = await withAdmin(log, (admin) =>
       admin.describeConfigs({ includeSynonyms: false, resources: [{ type: 2, name: log.topic }] }),
     );
@@ -74,7 +74,7 @@ describeWithKafka('the topic of an origin', () => {
       }),
     );
     const reported: string[] = [];
-    await openWriter(log, { observer: { unsafe: ({ command }) => reported.push(command) } });
+    await openAppender(log, { observer: { unsafe: ({ command }) => reported.push(command) } });
     const { resources } = await withAdmin(log, (admin) =>
       admin.describeConfigs({ includeSynonyms: false, resources: [{ type: 2, name: log.topic }] }),
     );
@@ -98,10 +98,10 @@ describeWithKafka('the topic of an origin', () => {
     const earlier = await newLog();
     await withAdmin(earlier, async (admin) => {
       await create(admin, earlier.topic);
-      expect(await codeOf(openWriter(earlier))).toBe('preflight_failed');
+      expect(await codeOf(openAppender(earlier))).toBe('preflight_failed');
       for (let round = 0; round < 5; round += 1) {
         const log = await newLog();
-        const [isCompacted, code] = await Promise.all([create(admin, log.topic), codeOf(openWriter(log))]);
+        const [isCompacted, code] = await Promise.all([create(admin, log.topic), codeOf(openAppender(log))]);
         expect(code).toBe(isCompacted ? 'preflight_failed' : null);
       }
     });
@@ -122,7 +122,7 @@ describeWithKafka('the topic of an origin', () => {
       };
       if (when !== 'later')
         await withAdmin(log, (admin) => admin.createTopics({ topics: [{ topic, numPartitions: 3 }] }));
-      const running = await openWriter(log);
+      const running = await openAppender(log);
       await running.append([batches[0]!]);
       if (when === 'later')
         await withAdmin(log, (admin) => admin.createPartitions({ topicPartitions: [{ topic, count: 3 }] }));
@@ -131,7 +131,7 @@ describeWithKafka('the topic of an origin', () => {
       await running.close();
 
       const unusedPartitions = jest.fn();
-      const restarted = await openWriter(log, { observer: { unusedPartitions } });
+      const restarted = await openAppender(log, { observer: { unusedPartitions } });
       expect(restarted.lacks(running.end)).toBe(false);
       await restarted.append([batches[2]!]);
       expect(await ends()).toEqual(['60', '0', '0']);
@@ -146,7 +146,7 @@ describeWithKafka('the topic of an origin', () => {
 
   test('has the heartbeats, so that it does not look idle', async () => {
     const log = await newLog();
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     await writer.append([log.source.heartbeat()]);
     const reader = openReader(log);
     expect((await read(reader, 1)).flatMap(({ changes }) => changes)).toEqual([{ kind: 'heartbeat' }]);
@@ -155,7 +155,7 @@ describeWithKafka('the topic of an origin', () => {
 
   test('names its latest gap to the reader', async () => {
     const log = await newLog();
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     const before = log.source.heartbeat();
     await writer.append([before, { ...before, commitLsn: before.commitLsn + 1n, afterGap: '0/1A' }]);
     const batches = await read(openReader(log), 2);
@@ -166,7 +166,7 @@ describeWithKafka('the topic of an origin', () => {
     'may hold messages compressed with %s, as the broker checks them',
     async (codec) => {
       const log = await newLog();
-      const writer = await openWriter(log, { compression: codec });
+      const writer = await openAppender(log, { compression: codec });
       const ops = Array.from({ length: 40 }, (_, at) => ({
         key: `k${at}`,
         kind: 'put' as const,
@@ -183,7 +183,7 @@ describeWithKafka('the topic of an origin', () => {
 
   test('keeps together what a transaction wrote', async () => {
     const log = await newLog();
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     const ops = Array.from({ length: 100 }, (_, at) => ({ key: `k${at}`, kind: 'put' as const }));
     const batch = log.source.batch(ops);
     await writer.append([batch]);
@@ -209,7 +209,7 @@ describeWithKafka('the writer', () => {
         ],
       }),
     );
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     await writer.append([
       log.source.batch([
         { key: 'a', kind: 'put' },
@@ -241,7 +241,7 @@ describeWithKafka('the writer', () => {
         ],
       }),
     );
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     const keys = Array.from({ length: 20 }, (_, at) => `k${at}`);
     await writer.append([log.source.batch(keys.map((key) => ({ key, kind: 'put', size: 8_000 })))]);
     await writer.append([log.source.batch([{ key: 'after', kind: 'put' }])]);
@@ -251,7 +251,7 @@ describeWithKafka('the writer', () => {
 
   test('rejects what is under way when it is closed', async () => {
     const log = await newLog();
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     const under = codeOf(writer.append([log.source.batch([{ key: 'a', kind: 'put' }])]));
     await writer.close();
     expect(await under).toBe('shutting_down');
@@ -260,7 +260,7 @@ describeWithKafka('the writer', () => {
 
   test('ends when somebody deletes the topic; the next writer uses another topic, and readers notice', async () => {
     const log = await newLog();
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     await writer.append([log.source.batch([{ key: 'a', kind: 'put' }])]);
     const reader = openReader(log);
     const held = heldAfter(await read(reader, 1));
@@ -269,7 +269,7 @@ describeWithKafka('the writer', () => {
     await expect(writer.append([change])).rejects.toThrow(
       /not_ready: the topic .* was deleted and created again/,
     );
-    const next = await openWriter(log);
+    const next = await openAppender(log);
     expect(next.lacks(writer.end)).toBe(false);
     await next.append([change]);
     expect(await codeOf(read(openReader(log, { logId: reader.logId }), 1, held))).toBe('position_lost');
@@ -287,7 +287,7 @@ describeWithKafka('the reader', () => {
     });
     const reading = read(reader, 1);
     while (failures.length < 2) await delay(20);
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     await writer.append([log.source.batch([{ key: 'a', kind: 'put' }])]);
     expect(keysOf(await reading)).toEqual(['a']);
     expect(new Set(failures)).toEqual(new Set(['reading']));
@@ -297,7 +297,7 @@ describeWithKafka('the reader', () => {
   test('knows a topic that was made anew by its id, even when it has grown beyond the positions', async () => {
     const log = await newLog();
     const ops = Array.from({ length: 40 }, (_, at) => ({ key: `k${at}`, kind: 'put' as const }));
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     await writer.append([log.source.batch(ops)]);
     const reader = openReader(log);
     const held = heldAfter(await read(reader, 40));
@@ -305,7 +305,7 @@ describeWithKafka('the reader', () => {
     expect(logId).toMatch(/^[0-9a-f-]{36}$/);
     await writer.close();
     await withAdmin(log, (admin) => admin.deleteTopics({ topics: [log.topic] }));
-    const anew = await openWriter(log);
+    const anew = await openAppender(log);
     await anew.append([log.source.batch(ops), log.source.batch(ops)]);
     expect(await codeOf(read(openReader(log, { logId }), 1, held))).toBe('position_lost');
     const fresh = openReader(log);
@@ -315,7 +315,7 @@ describeWithKafka('the reader', () => {
 
   test('notices while it reads that the topic was made anew', async () => {
     const log = await newLog();
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     await writer.append([log.source.batch([{ key: 'a', kind: 'put' }])]);
     const seen: string[] = [];
     const reading = codeOf(
@@ -330,7 +330,7 @@ describeWithKafka('the reader', () => {
     while (seen.length === 0) await delay(10);
     await writer.close();
     await withAdmin(log, (admin) => admin.deleteTopics({ topics: [log.topic] }));
-    const anew = await openWriter(log);
+    const anew = await openAppender(log);
     await anew.append([
       log.source.batch(Array.from({ length: 40 }, (_, at) => ({ key: `k${at}`, kind: 'put' }))),
     ]);
@@ -340,13 +340,13 @@ describeWithKafka('the reader', () => {
 
   test('finds positions beyond the end of a topic lost, also without knowing its id', async () => {
     const log = await newLog();
-    await openWriter(log);
+    await openAppender(log);
     expect(await codeOf(read(openReader(log), 1, 5n))).toBe('position_lost');
   });
 
   test('stops at a message that it does not understand and names its place', async () => {
     const log = await newLog();
-    await openWriter(log);
+    await openAppender(log);
     const producer = new Kafka({ brokers: log.kafka.brokers, logLevel: logLevel.NOTHING }).producer();
     await producer.connect();
     await producer.send({
@@ -377,7 +377,7 @@ describeWithKafka('if the first listed broker never answers', () => {
     const usual = await newLog();
     const silent = await silentBroker();
     const log = { ...usual, kafka: { brokers: [silent.address, ...usual.kafka.brokers] } };
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     await writer.append([log.source.batch([{ key: 'k', kind: 'put', size: 10 }])]);
     expect(keysOf(await read(openReader(log), 1))).toEqual(['k']);
     expect(silent.sockets.size).toBeGreaterThan(0);

@@ -7,7 +7,7 @@ import { randomUUID } from 'node:crypto';
 import { Kafka, logLevel } from 'kafkajs';
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
@@ -36,7 +36,7 @@ describeWithKafka('a topic that is compacted behind our back', () => {
       codec: changeCodec(),
       settings: {},
     };
-    const writer = await KafkaLogWriter.open(options);
+    const writer = await KafkaLogAppender.open(options);
     const reader = () => new KafkaLogReader(options);
     const put = (keys: readonly string[]) =>
       writer.append(keys.map((key) => source.batch([{ key, kind: 'put' }])));
@@ -68,7 +68,7 @@ describeWithKafka('a topic that is compacted behind our back', () => {
       { everyMs: 300 },
     );
     expect(keysOf(await read(reader(), 1, held))[0]).toBe('later-1');
-    expect(await codeOf(KafkaLogWriter.open(options))).toBe('preflight_failed');
+    expect(await codeOf(KafkaLogAppender.open(options))).toBe('preflight_failed');
     await writer.close();
   });
 });

@@ -9,7 +9,7 @@ import { beforeAll, type LogBatch, type Position } from '#core/model/changes/cha
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { KafkaLogWriter, type KafkaLogWriterOptions } from '#core/changelog/kafka/writer.kafka.ts';
+import { KafkaLogAppender, type KafkaAppenderOptions } from '#core/changelog/kafka/appender.kafka.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
@@ -34,11 +34,11 @@ export const newLog = async (): Promise<Log> => ({
   source: new BatchSource(),
 });
 
-export async function openWriter(
+export async function openAppender(
   { kafka, topic, source }: Log,
-  extra: Partial<KafkaLogWriterOptions> = {},
-): Promise<KafkaLogWriter> {
-  const writer = await KafkaLogWriter.open({
+  extra: Partial<KafkaAppenderOptions> = {},
+): Promise<KafkaLogAppender> {
+  const writer = await KafkaLogAppender.open({
     kafka,
     topic,
     origin: source.origin,

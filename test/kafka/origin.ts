@@ -2,7 +2,7 @@
 import { changeCodec, type ChangeEncoder } from '#core/changelog/encoding/codec.ts';
 import { DebeziumEncoder } from '#features/change-streams/formats/debezium.ts';
 import type { Codec } from '#core/changelog/encoding/record-batch.ts';
-import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import type { Change, WriteChange } from '#core/model/changes/change.ts';
 import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
@@ -77,13 +77,13 @@ export function encoderOf(format: ChangeFormat, cluster: string, name: string): 
 export class Origin {
   readonly topic: string;
   readonly #options: OriginOptions;
-  readonly #writer: KafkaLogWriter;
+  readonly #writer: KafkaLogAppender;
   #counter = 0;
 
   static async open(options: OriginOptions): Promise<Origin> {
     const { brokers, cluster, name, number, compression, format = 'protobuf' } = options;
     const topic = format === 'protobuf' ? topicName(cluster, name) : formatTopicName(cluster, name, format);
-    const writer = await KafkaLogWriter.open({
+    const writer = await KafkaLogAppender.open({
       kafka: { brokers },
       topic,
       origin: number as NodeNumber,
@@ -95,7 +95,7 @@ export class Origin {
     return new Origin(options, topic, writer);
   }
 
-  private constructor(options: OriginOptions, topic: string, writer: KafkaLogWriter) {
+  private constructor(options: OriginOptions, topic: string, writer: KafkaLogAppender) {
     this.topic = topic;
     this.#options = options;
     this.#writer = writer;

@@ -3,14 +3,14 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { randomUUID } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
-import type { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import type { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { collectGarbage } from '#testing/garbage.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
 import { Following } from './following.ts';
-import { beginning, heldAfter, keysOf, openReader, openWriter, read, type Log } from './kafka-log-fixture.ts';
+import { beginning, heldAfter, keysOf, openReader, openAppender, read, type Log } from './kafka-log-fixture.ts';
 import { Origin, writeOf } from './origin.ts';
 
 const availability = await kafkaAvailable();
@@ -50,7 +50,7 @@ describeWithKafka('while the broker is killed and comes back', () => {
       failed: ({ doing }) => failed.add(doing),
       recovered: ({ doing }) => recovered.add(doing),
     };
-    const writer = await openWriter(log, { observer });
+    const writer = await openAppender(log, { observer });
     const rounds = 300;
     const keys = Array.from({ length: 10 }, (_, at) => `k${at}`);
     const counters = new Map<string, number[]>();
@@ -101,12 +101,12 @@ describeWithKafka('while the broker is killed and comes back', () => {
   test('the writer notices lost messages before it appends more, and readers go back to that point', async () => {
     const log = newLog();
     const keys = (name: string, count: number) => Array.from({ length: count }, (_, at) => `${name}${at}`);
-    const put = (writer: KafkaLogWriter, names: readonly string[]) =>
+    const put = (writer: KafkaLogAppender, names: readonly string[]) =>
       writer.append([log.source.batch(names.map((key) => ({ key, kind: 'put', size: 500 })))]);
     const wentBack: bigint[][] = [];
     const observer: KafkaObserver = { wentBack: ({ from, to }) => wentBack.push([from, to]) };
 
-    const writer = await openWriter(log);
+    const writer = await openAppender(log);
     await put(writer, keys('kept', 40));
     const kept = writer.end;
     const first = openReader(log);
@@ -123,7 +123,7 @@ describeWithKafka('while the broker is killed and comes back', () => {
     await expect(put(writer, ['later'])).rejects.toThrow(
       /not_ready: the topic .* has lost messages at its end/,
     );
-    const next = await openWriter(log);
+    const next = await openAppender(log);
     expect([next.lacks(kept), next.lacks(lost)]).toEqual([false, true]);
     const after = [...keys('lost', 100), ...keys('later', 400)];
     await put(next, after);

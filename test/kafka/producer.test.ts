@@ -7,7 +7,7 @@ import { writeBatchHeader, writeRecords } from '#core/changelog/encoding/record-
 import { ensureTopic } from '#core/changelog/kafka/topic.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
-import { closing, newLog, openWriter, withAdmin } from './kafka-log-fixture.ts';
+import { closing, newLog, openAppender, withAdmin } from './kafka-log-fixture.ts';
 
 const partitions = 4;
 const availability = await kafkaAvailable();
@@ -58,7 +58,7 @@ async function newTopic(
  */
 async function namesAreGivenOut(): Promise<void> {
   const log = await newLog();
-  const writer = await openWriter(log);
+  const writer = await openAppender(log);
   await writer.append([log.source.heartbeat()]);
 }
 

@@ -17,7 +17,7 @@ import { eventually, longWait } from '#testing/wait.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { consumeChanges } from '#features/change-streams/consumer/index.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
-import { beginning, openReader, openWriter } from './kafka-log-fixture.ts';
+import { beginning, openReader, openAppender } from './kafka-log-fixture.ts';
 import { SecretFolder } from '../security/secret-folder.ts';
 
 const kafka = await kafkaAvailable();
@@ -138,7 +138,7 @@ describeWithKafka('with a broker that asks for it', () => {
 
   async function roundTrip(port: number, extra: Record<string, string>): Promise<void> {
     const made = log(port, extra);
-    const writer = await openWriter(made);
+    const writer = await openAppender(made);
     await writer.append([made.source.batch([{ key: 'k', kind: 'put', size: 100 }])]);
     const signal = AbortSignal.timeout(60_000);
     for await (const { changes } of openReader(made).read({ from: beginning, signal })) {
@@ -210,7 +210,7 @@ describeWithKafka('with a broker that asks for it', () => {
       [ports.tls, tls(), /certificate|closed|ECONNRESET|alert/i],
     ];
     for (const [port, extra, reason] of refused) {
-      const error: unknown = await openWriter(log(port, extra)).catch((cause: unknown) => cause);
+      const error: unknown = await openAppender(log(port, extra)).catch((cause: unknown) => cause);
       expect(error).toMatchObject({ code: 'not_ready', detail: expect.stringMatching(reason) });
       expect(String(error)).not.toContain('looking-glass');
     }

@@ -7,7 +7,7 @@ import { fetchMessages } from '#core/changelog/kafka/fetch.kafka.ts';
 import { inspectTopic } from '#core/changelog/kafka/topic.kafka.ts';
 import type { LogBatch } from '#core/model/changes/change.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
-import { beginning, keysOf, newLog, openReader, openWriter, read, type Log } from './kafka-log-fixture.ts';
+import { beginning, keysOf, newLog, openReader, openAppender, read, type Log } from './kafka-log-fixture.ts';
 
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
@@ -57,7 +57,7 @@ describeWithKafka('a topic', () => {
     'says in %s where a transaction ends, also if its last batch is empty',
     async (_, codec, placeIn) => {
       const log = await newLog();
-      const writer = await openWriter(log, { codec });
+      const writer = await openAppender(log, { codec });
       for (const part of log.source.parts(puts('a', 'b', 'c'))) await writer.append([part]);
       await writer.append([{ ...log.source.batch(puts('d')), rowByRow: 'fetched' }]);
       const messages = await messagesIn(log);
@@ -82,7 +82,7 @@ describeWithKafka('a topic', () => {
     const log = await newLog();
     const first = log.source.batch(puts('a'));
     const second = log.source.batch(puts('b', 'c', 'd'));
-    const crashed = await openWriter(log);
+    const crashed = await openAppender(log);
     await crashed.append([first, begun(second)]);
     await crashed.close();
     const reader = openReader(log);
@@ -95,7 +95,7 @@ describeWithKafka('a topic', () => {
     const held = before!.position!;
     // More messages follow the first transaction, but no transaction ends in them. So there is nothing more to read.
     expect([await ask(beginning), await ask(held)]).toEqual([true, false]);
-    await (await openWriter(log)).append([first, second]);
+    await (await openAppender(log)).append([first, second]);
     expect(await ask(held)).toBe(true);
     const batches = await read(reader, 3, held);
     expect(batches.map((batch) => [keysOf([batch]), batch.rowByRow])).toEqual([[['b', 'c', 'd'], undefined]]);
@@ -103,8 +103,8 @@ describeWithKafka('a topic', () => {
 
   test('never returns a transaction whose end does not come', async () => {
     const log = await newLog();
-    await (await openWriter(log)).append([begun(log.source.batch(puts('a', 'b', 'c')))]);
-    await (await openWriter(log)).append([log.source.batch(puts('d'))]);
+    await (await openAppender(log)).append([begun(log.source.batch(puts('a', 'b', 'c')))]);
+    await (await openAppender(log)).append([log.source.batch(puts('d'))]);
     const reported: number[] = [];
     const reader = openReader(log, { observer: { brokenOff: ({ changes }) => reported.push(changes) } });
     expect(keysOf(await read(reader, 1))).toEqual(['d']);

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { topicName } from '#core/model/names.ts';
 import { loadSettings } from '#testing/settings.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -90,7 +90,7 @@ describeWithKafka('through Kafka', () => {
 
   test('a node is lost in the middle of a transaction: nothing of it is applied, and nobody waits for it', async () => {
     const [origin, target] = cluster.numbered as [ClusterNode, ClusterNode];
-    const writer = await KafkaLogWriter.open({
+    const writer = await KafkaLogAppender.open({
       kafka: { brokers: [...cluster.brokers] },
       topic: topicName(cluster.name, origin.name),
       origin: origin.number,

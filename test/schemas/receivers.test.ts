@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { changeLogs } from '#testing/change-logs.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { topicName } from '#core/model/names.ts';
 import { query } from '#testing/query.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -175,7 +175,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
   /** Writes a schema change directly to the schema node's topic, as anybody with write access to Kafka could. */
   async function publish(row: string): Promise<void> {
     const { name, number: origin } = (await cluster.query<FoundNode>(0, 'select * from pgquorum.node'))[0]!;
-    const writer = await KafkaLogWriter.open({
+    const writer = await KafkaLogAppender.open({
       kafka: { brokers: cluster.brokers },
       topic: topicName(cluster.name, name),
       origin,

@@ -100,7 +100,7 @@ test('a search does not load Raft', () => {
 test('writes, reads by id and transactions stand above the port, and load no file that talks to Postgres', () => {
   const talksToPostgres = (path: string): boolean => path.endsWith('.pg.ts');
   const above = [
-    'quorum/writes/writer.ts',
+    'quorum/writes/write-executor.ts',
     'quorum/writes/quorum-replicator.ts',
     'quorum/reads/reader.ts',
     'quorum/reads/level-reader.ts',

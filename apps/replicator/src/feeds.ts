@@ -4,7 +4,7 @@ import { beginFeed } from '#core/membership/index.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runResyncedFeed } from '#core/replication/index.pg.ts';
-import { openWal, openWriter } from '#host/replicator/change-log.ts';
+import { openWal, openAppender } from '#host/replicator/change-log.ts';
 import type { Replication } from '#host/replicator/replication.ts';
 
 type NodeLoop = (schedule: Schedule, origin: ClusterNode) => Promise<void>;
@@ -28,7 +28,7 @@ export const feedTopic =
         cluster: settings.cluster,
         origin,
         openReader: (start) => openWal(r, origin, start, { feeds: true }),
-        openWriter: (control) => openWriter(r, origin, control),
+        openAppender: (control) => openAppender(r, origin, control),
         batchSize: settings.batchSize,
         idleProgressMs: 1000,
         onHealthy: healthy,

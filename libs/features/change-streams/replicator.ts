@@ -1,8 +1,8 @@
 /** The loops that publish a topic in another format, and that limit the WAL which a node keeps for streams. */
 import { formatTopicName, topicName } from '#core/model/names.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import type { ChangeLogWriter } from '#core/changelog/index.ts';
-import { KafkaLogReader, KafkaLogWriter } from '#core/changelog/index.kafka.ts';
+import type { ChangeLogAppender } from '#core/changelog/index.ts';
+import { KafkaLogReader, KafkaLogAppender } from '#core/changelog/index.kafka.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication, MakeReplicatorPart } from '#host/replicator/replication.ts';
 import { kafkaOf, observerOf } from '#host/replicator/change-log.ts';
@@ -89,7 +89,7 @@ const publishTopic =
         origin,
         format,
         openReader: (logId) => openTopic(r, origin, logId),
-        openWriter: (tableOf) => openFormatWriter(r, origin, { format, tableOf }),
+        openAppender: (tableOf) => openFormatAppender(r, origin, { format, tableOf }),
         onHealthy: healthy,
         onPublished: (changes) => published.inc({ origin: origin.name, format }, changes),
       },
@@ -112,14 +112,14 @@ function openTopic(replication: Replication, origin: ClusterNode, logId: string 
   });
 }
 
-function openFormatWriter(
+function openFormatAppender(
   replication: Replication,
   origin: ClusterNode,
   { format, tableOf }: { format: JsonFormat; tableOf: DebeziumOptions['tableOf'] },
-): Promise<ChangeLogWriter> {
+): Promise<ChangeLogAppender> {
   const { settings } = replication;
   const { cluster } = settings;
-  return KafkaLogWriter.open({
+  return KafkaLogAppender.open({
     kafka: kafkaOf(replication),
     topic: formatTopicName(cluster, origin.name, format),
     origin: origin.number,

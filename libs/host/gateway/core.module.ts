@@ -25,7 +25,7 @@ import {
   noTextEmbedder,
   QuorumReplicator,
   Reader,
-  Writer,
+  WriteExecutor,
   type TextEmbedder,
 } from '#core/quorum/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -117,9 +117,9 @@ const shared = [
       }),
   ),
   provide(
-    Writer,
+    WriteExecutor,
     [ReplicaRouter, QuorumReplicator],
-    (router, replicator) => new Writer({ router, replicator }),
+    (router, replicator) => new WriteExecutor({ router, replicator }),
   ),
   provide(
     LevelReader,

@@ -1,4 +1,4 @@
-/** Opens readers and writers of the configured change log: WAL or Kafka. The adapters themselves are in libs/core. */
+/** Opens readers and appenders of the configured change log: WAL or Kafka. The adapters themselves are in libs/core. */
 import type pg from 'pg';
 import type { Limiter } from '#core/platform/bandwidth/limiter.ts';
 import {
@@ -12,12 +12,12 @@ import {
 } from '#core/changelog/index.pg.ts';
 import { changeFormats, formatTopicName, topicName, type LogKind } from '#core/model/names.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { lsnText, type ChangeLogReader, type ChangeLogWriter } from '#core/changelog/index.ts';
+import { lsnText, type ChangeLogReader, type ChangeLogAppender } from '#core/changelog/index.ts';
 import { kafkaAddress, kafkaProblem } from '#core/changelog/kafka/address.ts';
 import {
   deleteTopics,
   KafkaLogReader,
-  KafkaLogWriter,
+  KafkaLogAppender,
   topicEnd,
   topicEndIfAny,
   type KafkaObserver,
@@ -271,13 +271,13 @@ export const deleteTopicsOf = (
       .map((format) => formatTopicName(settings.cluster, node, format)),
   ]);
 
-export function openWriter(
+export function openAppender(
   replication: Replication,
   origin: ClusterNode,
   control: Source['control'],
-): Promise<ChangeLogWriter> {
+): Promise<ChangeLogAppender> {
   const { settings } = replication;
-  return KafkaLogWriter.open({
+  return KafkaLogAppender.open({
     kafka: kafkaOf(replication),
     topic: topicName(settings.cluster, origin.name),
     origin: origin.number,

@@ -12,7 +12,7 @@ import {
   readArchive,
 } from '#features/backup/archive/read.ts';
 import type { ArchiveFacts } from '#features/backup/archive/state.ts';
-import { Frontier } from '#features/backup/archive/writer.pg.ts';
+import { Frontier } from '#features/backup/archive/archiver.pg.ts';
 import { manifestName } from '#features/backup/format/manifest.ts';
 import { dropCollection } from '#core/ddl/create/change.pg.ts';
 import { eventually } from '#testing/wait.ts';

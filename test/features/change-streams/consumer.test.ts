@@ -5,7 +5,7 @@ import { Kafka, logLevel, type KafkaMessage } from 'kafkajs';
 import protobuf from 'protobufjs';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
@@ -90,7 +90,7 @@ describeWithKafka('a consumer with kafkajs and the .proto file', () => {
 
   beforeAll(async () => {
     const kafka = await sharedKafka();
-    const writer = await KafkaLogWriter.open({
+    const writer = await KafkaLogAppender.open({
       kafka,
       topic,
       origin,

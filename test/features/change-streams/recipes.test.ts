@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { transformSync } from '@swc/core';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run } from '#local-cluster/process.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
@@ -90,7 +90,7 @@ async function writeWithCrashes(brokers: string[], cluster: string): Promise<voi
     source.batch(keys.split('').map((key) => ({ key, kind: 'put' }))),
   );
   for (const batches of [[a!, { ...b!, position: null }], [a!, b!, { ...e!, position: null }], [g!]]) {
-    const writer = await KafkaLogWriter.open({
+    const writer = await KafkaLogAppender.open({
       kafka: { brokers },
       topic: topicName(cluster, 'tokyo'),
       origin: source.origin,

@@ -14,7 +14,7 @@ import { Reader } from '#core/quorum/reads/reader.ts';
 import { Router } from '#core/quorum/routing/router.ts';
 import { Fencing } from '#core/quorum/writes/fencing.ts';
 import { QuorumReplicator } from '#core/quorum/writes/quorum-replicator.ts';
-import { Writer } from '#core/quorum/writes/writer.ts';
+import { WriteExecutor } from '#core/quorum/writes/write-executor.ts';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { hasRetryCode, PgquorumError } from '#core/platform/errors/error.ts';
@@ -332,7 +332,7 @@ export class Gateway implements RoutedNodes<SeenNode> {
   readonly transactions: TransactionReplicas<SeenNode>;
   readonly coordinator: Coordinator;
   readonly haveTransactions = true;
-  readonly writer: Writer;
+  readonly executor: WriteExecutor;
   readonly reader: Reader;
   readonly #zone: string | undefined;
 
@@ -349,7 +349,7 @@ export class Gateway implements RoutedNodes<SeenNode> {
     const router = new Router({ replicas: this.replicas, placement, directory });
     // The fencing is a stub, because no request here uses a lease. leases.test.ts simulates leases.
     const replicator = new QuorumReplicator({ router, logger, fencing: new Fencing({} as LeaseReader) });
-    this.writer = new Writer({ router, replicator });
+    this.executor = new WriteExecutor({ router, replicator });
     this.reader = new Reader({ router, levels: new LevelReader({ router, replicator }) });
     const replicas = (this.transactions = {
       decisions: this.decisions,

@@ -21,7 +21,7 @@ import {
   type BulkDecisionArguments,
   type ConflictFilter,
 } from '#core/conflicts/index.ts';
-import { defaultTimeoutMs, Writer } from '#core/quorum/index.ts';
+import { defaultTimeoutMs, WriteExecutor } from '#core/quorum/index.ts';
 import { throwPlain } from '#core/rows/index.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
@@ -173,8 +173,8 @@ const decisionCall = (
   providers: [
     provide(
       RecordTransactions,
-      [ReplicaRouter, Writer, SETTINGS],
-      (router, writer, { consistencyLevel: level }) => new RecordTransactions({ router, writer, level }),
+      [ReplicaRouter, WriteExecutor, SETTINGS],
+      (router, executor, { consistencyLevel: level }) => new RecordTransactions({ router, executor, level }),
     ),
     provide(ConflictRestorer, [RecordTransactions], (transactions) => new ConflictRestorer(transactions)),
     provide(ResolveCalls, [RecordTransactions], (transactions) => new ResolveCalls(transactions)),

@@ -9,4 +9,4 @@ export {
   topicEndIfAny,
   translate,
 } from './kafka/topic.kafka.ts';
-export { KafkaLogWriter } from './kafka/writer.kafka.ts';
+export { KafkaLogAppender } from './kafka/appender.kafka.ts';

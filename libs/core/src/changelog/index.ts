@@ -1,6 +1,6 @@
 /** Other folders import changelog/ through this file. None of these parts talks to a server. */
 export { lsnFromText, lsnText } from './lsn.ts';
-export type { ChangeLogReader, ChangeLogWriter, HeldPositions } from './port.ts';
+export type { ChangeLogReader, ChangeLogAppender, HeldPositions } from './port.ts';
 
 export { jsonValue, numericBytes, numericText } from './encoding/json-value.ts';
 export type { Commit, TransactionPlace } from './encoding/message.ts';

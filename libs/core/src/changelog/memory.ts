@@ -6,13 +6,13 @@
 import { PgquorumError } from '../platform/errors/error.ts';
 import type { NodeNumber } from '../model/clocks/dot.ts';
 import { beforeAll, rowBytes, type LogBatch, type Position } from '../model/changes/change.ts';
-import type { ChangeLogReader, ChangeLogWriter, HeldPositions } from './port.ts';
+import type { ChangeLogReader, ChangeLogAppender, HeldPositions } from './port.ts';
 
 export interface MemoryLogOptions {
   readonly origin: NodeNumber;
 }
 
-/** The log itself. Like a topic, it outlives its readers and writers. */
+/** The log itself. Like a topic, it outlives its readers and appenders. */
 export class MemoryLog {
   readonly origin: NodeNumber;
   /** The position of the first entry. */
@@ -25,8 +25,8 @@ export class MemoryLog {
     this.origin = origin;
   }
 
-  writer(): ChangeLogWriter {
-    return new MemoryLogWriter(this);
+  appender(): ChangeLogAppender {
+    return new MemoryLogAppender(this);
   }
 
   /** `logId` identifies the log to which the positions belong, if known. */
@@ -90,7 +90,7 @@ export class MemoryLog {
   }
 }
 
-class MemoryLogWriter implements ChangeLogWriter {
+class MemoryLogAppender implements ChangeLogAppender {
   readonly #log: MemoryLog;
   readonly #opened: Position;
   /** The batches of a transaction whose end has not come. */

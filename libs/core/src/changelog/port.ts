@@ -1,6 +1,6 @@
 /**
  * The interface of a change log of one origin. It has three implementations: the WAL of the origin (wal/log.pg.ts),
- * Kafka (kafka/reader.kafka.ts and kafka/writer.kafka.ts) and memory (memory.ts, for simulation).
+ * Kafka (kafka/reader.kafka.ts and kafka/appender.kafka.ts) and memory (memory.ts, for simulation).
  * test/changelog/change-log.ts tests this contract with each of them.
  */
 import type { NodeNumber } from '../model/clocks/dot.ts';
@@ -37,21 +37,21 @@ export interface ChangeLogReader {
   close(): Promise<void>;
 }
 
-export interface ChangeLogWriter {
+export interface ChangeLogAppender {
   /**
    * Resolves when all batches are durable in the log, in the given order. Calls may overlap. After a rejection, any of
-   * the batches may be in the log, and the writer cannot be used any more, because later changes must not be in the log
-   * before earlier ones. Append the batches again with a new writer, from the start of a transaction.
+   * the batches may be in the log, and the appender cannot be used any more, because later changes must not be in the
+   * log before earlier ones. Append the batches again with a new appender, from the start of a transaction.
    *
    * A batch with a position ends its transaction, and must be appended even if it has no changes. Only then are the
    * earlier batches of that transaction certain to be in the log.
    */
   append(batches: readonly LogBatch[]): Promise<void>;
-  /** Describes everything that the log has acknowledged so far. A later writer passes it to `lacks`. */
+  /** Describes everything that the log has acknowledged so far. A later appender passes it to `lacks`. */
   readonly end: string;
   /**
-   * Whether the log had lost acknowledged messages when this writer was opened. `end` comes from an earlier writer, and
-   * describes what the log had acknowledged to it. If true, changes have to be appended again.
+   * Whether the log had lost acknowledged messages when this appender was opened. `end` comes from an earlier appender,
+   * and describes what the log had acknowledged to it. If true, changes have to be appended again.
    */
   lacks(end: string): boolean;
   close(): Promise<void>;

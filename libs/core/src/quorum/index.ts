@@ -118,4 +118,4 @@ export {
 export type { Attempt, NodeAttempt, WriteKind } from './writes/write-kind.ts';
 export { homesOf } from './writes/write-order.ts';
 export { positionsOf, tokenOfWrites } from './writes/write-token.ts';
-export { Writer, type WriteResults } from './writes/writer.ts';
+export { WriteExecutor, type WriteResults } from './writes/write-executor.ts';

@@ -17,7 +17,7 @@ import type { Logger } from '../platform/observability/logger.ts';
 import { parseLossless } from '../platform/requests/lossless-json.ts';
 import { deadlineIn } from '../postgres/deadline.ts';
 import { CollectionDirectory } from '../ddl/index.pg.ts';
-import { Fencing, LevelReader, QuorumReplicator, Writer, type WriteContext } from '../quorum/index.ts';
+import { Fencing, LevelReader, QuorumReplicator, WriteExecutor, type WriteContext } from '../quorum/index.ts';
 import { ReplicaRouter, ReplicaStates } from '../quorum/index.pg.ts';
 import { splitTenant } from './filters/tenant-filter.ts';
 import { batchRows, RowChanger, type Batch } from './changer.pg.ts';
@@ -159,7 +159,7 @@ function openParts(members: readonly JobNode[], { settings, logger }: WorkOption
   const scanner = new RowScanner(router);
   const changer = new RowChanger({
     scanner,
-    writer: new Writer({ router, replicator }),
+    executor: new WriteExecutor({ router, replicator }),
     levels: new LevelReader({ router, replicator }),
   });
   return {

@@ -43,7 +43,7 @@ import {
   type ReservedItem,
   type WriteContext,
   type WriteKind,
-  type Writer,
+  type WriteExecutor,
   type WrittenKey,
 } from '../quorum/index.ts';
 import { rowFilterSql } from './filters/filter-sql.ts';
@@ -69,7 +69,7 @@ export interface ChangedRows {
 
 export interface ChangerParts {
   readonly scanner: RowScanner;
-  readonly writer: Writer;
+  readonly executor: WriteExecutor;
   readonly levels: LevelReader;
 }
 
@@ -96,7 +96,7 @@ export class RowChanger {
   async write(context: WriteContext, change: RowChange, ids: readonly string[]): Promise<ChangedRows> {
     const { collection, deadline, level } = context;
     const items = ids.map((id) => ({ id, shard: shardOf(id, collection.table) }));
-    const { results, token } = await this.#parts.writer.write(
+    const { results, token } = await this.#parts.executor.write(
       context,
       items.map((item) => ({ ok: true, item })),
       changing(change),

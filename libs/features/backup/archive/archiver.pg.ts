@@ -3,7 +3,7 @@
  *
  * Invariants: a file is durable before its position is stored on the node, and that position is stored before the slot
  * is advanced. After a restart, writing continues at the end of the last file, so a crash at any point loses and
- * repeats nothing. The writer holds about two files in memory, whatever the size of a transaction.
+ * repeats nothing. The archiver holds about two files in memory, whatever the size of a transaction.
  */
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { promisify } from 'node:util';
@@ -123,7 +123,7 @@ export interface WriterOptions {
 }
 
 const compress = promisify(gzip);
-/** Every this many intervals (`intervalMs`), the writer lists the archive's files to detect a missing file. */
+/** Every this many intervals (`intervalMs`), the archiver lists the archive's files to detect a missing file. */
 const intervalsPerCheck = 4;
 /** Yield after this many messages, because replication runs in the same process. */
 const messagesPerSlice = 200;
@@ -141,13 +141,13 @@ class Frames {
   }
 }
 
-export class ArchiveWriter {
+export class Archiver {
   readonly #options: WriterOptions;
   readonly #decoder: RowDecoder;
   readonly #stream: SlotStream;
   /** The last commit that was read. It does not move while the commits before `#archived` are skipped. */
   #point: RestorePoint;
-  /** The last commit that the target had when this writer began. */
+  /** The last commit that the target had when this archiver began. */
   #archived: RestorePoint;
   /** See `ArchiveFile.commitUs`. It belongs to `#archived` or `#point`, whichever is later. */
   #commitUs = 0;
@@ -208,7 +208,7 @@ export class ArchiveWriter {
       await this.#flush();
     } catch (cause) {
       // Try to write the commits that were already read, because the node may be gone for good. If this fails too, the
-      // next writer reads these commits again.
+      // next archiver reads these commits again.
       await this.#writeCommitted(timeoutSignal(lastFileWithinMs)).catch(() => undefined);
       throw cause;
     } finally {

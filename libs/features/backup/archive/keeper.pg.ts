@@ -1,5 +1,5 @@
 /**
- * The loop `archive` of a replicator: it runs an `ArchiveWriter` for each archive of its node, and ends the archives
+ * The loop `archive` of a replicator: it runs an `Archiver` for each archive of its node, and ends the archives
  * that cannot continue or are no longer needed.
  *
  * Invariant: a round of this loop never waits for a backup target. All access to backup targets runs in the background.
@@ -26,7 +26,7 @@ import { openTarget, type TargetSettings } from '../targets/open.ts';
 import { archiveFolder, reachedName } from './files.ts';
 import { driftOf, fingerprintsSql, type ArchivedTable, type Fingerprints } from './shape.pg.ts';
 import { archiveColumnsSql, archiveTablesSql, type ArchiveFacts } from './state.ts';
-import { ArchiveWriter, Frontier, type Checked } from './writer.pg.ts';
+import { Archiver, Frontier, type Checked } from './archiver.pg.ts';
 
 export interface KeeperOptions {
   readonly node: ClusterNode;
@@ -248,7 +248,7 @@ class KeptArchive {
   }
 
   /**
-   * Lets the writer archive up to the current WAL position, unless a table has changed so that it no longer fits the
+   * Lets the archiver archive up to the current WAL position, unless a table has changed so that it no longer fits the
    * dump.
    */
   async #compare(now: Checked & { readonly fingerprints: Fingerprints }): Promise<void> {
@@ -272,7 +272,7 @@ class KeptArchive {
       `tables, first_position::text as first, ${microsSql('first_at')} as "firstUs", position::text as at,
         ${microsSql('reached_at')} as "atUs"`,
     );
-    const writer = new ArchiveWriter({
+    const archiver = new Archiver({
       node,
       client: this.#client,
       target: await openTarget(settings, place),
@@ -290,7 +290,7 @@ class KeptArchive {
       signal,
     });
     try {
-      await writer.run();
+      await archiver.run();
       this.#ended = this.#archive.outdated;
     } catch (cause) {
       if (!hasCode(cause, 'position_lost')) throw cause;

@@ -135,7 +135,7 @@ interface Run extends RestorePlace {
 }
 
 /** A node, and the shards of a collection that it writes. Undefined `shards` means all. */
-interface Writer {
+interface Loader {
   readonly on: OpenNode;
   readonly shards: readonly number[] | undefined;
 }
@@ -366,7 +366,7 @@ class Restore {
    * Each shard is written on one node: the shard's writer if the collection is leased, or else the first usable
    * replica.
    */
-  async #writersOf({ name }: PlannedCollection, topology: Topology): Promise<Writer[]> {
+  async #loadersOf({ name }: PlannedCollection, topology: Topology): Promise<Loader[]> {
     const { live, revision } = collectionNamed(topology, name);
     if (live === null)
       throw new PgquorumError('collection_not_found', `${name} was dropped during the restore`);
@@ -401,10 +401,10 @@ class Restore {
   async #overwrite(planned: readonly PlannedCollection[], isDry: boolean): Promise<void> {
     const { store, open, job } = this.#run;
     const topology = await store.read();
-    const work: (Writer & { planned: PlannedCollection })[] = [];
+    const work: (Loader & { planned: PlannedCollection })[] = [];
     for (const collection of planned)
-      for (const writer of await this.#writersOf(collection, topology))
-        work.push({ ...writer, planned: collection });
+      for (const loader of await this.#loadersOf(collection, topology))
+        work.push({ ...loader, planned: collection });
     // Wait for replication first. A delete that arrived after the comparison would not be undone by the restore.
     await this.#catchUp(planned, arriveWithinMs, 'earlier writes may arrive after the restore');
     const compared = await awaitAll(
@@ -434,7 +434,7 @@ class Restore {
 
   #compare(
     { client }: OpenNode,
-    work: readonly (Writer & { planned: PlannedCollection })[],
+    work: readonly (Loader & { planned: PlannedCollection })[],
     isDry: boolean,
   ): Promise<Difference[]> {
     const compare = async (): Promise<Difference[]> => {

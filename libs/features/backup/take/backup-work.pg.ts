@@ -29,7 +29,7 @@ import type { BackupTarget } from '../targets/target.ts';
 import type { BackupJob } from './backup-job.ts';
 import { chooseNodes } from './choose-nodes.pg.ts';
 import {
-  DumpWriter,
+  Dumper,
   isWarningOf,
   planDumps,
   rowsToRead,
@@ -182,8 +182,8 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
     const carried = increment === null ? [] : await carryOver(increment);
     const planned = await planDumps(snapshots, { allEverywhere, except: carried.map(({ name }) => name) });
     const { aliases } = await readTopology(snapshots[0]!.sessions[0]);
-    const writer = new DumpWriter(target, { id, hasArchive }, { failure, signal });
-    const dumped = await writeDumps(planned, writer, job);
+    const dumper = new Dumper(target, { id, hasArchive }, { failure, signal });
+    const dumped = await writeDumps(planned, dumper, job);
     const all = [...carried, ...dumped].toSorted((a, b) => (a.name < b.name ? -1 : 1));
     let inherited: Pick<Manifest, 'earlier' | 'files'> = { files: [] };
     if (increment !== null && carried.length > 0) {
@@ -209,7 +209,7 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
       ...(target.recipients.length > 0 && { recipients: [...target.recipients] }),
       aliases: aliasesIn(aliases, all),
       splitTransactions: split,
-      files: [...inherited.files, ...writer.files].toSorted((a, b) => (a.name < b.name ? -1 : 1)),
+      files: [...inherited.files, ...dumper.files].toSorted((a, b) => (a.name < b.name ? -1 : 1)),
       warnings: [
         ...choice.warnings,
         ...planned.flatMap((plan, at) => warningsOf(plan, dumped[at]!)),
@@ -219,7 +219,7 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
         ...(hasArchive ? [] : splitWarnings(split)),
       ],
     };
-    await job.reportLast({ done: writer.rowsRead, total: writer.rowsRead, unit: 'rows' }, { manifest });
+    await job.reportLast({ done: dumper.rowsRead, total: dumper.rowsRead, unit: 'rows' }, { manifest });
     failpoint('backup-files-written');
     await writeManifest(target, manifest);
     return manifest;
@@ -275,14 +275,14 @@ function splitWarnings(split: readonly SplitTransaction[]): string[] {
 
 async function writeDumps(
   planned: readonly PlannedCollection[],
-  writer: DumpWriter,
+  dumper: Dumper,
   job: JobHandle<BackupJob>,
 ): Promise<BackupCollection[]> {
   const expected = rowsToRead(planned);
   const over = new AbortController();
   const reporting = (async () => {
     for (; !over.signal.aborted; await pause(reportEveryMs, over.signal)) {
-      const done = writer.rowsRead;
+      const done = dumper.rowsRead;
       await job.report({ done, total: Math.max(done, expected), unit: 'rows' });
     }
     // If a report fails, the job has lost its lock or is cancelled. The error can be ignored, because `job.signal` then
@@ -290,7 +290,7 @@ async function writeDumps(
   })().catch(() => undefined);
   try {
     const dumped: BackupCollection[] = [];
-    for (const plan of planned) dumped.push(await writer.write(plan));
+    for (const plan of planned) dumped.push(await dumper.write(plan));
     return dumped;
   } finally {
     over.abort();

@@ -167,7 +167,7 @@ export function definitionsOf(snapshot: NodeSnapshot, { table }: CollectionRow):
  */
 const nodesAtOnce = (rows: number): number => (rows <= 10_000 ? 6 : 1);
 
-export class DumpWriter {
+export class Dumper {
   readonly files: BackupFile[] = [];
   readonly #target: BackupTarget;
   readonly #id: string;

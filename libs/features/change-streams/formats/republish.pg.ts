@@ -17,14 +17,14 @@ import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { LogBatch, Position } from '#core/model/changes/change.ts';
 import type { KnownTable } from './debezium.ts';
-import type { ChangeLogReader, ChangeLogWriter } from '#core/changelog/index.ts';
+import type { ChangeLogReader, ChangeLogAppender } from '#core/changelog/index.ts';
 
 export interface RepublishOptions {
   readonly origin: ClusterNode;
   readonly format: string;
   /** Opens the reader of the first topic. The reader knows the id of the topic from the first batch on. */
   readonly openReader: (logId: string | null) => ChangeLogReader & { readonly logId: string | null };
-  readonly openWriter: (tableOf: (collection: string) => KnownTable | undefined) => Promise<ChangeLogWriter>;
+  readonly openAppender: (tableOf: (collection: string) => KnownTable | undefined) => Promise<ChangeLogAppender>;
   /** Called when publishing has started, or when this process is a standby. */
   readonly onHealthy?: () => void;
   readonly onPublished?: (changes: number) => void;
@@ -74,7 +74,7 @@ class Republishing {
   readonly #inFlight: Promise<void>[] = [];
   #logId: string | null = null;
   #reader: ReturnType<RepublishOptions['openReader']> | null = null;
-  #writer: ChangeLogWriter | null = null;
+  #appender: ChangeLogAppender | null = null;
   #catalogMs = -Infinity;
   #savedMs = 0;
   #keptMs = monotonicMs();
@@ -88,9 +88,9 @@ class Republishing {
   }
 
   async run(signal: AbortSignal): Promise<void> {
-    const { openReader, openWriter, onHealthy } = this.#options;
-    this.#writer = await openWriter((collection) => this.#catalog.find(collection));
-    const { logId, kept } = await this.#start(this.#writer);
+    const { openReader, openAppender, onHealthy } = this.#options;
+    this.#appender = await openAppender((collection) => this.#catalog.find(collection));
+    const { logId, kept } = await this.#start(this.#appender);
     this.#reader = openReader(logId);
     // The first run begins with the oldest message that the first topic still has. Older changes do not count as lost,
     // because no consumer expects them.
@@ -104,7 +104,7 @@ class Republishing {
     await this.#save();
   }
 
-  async #start(writer: ChangeLogWriter): Promise<{ logId: string | null; kept: Position | null }> {
+  async #start(appender: ChangeLogAppender): Promise<{ logId: string | null; kept: Position | null }> {
     const { format } = this.#options;
     const found = await this.#client.query<{
       age: number;
@@ -115,7 +115,7 @@ class Republishing {
       'select age, log_id, position::text as position, log_end from pgquorum.published where format = $1 order by age',
       [format],
     );
-    const newest = found.rows.find((row) => !writer.lacks(row.log_end));
+    const newest = found.rows.find((row) => !appender.lacks(row.log_end));
     // Delete the newer positions. They belong to messages that the topic has lost, whose offsets will be used again.
     await this.#client.query('delete from pgquorum.published where format = $1 and age < $2', [
       format,
@@ -136,8 +136,8 @@ class Republishing {
     const changes = batch.changes.filter(({ kind }) => kind === 'write');
     await this.#refresh(changes.length > 0);
     const before = this.#inFlight.at(-1) ?? Promise.resolve();
-    // A batch without changes may end a transaction, so the writer gets it too.
-    const appended = this.#writer!.append([{ ...batch, changes }]);
+    // A batch without changes may end a transaction, so the appender gets it too.
+    const appended = this.#appender!.append([{ ...batch, changes }]);
     const done = Promise.all([before, appended]).then(
       () => {
         if (batch.position !== null) this.#held = batch.position;
@@ -177,12 +177,12 @@ class Republishing {
        values ($1, 0, $2, $3, $4)
        on conflict (format, age) do update set log_id = excluded.log_id, position = excluded.position,
        log_end = excluded.log_end`,
-      [format, this.#logId ?? '', String(this.#held), this.#writer!.end],
+      [format, this.#logId ?? '', String(this.#held), this.#appender!.end],
     );
   }
 
   async close(): Promise<void> {
     await this.#reader?.close();
-    await this.#writer?.close();
+    await this.#appender?.close();
   }
 }

@@ -43,7 +43,7 @@ import {
   type Token,
   type WriteContext,
   type WriteItem,
-  type Writer,
+  type WriteExecutor,
   type WriteResults,
 } from '#core/quorum/index.ts';
 import type { Embedders } from '../embedders/embedders.ts';
@@ -106,7 +106,7 @@ export interface DocumentParts {
   readonly replicator: QuorumReplicator;
   readonly scanner: RowScanner;
   readonly reader: Reader;
-  readonly writer: Writer;
+  readonly executor: WriteExecutor;
   readonly embedders: Embedders;
 }
 
@@ -264,12 +264,12 @@ export class Documents {
       size = isQuick ? Math.min(batches.max, 2 * size) : Math.max(batches.first, size / 2);
     }
 
-    const { writer, reader } = this.#parts;
+    const { executor, reader } = this.#parts;
     const wanted = new Set(rows.map(({ id }) => id));
     const gone = [...stored].filter((id) => !wanted.has(id));
     while (gone.length > 0) {
       const keys = keysOf(context, gone.splice(0, batches.max));
-      const results = await writer.remove(context, keys, (missed) => reader.locate(context, missed));
+      const results = await executor.remove(context, keys, (missed) => reader.locate(context, missed));
       progress.removed += record(progress, results);
     }
     return true;
@@ -335,7 +335,7 @@ export class Documents {
   /** If some texts cannot be embedded, writes the others before it throws. */
   async #write(context: Context, items: readonly WriteItem[], progress: Progress): Promise<void> {
     if (items.length === 0) return;
-    const { embedders, writer } = this.#parts;
+    const { embedders, executor } = this.#parts;
     const { collection, deadline } = context;
     // Leaves time to write what the model has finished.
     const earlier = { ...deadline, atMs: deadline.atMs - deadline.timeoutMs / 6 };
@@ -343,7 +343,7 @@ export class Documents {
       { embedders, collection, deadline: earlier },
       items.map((item): ParsedItem<WriteItem> => ({ ok: true, item })),
     );
-    progress.written += record(progress, await writer.upsert(context, embedded));
+    progress.written += record(progress, await executor.upsert(context, embedded));
     progress.embedded += embedded.filter(
       (entry, at) => entry.ok && entry.item.embedding !== items[at]!.embedding,
     ).length;

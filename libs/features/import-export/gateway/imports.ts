@@ -14,7 +14,7 @@ import {
   tokenText,
   type TextEmbedder,
   type WriteContext,
-  type Writer,
+  type WriteExecutor,
 } from '#core/quorum/index.ts';
 import { importBody, type ReadyBlock } from '../imports/import.ts';
 import type { BlockOutcome, ImportProgress } from '../imports/progress.ts';
@@ -74,7 +74,7 @@ export class ImportOperations implements OnModuleDestroy {
   readonly #parts: {
     readonly settings: Settings;
     readonly directory: CollectionDirectory;
-    readonly writer: Writer;
+    readonly executor: WriteExecutor;
     readonly router: ReplicaRouter;
     readonly metrics: GatewayMetrics;
     readonly embedders: TextEmbedder;
@@ -84,7 +84,7 @@ export class ImportOperations implements OnModuleDestroy {
   constructor(parts: {
     settings: Settings;
     directory: CollectionDirectory;
-    writer: Writer;
+    executor: WriteExecutor;
     router: ReplicaRouter;
     metrics: GatewayMetrics;
     embedders: TextEmbedder;
@@ -190,11 +190,11 @@ export class ImportOperations implements OnModuleDestroy {
       return { ...rest, keyed: { ...keyed, idempotencyKey, verb: 'import', body: digest } };
     };
     const { collection } = await context();
-    const { writer, embedders } = this.#parts;
+    const { executor, embedders } = this.#parts;
     const { tenant } = call.caller;
     const { ids, write } = await readyBlock({
       ...reading,
-      writer,
+      executor,
       embedders,
       collection,
       tenant,

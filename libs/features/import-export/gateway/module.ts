@@ -2,7 +2,7 @@ import { Module } from '@nestjs/common';
 import { CollectionDirectory } from '#core/ddl/index.pg.ts';
 import { Exporter } from '../exports/exporter.pg.ts';
 import { ReplicaRouter } from '#core/quorum/index.pg.ts';
-import { Writer } from '#core/quorum/index.ts';
+import { WriteExecutor } from '#core/quorum/index.ts';
 import { provide, SETTINGS, TEXT_EMBEDDER } from '#host/gateway/core.module.ts';
 import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { ExportOperations } from './exports.ts';
@@ -15,9 +15,9 @@ import { ImportOperations } from './imports.ts';
   providers: [
     provide(
       ImportOperations,
-      [SETTINGS, CollectionDirectory, Writer, ReplicaRouter, GatewayMetrics, TEXT_EMBEDDER],
-      (settings, directory, writer, router, metrics, embedders) =>
-        new ImportOperations({ settings, directory, writer, router, metrics, embedders }),
+      [SETTINGS, CollectionDirectory, WriteExecutor, ReplicaRouter, GatewayMetrics, TEXT_EMBEDDER],
+      (settings, directory, executor, router, metrics, embedders) =>
+        new ImportOperations({ settings, directory, executor, router, metrics, embedders }),
     ),
     provide(
       ExportOperations,

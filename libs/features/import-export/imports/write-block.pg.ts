@@ -16,7 +16,7 @@ import {
   type Token,
   type WriteContext,
   type WriteItem,
-  type Writer,
+  type WriteExecutor,
 } from '#core/quorum/index.ts';
 import { plainError, plainResult, throwPlain } from '#core/rows/index.ts';
 import type { Block } from './blocks.ts';
@@ -27,7 +27,7 @@ import { embeddingColumn } from '#core/tables/definition.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 
 export interface BlockOptions {
-  readonly writer: Writer;
+  readonly executor: WriteExecutor;
   readonly collection: WriteContext['collection'];
   readonly tenant: string | null;
   readonly block: Block;
@@ -86,7 +86,7 @@ async function writeRounds(
   rounds: readonly (readonly Numbered[] | undefined)[],
   wrong: readonly FailedLine[],
 ): Promise<BlockOutcome> {
-  const { writer, collection, tenant, block, contextOf, embedders } = options;
+  const { executor, collection, tenant, block, contextOf, embedders } = options;
   const refused: FailedLine[] = [];
   let written = 0;
   let truncated = 0;
@@ -104,7 +104,7 @@ async function writeRounds(
       );
     };
     const failures =
-      items.length === 0 ? [] : await writeItems({ writer, tenant, contextNow, onNamed }, items);
+      items.length === 0 ? [] : await writeItems({ executor, tenant, contextNow, onNamed }, items);
     refused.push(...unembedded);
     refused.push(...failures);
     written += items.length - failures.length;
@@ -143,7 +143,7 @@ async function embedLines(
 
 interface ItemsOptions {
   readonly tenant: string | null;
-  readonly writer: Writer;
+  readonly executor: WriteExecutor;
   readonly contextNow: () => Promise<WriteContext>;
   /** Called for each request, with the token that names its writes. */
   readonly onNamed: (token: Token | null) => void;
@@ -151,13 +151,13 @@ interface ItemsOptions {
 
 /** Writes the items, and retries after temporary errors. Returns the lines that have failed permanently. */
 async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Promise<FailedLine[]> {
-  const { writer, tenant, contextNow, onNamed } = options;
+  const { executor, tenant, contextNow, onNamed } = options;
   const context = await contextNow();
   const refused: FailedLine[] = [];
   const together: Numbered[][] = [];
   let left = items;
   const write = async (failures: number): Promise<PgquorumError | undefined> => {
-    const { results, token } = await writer.upsert(
+    const { results, token } = await executor.upsert(
       failures === 0 ? context : asRetry(context),
       left.map(({ item }) => item),
     );

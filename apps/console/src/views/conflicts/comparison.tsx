@@ -66,8 +66,8 @@ export function Comparison({ conflict, collection }: Compared) {
             <th scope="col">
               <span class="unseen">Field</span>
             </th>
-            <Writer title="Loser" {...loser} />
-            <Writer title={winnerStands(conflict) ? 'Winner' : 'Current row'} {...current} />
+            <Author title="Loser" {...loser} />
+            <Author title={winnerStands(conflict) ? 'Winner' : 'Current row'} {...current} />
           </tr>
         </thead>
         <tbody>{[...differing, ...others].map(line)}</tbody>
@@ -82,7 +82,7 @@ function writtenText(hlc: string | null): string {
   return ms === 0 ? 'at an unknown time' : `at ${timeText(ms)}.${String(ms % 1000).padStart(3, '0')}`;
 }
 
-const Writer = ({ title, version, deleted }: { title: string; version?: Version; deleted?: boolean }) => (
+const Author = ({ title, version, deleted }: { title: string; version?: Version; deleted?: boolean }) => (
   <th scope="col">
     <div class="row">
       <strong>{title}</strong>

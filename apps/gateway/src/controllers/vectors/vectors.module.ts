@@ -4,7 +4,7 @@ import { ChangeCalls, RowChanger, RowScanner } from '#core/rows/index.pg.ts';
 import { CollectionDirectory } from '#core/ddl/index.pg.ts';
 import { JobBoard } from '#core/health/index.pg.ts';
 import { ReplicaRouter } from '#core/quorum/index.pg.ts';
-import { LevelReader, QuorumReplicator, Reader, Writer } from '#core/quorum/index.ts';
+import { LevelReader, QuorumReplicator, Reader, WriteExecutor } from '#core/quorum/index.ts';
 import { provide, SETTINGS, TEXT_EMBEDDER } from '#host/gateway/core.module.ts';
 import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { VectorsGrpcController } from './grpc.controller.ts';
@@ -17,15 +17,15 @@ import { VectorOperations } from './vectors.ts';
   providers: [
     provide(
       ChangeCalls,
-      [ReplicaRouter, QuorumReplicator, JobBoard, RowScanner, Writer, LevelReader],
-      (router, replicator, jobs, scanner, writer, levels) =>
-        new ChangeCalls({ router, replicator, jobs, changer: new RowChanger({ scanner, writer, levels }) }),
+      [ReplicaRouter, QuorumReplicator, JobBoard, RowScanner, WriteExecutor, LevelReader],
+      (router, replicator, jobs, scanner, executor, levels) =>
+        new ChangeCalls({ router, replicator, jobs, changer: new RowChanger({ scanner, executor, levels }) }),
     ),
     provide(
       VectorOperations,
-      [SETTINGS, CollectionDirectory, Writer, ChangeCalls, Reader, GatewayMetrics, ReadRates, TEXT_EMBEDDER],
-      (settings, directory, writer, changes, reader, metrics, reads, embedders) =>
-        new VectorOperations({ settings, directory, writer, changes, reader, metrics, reads, embedders }),
+      [SETTINGS, CollectionDirectory, WriteExecutor, ChangeCalls, Reader, GatewayMetrics, ReadRates, TEXT_EMBEDDER],
+      (settings, directory, executor, changes, reader, metrics, reads, embedders) =>
+        new VectorOperations({ settings, directory, executor, changes, reader, metrics, reads, embedders }),
     ),
   ],
 })

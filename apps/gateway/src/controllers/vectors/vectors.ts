@@ -29,7 +29,7 @@ import {
   type TableVerb,
   type TextEmbedder,
   type WriteContext,
-  type Writer,
+  type WriteExecutor,
   type WriteResults,
 } from '#core/quorum/index.ts';
 import { parseRowChange, plainResults, plainRow, throwPlain, type ChangeRequest } from '#core/rows/index.ts';
@@ -66,7 +66,7 @@ export class VectorOperations {
   readonly #settings: Settings;
   readonly #directory: CollectionDirectory;
   readonly #where: ContextParts;
-  readonly #writer: Writer;
+  readonly #executor: WriteExecutor;
   readonly #changes: ChangeCalls;
   readonly #reader: Reader;
   readonly #metrics: GatewayMetrics;
@@ -76,7 +76,7 @@ export class VectorOperations {
   constructor(parts: {
     settings: Settings;
     directory: CollectionDirectory;
-    writer: Writer;
+    executor: WriteExecutor;
     changes: ChangeCalls;
     reader: Reader;
     metrics: GatewayMetrics;
@@ -86,7 +86,7 @@ export class VectorOperations {
     this.#settings = parts.settings;
     this.#directory = parts.directory;
     this.#where = parts;
-    this.#writer = parts.writer;
+    this.#executor = parts.executor;
     this.#changes = parts.changes;
     this.#reader = parts.reader;
     this.#metrics = parts.metrics;
@@ -103,7 +103,7 @@ export class VectorOperations {
     const context = await writeContextOf(this.#where, name, 'upsert', { ...call, rows: vectors.length });
     const shape = { ...shapeOf(context.collection, call.caller.tenant), embedsNull: call.embedsNull };
     const parsed = await parseItems(vectors, shape);
-    const written = await this.#writer.upsert(context, await embedItems(this.#embedding(context), parsed));
+    const written = await this.#executor.upsert(context, await embedItems(this.#embedding(context), parsed));
     const results = written.results.map((result, at) => {
       const sent = parsed[at]!;
       return sent.ok && !('error' in result) ? this.#noteTruncated(context, sent.item, result) : result;
@@ -130,7 +130,7 @@ export class VectorOperations {
       if (!embedded.ok) throw embedded.error;
       const result = plainRow(
         tenant,
-        await this.#writer.patch(context, embedded.item).catch(throwPlain(tenant)),
+        await this.#executor.patch(context, embedded.item).catch(throwPlain(tenant)),
       );
       this.#metrics.countWrite(name, 'ok');
       return { ...this.#noteTruncated(context, item, result), consistency: result.reached ?? context.level };
@@ -195,7 +195,7 @@ export class VectorOperations {
   }
 
   #remove(context: WriteContext, parsed: readonly ParsedItem<KeyItem>[]): Promise<WriteResults> {
-    return this.#writer.remove(context, parsed, (missed) => this.#reader.locate(context, missed));
+    return this.#executor.remove(context, parsed, (missed) => this.#reader.locate(context, missed));
   }
 
   async get(name: string, id: string, call: ReadCall): Promise<StoredVector> {

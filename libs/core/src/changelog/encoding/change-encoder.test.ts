@@ -5,15 +5,15 @@ import protobuf from 'protobufjs';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { commits, places, writeChanges as change } from '#testing/changes.ts';
-import { ChangeWriter } from './change-writer.ts';
+import { ChangeEncoder } from './change-encoder.ts';
 import { ChangeMessages, type Commit } from './message.ts';
-import { ProtoWriters } from './proto-writer.ts';
+import { ProtoEncoders } from './proto-encoder.ts';
 import { changeProtoFile } from './codec.ts';
 
 const schema = protobuf.parse(readFileSync(changeProtoFile, 'utf8')).root;
 const messages = new ChangeMessages(schema);
-const writers = new ProtoWriters();
-const writeChange = writers.of(schema.lookupType('pgquorum.v1.Change'));
+const encoders = new ProtoEncoders();
+const writeChange = encoders.of(schema.lookupType('pgquorum.v1.Change'));
 
 const written = (write: (into: BackwardBytes) => void, capacity: number): string => {
   const into = new BackwardBytes(capacity);
@@ -23,7 +23,7 @@ const written = (write: (into: BackwardBytes) => void, capacity: number): string
 
 describe('the writer of common changes', () => {
   test("writes what the schema's writer writes, byte for byte, whatever it has written before", () => {
-    const writer = new ChangeWriter(schema, writers, messages);
+    const encoder = new ChangeEncoder(schema, encoders, messages);
     const list = fc.array(
       fc.record({
         change,
@@ -39,7 +39,7 @@ describe('the writer of common changes', () => {
         for (const testCase of all) {
           const commit: Commit = two[testCase.commit]!;
           const about = { id: testCase.id, originName: ['eu', ''][testCase.name]!, place: testCase.place };
-          expect(written((into) => writer.write(testCase.change, commit, about, into), capacity)).toBe(
+          expect(written((into) => encoder.write(testCase.change, commit, about, into), capacity)).toBe(
             written((into) => writeChange(messages.message(testCase.change, commit, about), into), capacity),
           );
         }
@@ -49,7 +49,7 @@ describe('the writer of common changes', () => {
   });
 
   test('writes the rows of a table by what stands in each', () => {
-    const writer = new ChangeWriter(schema, writers, messages);
+    const encoder = new ChangeEncoder(schema, encoders, messages);
     const table = { collection: 'docs', columns: [{ name: 'v', type: 'vector', isKey: false }] };
     const [sample] = fc.sample(change, 1);
     const commit = { origin: 1 as NodeNumber, commitTimeMs: 1, commitLsn: 1n };
@@ -64,7 +64,7 @@ describe('the writer of common changes', () => {
     ]) {
       const row = { table: table!, values: [Buffer.from(found, 'hex')] };
       const rowChange = { ...sample!, row };
-      expect(written((into) => writer.write(rowChange, commit, about, into), 64)).toBe(
+      expect(written((into) => encoder.write(rowChange, commit, about, into), 64)).toBe(
         written((into) => writeChange(messages.message(rowChange, commit, about), into), 64),
       );
     }
@@ -72,7 +72,7 @@ describe('the writer of common changes', () => {
 
   test('leaves whole states to it', () => {
     const [sample] = fc.sample(change, 1);
-    expect(ChangeWriter.canWrite(sample!)).toBe(true);
-    expect(ChangeWriter.canWrite({ ...sample!, seen: { 1: 2 } })).toBe(false);
+    expect(ChangeEncoder.canWrite(sample!)).toBe(true);
+    expect(ChangeEncoder.canWrite({ ...sample!, seen: { 1: 2 } })).toBe(false);
   });
 });

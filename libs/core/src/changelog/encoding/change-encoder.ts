@@ -1,8 +1,8 @@
 /**
- * A fast writer for the most common changes: writes of one key, as they come from the WAL. It encodes a change
- * directly, because building the plain objects that the generic writer (proto-writer.ts) needs costs more than writing
- * all the bytes. Both writers give the same result, byte for byte (change-writer.test.ts). The generic writer encodes
- * all other changes. No I/O; it only keeps its own state.
+ * A fast encoder for the most common changes: writes of one key, as they come from the WAL. It encodes a change
+ * directly, because building the plain objects that the generic encoder (proto-encoder.ts) needs costs more than
+ * writing all the bytes. Both encoders give the same result, byte for byte (change-encoder.test.ts). The generic
+ * encoder encodes all other changes. No I/O; it only keeps its own state.
  *
  * Parts that all changes of a commit or all rows of a table share are encoded once and copied.
  */
@@ -20,7 +20,7 @@ import {
   type Envelope,
   type TransactionPlace,
 } from './message.ts';
-import { tagOf, type ProtoWriters, type WriteMessage } from './proto-writer.ts';
+import { tagOf, type ProtoEncoders, type WriteMessage } from './proto-encoder.ts';
 
 /**
  * Writes a column value in its readable form (column-value.ts). Returns false and writes nothing if that form cannot
@@ -28,10 +28,10 @@ import { tagOf, type ProtoWriters, type WriteMessage } from './proto-writer.ts';
  */
 type WriteForm = (value: Buffer, into: BackwardBytes) => boolean;
 
-interface ColumnWriter {
+interface ColumnEncoder {
   /** The encoded name, type and key flag. */
   readonly head: Buffer;
-  /** Null if the generic writer must encode the value. */
+  /** Null if the generic encoder must encode the value. */
   readonly form: WriteForm | null;
   readonly type: string;
 }
@@ -45,27 +45,27 @@ interface Head {
   readonly bytes: Buffer;
 }
 
-export class ChangeWriter {
+export class ChangeEncoder {
   readonly #messages: ChangeMessages;
   readonly #writeChange: WriteMessage;
   readonly #writeColumn: WriteMessage;
   readonly #writeValue: WriteMessage;
   readonly #tags: ReturnType<typeof tagsOf>;
   readonly #forms: ReadonlyMap<string, WriteForm>;
-  readonly #tables = new WeakMap<TableImage, readonly ColumnWriter[]>();
+  readonly #tables = new WeakMap<TableImage, readonly ColumnEncoder[]>();
   readonly #scratch = new BackwardBytes(512);
   #head: Head | undefined;
 
-  constructor(schema: Root, writers: ProtoWriters, messages: ChangeMessages) {
+  constructor(schema: Root, encoders: ProtoEncoders, messages: ChangeMessages) {
     this.#messages = messages;
-    this.#writeChange = writers.of(schema.lookupType('pgquorum.v1.Change'));
-    this.#writeColumn = writers.of(schema.lookupType('pgquorum.v1.Column'));
-    this.#writeValue = writers.of(schema.lookupType('pgquorum.v1.ColumnValue'));
+    this.#writeChange = encoders.of(schema.lookupType('pgquorum.v1.Change'));
+    this.#writeColumn = encoders.of(schema.lookupType('pgquorum.v1.Column'));
+    this.#writeValue = encoders.of(schema.lookupType('pgquorum.v1.ColumnValue'));
     this.#tags = tagsOf(schema);
     this.#forms = formsOf(schema);
   }
 
-  /** False for whole states of a key, partial rows (deltas) and CRDT operations. The generic writer encodes those. */
+  /** False for whole states of a key, partial rows (deltas) and CRDT operations. The generic encoder encodes those. */
   static canWrite(change: WriteChange): boolean {
     if (change.delta !== undefined || change.shown !== undefined || change.base?.seen !== undefined)
       return false;
@@ -131,8 +131,8 @@ export class ChangeWriter {
     into.varint(change.row);
   }
 
-  #columnsOf(table: TableImage): readonly ColumnWriter[] {
-    const columns = table.columns.map(({ name, type, isKey }: ColumnImage): ColumnWriter => ({
+  #columnsOf(table: TableImage): readonly ColumnEncoder[] {
+    const columns = table.columns.map(({ name, type, isKey }: ColumnImage): ColumnEncoder => ({
       head: this.#bytesOf(this.#writeColumn, { name, type, key: isKey }),
       form: this.#forms.get(type) ?? null,
       type,
@@ -141,7 +141,7 @@ export class ChangeWriter {
     return columns;
   }
 
-  #value({ form, type }: ColumnWriter, value: Buffer | null, into: BackwardBytes): void {
+  #value({ form, type }: ColumnEncoder, value: Buffer | null, into: BackwardBytes): void {
     if (value !== null && form?.(value, into) === true) return;
     this.#writeValue(toForm(type, value), into);
   }
@@ -279,7 +279,7 @@ function tagsOf(schema: Root) {
   };
 }
 
-/** The writers for the most common column types. They produce the same forms as column-value.ts. */
+/** The encoders for the most common column types. They produce the same forms as column-value.ts. */
 function formsOf(schema: Root): ReadonlyMap<string, WriteForm> {
   const value = schema.lookupType('pgquorum.v1.ColumnValue');
   const text = textForm(tag(value, 'text', 2), 0);

@@ -13,7 +13,7 @@ import {
   type DecodedChange,
   type TransactionPlace,
 } from './message.ts';
-import { ProtoWriters } from './proto-writer.ts';
+import { ProtoEncoders } from './proto-encoder.ts';
 import { changeProtoFile } from './codec.ts';
 
 const parsed = (): protobuf.Root => protobuf.parse(readFileSync(changeProtoFile, 'utf8')).root;
@@ -22,8 +22,8 @@ const schema = parsed();
 schema.lookupType('pgquorum.v1.ColumnValue').fields['text']!.type = 'bytes';
 const type = schema.lookupType('pgquorum.v1.Change');
 const messages = new ChangeMessages(schema);
-const writers = new ProtoWriters();
-const write = writers.of(parsed().lookupType('pgquorum.v1.Change'));
+const encoders = new ProtoEncoders();
+const write = encoders.of(parsed().lookupType('pgquorum.v1.Change'));
 
 function encoded(change: WriteChange, commit: Commit, place?: TransactionPlace): Buffer {
   const into = new BackwardBytes(1024);
@@ -43,7 +43,7 @@ function plainOrNull(bytes: Buffer): DecodedChange | null {
 }
 
 const readerOf = (change: WriteChange): ChangeReader => {
-  const reader = new ChangeReader(schema, writers, messages);
+  const reader = new ChangeReader(schema, encoders, messages);
   if (change.row !== null) reader.learn(change.row.table);
   return reader;
 };
@@ -113,7 +113,7 @@ describe('the reader of common changes', () => {
       1,
     );
     const [commit] = fc.sample(commits, 1);
-    const unknown = new ChangeReader(schema, writers, messages);
+    const unknown = new ChangeReader(schema, encoders, messages);
     expect(unknown.read(encoded(change!, commit!))).toBeNull();
     expect(readerOf(change!).read(encoded({ ...change!, seen: { 3: 4 } }, commit!))).toBeNull();
   });

@@ -1,10 +1,10 @@
 /**
- * A fast reader for the most common changes, as change-writer.ts writes them. It avoids the intermediate plain objects
+ * A fast reader for the most common changes, as change-encoder.ts writes them. It avoids the intermediate plain objects
  * that protobufjs would create. No I/O; it only keeps its own state.
  *
  * Invariant: it returns either null or exactly what the generic protobufjs reader returns (change-reader.test.ts). It
  * accepts only known fields, in ascending order, each at most once. Any other message may be damaged or come from a
- * newer writer, and is left to the generic reader, which reads all messages and reports errors.
+ * newer encoder, and is left to the generic reader, which reads all messages and reports errors.
  */
 import type { Root, Type } from 'protobufjs';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
@@ -14,7 +14,7 @@ import type { Base, RowImage, TableImage } from '../../model/changes/change.ts';
 import { toBinary, type ValueForm } from './column-value.ts';
 import type { ChangeMessages, DecodedChange, TransactionPlace } from './message.ts';
 import { ProtoCursor } from './proto-cursor.ts';
-import { tagOf, type ProtoWriters, type WriteMessage } from './proto-writer.ts';
+import { tagOf, type ProtoEncoders, type WriteMessage } from './proto-encoder.ts';
 
 interface KnownTable {
   readonly table: TableImage;
@@ -67,10 +67,10 @@ export class ChangeReader {
   readonly #tables = new Map<string, KnownTable>();
 
   /** In `schema`, the field `ColumnValue.text` must have the type `bytes` (see `textAsBytes` in codec.ts). */
-  constructor(schema: Root, writers: ProtoWriters, messages: ChangeMessages) {
+  constructor(schema: Root, encoders: ProtoEncoders, messages: ChangeMessages) {
     this.#messages = messages;
     this.#valueType = schema.lookupType('pgquorum.v1.ColumnValue');
-    this.#writeColumn = writers.of(schema.lookupType('pgquorum.v1.Column'));
+    this.#writeColumn = encoders.of(schema.lookupType('pgquorum.v1.Column'));
     this.#upsert = messages.operation('upsert');
     this.#delete = messages.operation('delete');
   }

@@ -19,7 +19,7 @@ import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import { lsnText } from '../lsn.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { ChangeReader } from './change-reader.ts';
-import { ChangeWriter } from './change-writer.ts';
+import { ChangeEncoder } from './change-encoder.ts';
 import {
   ChangeMessages,
   type ChangeMessage,
@@ -28,7 +28,7 @@ import {
   type Envelope,
   type TransactionPlace,
 } from './message.ts';
-import { ProtoWriters, type WriteMessage } from './proto-writer.ts';
+import { ProtoEncoders, type WriteMessage } from './proto-encoder.ts';
 import { SharedHeaders, type RecordContent } from './record-batch.ts';
 import { hasFields } from '../../model/columns/state.ts';
 
@@ -55,7 +55,7 @@ export const header = {
   writerEpoch: 'writer-epoch',
 } as const;
 
-/** Encodes changes as messages. The writer of a topic needs nothing else from a format. */
+/** Encodes changes as messages. The encoder of a topic needs nothing else from a format. */
 export interface ChangeEncoder {
   record(change: Change, commit: Commit, originName: string, place?: TransactionPlace): RecordContent;
 }
@@ -65,18 +65,18 @@ export class ChangeCodec implements ChangeEncoder {
   readonly #plain: Type;
   readonly #write: WriteMessage;
   readonly #messages: ChangeMessages;
-  readonly #writer: ChangeWriter;
+  readonly #encoder: ChangeEncoder;
   readonly #reader: ChangeReader;
   readonly #headers = new ChangeHeaders(PROTOBUF);
 
   constructor(schema: Root) {
     this.#type = textAsBytes(schema).lookupType('pgquorum.v1.Change');
     this.#plain = schema.lookupType('pgquorum.v1.Change');
-    const writers = new ProtoWriters();
-    this.#write = writers.of(schema.lookupType('pgquorum.v1.Change'));
+    const encoders = new ProtoEncoders();
+    this.#write = encoders.of(schema.lookupType('pgquorum.v1.Change'));
     this.#messages = new ChangeMessages(schema);
-    this.#reader = new ChangeReader(this.#type.root, writers, this.#messages);
-    this.#writer = new ChangeWriter(schema, writers, this.#messages);
+    this.#reader = new ChangeReader(this.#type.root, encoders, this.#messages);
+    this.#encoder = new ChangeEncoder(schema, encoders, this.#messages);
   }
 
   encode(change: Change, commit: Commit, originName: string, place?: TransactionPlace): EncodedChange {
@@ -98,8 +98,8 @@ export class ChangeCodec implements ChangeEncoder {
       ...this.#headers.of(change, commit, envelope),
       writeValue: (into) => {
         const original = change.kind === 'write' ? change.original : undefined;
-        if (change.kind === 'write' && original === undefined && ChangeWriter.canWrite(change))
-          return this.#writer.write(change, commit, envelope, into);
+        if (change.kind === 'write' && original === undefined && ChangeEncoder.canWrite(change))
+          return this.#encoder.write(change, commit, envelope, into);
         const message = this.#messages.message(change, commit, envelope);
         if (original !== undefined) message.original = this.encode(original, commit, originName).value;
         this.#write(message, into);

@@ -3,12 +3,12 @@ import fc from 'fast-check';
 import { readFileSync } from 'node:fs';
 import protobuf, { type Field, type Type } from 'protobufjs';
 import { BackwardBytes, SwappedElements } from './backward-bytes.ts';
-import { ProtoWriters } from './proto-writer.ts';
+import { ProtoEncoders } from './proto-encoder.ts';
 import { changeProtoFile } from './codec.ts';
 
 const schema = protobuf.parse(readFileSync(changeProtoFile, 'utf8')).root;
 const change = schema.lookupType('pgquorum.v1.Change');
-const write = new ProtoWriters().of(change);
+const write = new ProtoEncoders().of(change);
 
 function written(message: object, capacity: number): Buffer {
   const bytes = new BackwardBytes(capacity);
@@ -91,7 +91,7 @@ describe('the writer of protobuf messages', () => {
 
   test('refuses a schema with a type that it cannot write', () => {
     const other = protobuf.parse('syntax = "proto3"; message A { fixed32 b = 1; }').root.lookupType('A');
-    expect(() => new ProtoWriters().of(other)).toThrow(/invariant_broken.*fixed32/);
+    expect(() => new ProtoEncoders().of(other)).toThrow(/invariant_broken.*fixed32/);
   });
 });
 

@@ -2,9 +2,9 @@
  * Writes protobuf messages from the same plain objects that protobufjs takes, directly into the buffer that is sent.
  * Pure.
  *
- * The writers are created from the parsed schema, like protobufjs's own encoder, and the result is the same byte for
- * byte (proto-writer.test.ts). protobufjs's encoder is not used, because it allocates memory for each field, and copies
- * everything once more.
+ * The encoders are created from the parsed schema, like protobufjs's own encoder, and the result is the same byte for
+ * byte (proto-encoder.test.ts). protobufjs's encoder is not used, because it allocates memory for each field, and
+ * copies everything once more.
  */
 import type { Field, MapField, Type } from 'protobufjs';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -16,7 +16,7 @@ type Message = Readonly<Record<string, unknown>>;
 export type WriteMessage = (message: object, into: BackwardBytes) => void;
 
 /** Writes a value without its tag. */
-interface ValueWriter {
+interface ValueEncoder {
   readonly wireType: 0 | 1 | 2;
   readonly write: (value: never, into: BackwardBytes) => void;
   readonly isDefault: (value: never) => boolean;
@@ -26,7 +26,7 @@ const value = <T>(
   wireType: 0 | 1 | 2,
   write: (value: T, into: BackwardBytes) => void,
   isDefault: (value: T) => boolean,
-): ValueWriter => ({ wireType, write, isDefault }) as ValueWriter;
+): ValueEncoder => ({ wireType, write, isDefault }) as ValueEncoder;
 
 const isZero = (found: number): boolean => found === 0;
 
@@ -60,7 +60,7 @@ const int32 = value<number>(
 );
 
 /** The types that the schema uses. Other types are refused when the schema is read. */
-const valueWriters: ReadonlyMap<string, ValueWriter> = new Map([
+const valueEncoders: ReadonlyMap<string, ValueEncoder> = new Map([
   ['int32', int32],
   ['uint32', value<number>(0, (found, into) => into.varint(found >>> 0), isZero)],
   ['int64', int64],
@@ -90,7 +90,7 @@ const valueWriters: ReadonlyMap<string, ValueWriter> = new Map([
   ],
 ]);
 
-export class ProtoWriters {
+export class ProtoEncoders {
   readonly #made = new Map<Type, WriteMessage>();
 
   of(type: Type): WriteMessage {
@@ -136,7 +136,7 @@ export class ProtoWriters {
     };
   }
 
-  #value(field: Field): ValueWriter {
+  #value(field: Field): ValueEncoder {
     const type = field.resolvedType;
     if (type !== null && 'fieldsArray' in type) {
       const write = this.of(type);
@@ -176,8 +176,8 @@ export class ProtoWriters {
 /** The tag that comes before the value of a field. */
 export const tagOf = (id: number, wireType: number): number => ((id << 3) | wireType) >>> 0;
 
-function basic(type: string): ValueWriter {
-  const found = valueWriters.get(type);
+function basic(type: string): ValueEncoder {
+  const found = valueEncoders.get(type);
   if (found === undefined)
     throw new PgquorumError(
       'invariant_broken',

@@ -1,9 +1,9 @@
 /**
- * Remembers up to which offsets a topic has acknowledged the messages of a writer.
+ * Remembers up to which offsets a topic has acknowledged the messages of an appender.
  *
  * Kafka acknowledges messages before they are on disk. So a topic can lose messages at its end, after a power failure
- * or when a replica that was behind becomes the leader. Only the writer can reliably notice the loss, because a reader
- * that had not yet read these messages sees nothing wrong. No I/O; it only keeps its own state.
+ * or when a replica that was behind becomes the leader. Only the appender can reliably notice the loss, because a
+ * reader that had not yet read these messages sees nothing wrong. No I/O; it only keeps its own state.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { TopicExtent } from './offset-position.ts';
@@ -39,7 +39,7 @@ export class AcknowledgedOffsets {
   }
 
   /**
-   * Whether the topic had lost messages before `end` when this writer opened it. False for a recreated topic, because
+   * Whether the topic had lost messages before `end` when this appender opened it. False for a recreated topic, because
    * readers detect that case by the topic's new id.
    */
   lacks(end: string): boolean {

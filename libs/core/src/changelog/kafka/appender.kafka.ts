@@ -12,7 +12,7 @@ import { wallClockMs } from '../../platform/runtime.ts';
 import { BackwardBytes } from '../encoding/backward-bytes.ts';
 import type { ChangeEncoder } from '../encoding/codec.ts';
 import { writeBatchHeader, writeRecords, type Codec } from '../encoding/record-batch.ts';
-import type { ChangeLogWriter } from '../port.ts';
+import type { ChangeLogAppender } from '../port.ts';
 import type { Commit, TransactionPlace } from '../encoding/message.ts';
 import { TransactionPlaces } from '../encoding/transaction-places.ts';
 import { AcknowledgedOffsets } from './acknowledged.ts';
@@ -54,10 +54,10 @@ class Append {
 }
 
 /**
- * Use only one writer per topic at a time. If an append is rejected, the writer cannot be used any more, because later
- * changes must not be in the log before earlier ones. Close it, and append the changes again with a new writer.
+ * Use only one appender per topic at a time. If an append is rejected, the appender cannot be used any more, because
+ * later changes must not be in the log before earlier ones. Close it, and append the changes again with a new appender.
  */
-export class KafkaLogWriter implements ChangeLogWriter {
+export class KafkaLogAppender implements ChangeLogAppender {
   readonly #ended = new AbortController();
   readonly #outstanding = new Set<Append>();
   readonly #lanes: readonly Lane[];
@@ -66,12 +66,12 @@ export class KafkaLogWriter implements ChangeLogWriter {
   #failure: PgquorumError | null = null;
 
   /** Creates the topic if it is missing. */
-  static async open(options: KafkaLogWriterOptions): Promise<KafkaLogWriter> {
+  static async open(options: KafkaAppenderOptions): Promise<KafkaLogAppender> {
     const found = await ensureTopic(options.kafka, options.topic, options.settings, options.observer);
-    return new KafkaLogWriter(options, new AcknowledgedOffsets(options.topic, found));
+    return new KafkaLogAppender(options, new AcknowledgedOffsets(options.topic, found));
   }
 
-  private constructor(options: KafkaLogWriterOptions, acknowledged: AcknowledgedOffsets) {
+  private constructor(options: KafkaAppenderOptions, acknowledged: AcknowledgedOffsets) {
     this.#acknowledged = acknowledged;
     const count = Math.min(options.lanes ?? lanesDefault, acknowledged.partitions);
     this.#lanes = Array.from(
@@ -162,7 +162,7 @@ export interface Item {
   readonly waiting: { held(): void };
 }
 
-export interface LaneOptions extends KafkaLogWriterOptions {
+export interface LaneOptions extends KafkaAppenderOptions {
   readonly acknowledged: AcknowledgedOffsets;
   readonly signal: AbortSignal;
   fail(error: PgquorumError): void;
@@ -370,7 +370,7 @@ const isSequence = (state: PartitionBatch['state']): boolean =>
     'INVALID_PRODUCER_ID_MAPPING',
   ].includes(idOf(state) ?? '');
 
-export interface KafkaLogWriterOptions {
+export interface KafkaAppenderOptions {
   readonly kafka: KafkaAddress;
   readonly topic: string;
   readonly origin: NodeNumber;

@@ -150,7 +150,7 @@ export interface KafkaError extends Error {
 export const isUnknownTopic = ({ apiId, code }: KafkaError): boolean =>
   apiId === 'UNKNOWN_TOPIC_OR_PARTITION' || code === 'PLT_KFK_USER';
 
-/** Callbacks for problems that do not stop the Kafka reader or writer, so that status and logs can show them. */
+/** Callbacks for problems that do not stop the Kafka reader or appender, so that status and logs can show them. */
 export interface KafkaObserver {
   failed?(problem: {
     readonly topic: string;

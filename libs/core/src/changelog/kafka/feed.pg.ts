@@ -1,5 +1,5 @@
 /**
- * Feeds the change log of one origin: reads its WAL and appends the changes to the writer of the log.
+ * Feeds the change log of one origin: reads its WAL and appends the changes to the appender of the log.
  *
  * The WAL position is stored on the origin, but only after the log has all changes up to that position. The position is
  * confirmed to the slot some time later (sent.pg.ts). So the slot is never ahead of the stored position, unless someone
@@ -19,14 +19,14 @@ import { problemText } from '../../postgres/sqlstate.ts';
 import { readStart, setProblem, type EdgeStart } from '../progress.pg.ts';
 import { readSourceState } from '../resync-state.pg.ts';
 import type { LogBatch } from '../../model/changes/change.ts';
-import type { ChangeLogReader, ChangeLogWriter } from '../port.ts';
+import type { ChangeLogReader, ChangeLogAppender } from '../port.ts';
 import { SentPositions, type SentOptions } from './sent.pg.ts';
 
 export interface FeedOptions {
   readonly origin: { readonly number: NodeNumber; readonly name: string; readonly address: NodeAddress };
   readonly openReader: (start: EdgeStart) => ChangeLogReader;
-  /** `control` is a connection to the origin, which the writer may use to record why it cannot append. */
-  readonly openWriter: (control: Pick<pg.Client, 'query'>) => Promise<ChangeLogWriter>;
+  /** `control` is a connection to the origin, which the appender may use to record why it cannot append. */
+  readonly openAppender: (control: Pick<pg.Client, 'query'>) => Promise<ChangeLogAppender>;
   readonly batchSize: number;
   readonly idleProgressMs: number;
   /** Called when the first changes arrive from the WAL, or when this process is a standby. */
@@ -35,7 +35,7 @@ export interface FeedOptions {
   readonly sent?: Pick<SentOptions, 'keepMs' | 'onLost'>;
 }
 
-/** How many appends may run at once. The writer keeps their order. */
+/** How many appends may run at once. The appender keeps their order. */
 const appendsAhead = 8;
 const bytesPerAppend = 2 * 1024 * 1024;
 
@@ -68,16 +68,16 @@ async function feedUnderLock(options: FeedOptions, lock: NodeLock, signal: Abort
     answerWithinMs: 30_000,
   });
   let reader: ChangeLogReader | null = null;
-  let writer: ChangeLogWriter | null = null;
+  let appender: ChangeLogAppender | null = null;
   try {
     await lock.join(control);
     const start = await readStart(control, about);
-    writer = await options.openWriter(control);
+    appender = await options.openAppender(control);
     reader = options.openReader(start);
     const sent = new SentPositions(control, { ...options.sent, origin: about.origin });
-    const from = await sent.begin(writer, start.from);
+    const from = await sent.begin(appender, start.from);
     const { gap } = (await readSourceState(control, about))!;
-    const feed = new Feed(options, reader, writer, sent);
+    const feed = new Feed(options, reader, appender, sent);
     let healthy = false;
     for await (const batch of reader.read({ from, signal })) {
       if (!healthy) {
@@ -95,7 +95,7 @@ async function feedUnderLock(options: FeedOptions, lock: NodeLock, signal: Abort
     throw cause;
   } finally {
     await reader?.close();
-    await writer?.close();
+    await appender?.close();
     await closeClient(control);
   }
 }
@@ -103,7 +103,7 @@ async function feedUnderLock(options: FeedOptions, lock: NodeLock, signal: Abort
 class Feed {
   private readonly options: FeedOptions;
   private readonly reader: ChangeLogReader;
-  private readonly writer: ChangeLogWriter;
+  private readonly appender: ChangeLogAppender;
   private readonly sent: SentPositions;
   private gathered: LogBatch[] = [];
   private gatheredBytes = 0;
@@ -114,10 +114,10 @@ class Feed {
   private failure: unknown = null;
   private flushTimer: NodeJS.Immediate | null = null;
 
-  constructor(options: FeedOptions, reader: ChangeLogReader, writer: ChangeLogWriter, sent: SentPositions) {
+  constructor(options: FeedOptions, reader: ChangeLogReader, appender: ChangeLogAppender, sent: SentPositions) {
     this.options = options;
     this.reader = reader;
-    this.writer = writer;
+    this.appender = appender;
     this.sent = sent;
   }
 
@@ -142,8 +142,8 @@ class Feed {
     this.gatheredChanges = 0;
     const position = batches.findLast((batch) => batch.position !== null)?.position ?? null;
     const before = this.inFlight.at(-1) ?? Promise.resolve();
-    // A batch without changes may end a transaction, so the writer gets it too.
-    const appending = this.writer.append(batches);
+    // A batch without changes may end a transaction, so the appender gets it too.
+    const appending = this.appender.append(batches);
     this.inFlight.push(this.advance(Promise.all([before, appending]), position, changes));
   }
 
@@ -175,7 +175,7 @@ class Feed {
     if (this.appended === null) return;
     const position = this.appended;
     this.savedMs = monotonicMs();
-    const old = await this.sent.save(position, this.writer.end);
+    const old = await this.sent.save(position, this.appender.end);
     failpoint('feed-position-saved');
     if (old !== null) this.reader.confirm(old);
   }

@@ -9,7 +9,7 @@
  * new check. Messages that compaction removed leave gaps between offsets, which are detected too.
  *
  * A topic may lose its last messages, because a broker acknowledges them before they are on disk. Then the topic is
- * read again from its new end, because the writer sends the lost messages again (sent.pg.ts).
+ * read again from its new end, because the appender sends the lost messages again (sent.pg.ts).
  */
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';

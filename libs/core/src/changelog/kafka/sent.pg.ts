@@ -13,7 +13,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitResyncEvent } from '../resync-state.pg.ts';
 import type { Position } from '../../model/changes/change.ts';
-import type { ChangeLogWriter } from '../port.ts';
+import type { ChangeLogAppender } from '../port.ts';
 
 export interface SentOptions {
   readonly origin: number;
@@ -54,21 +54,21 @@ export class SentPositions {
    * Returns the position from which the WAL has to be read. This is `reached`, or an earlier position if the log has
    * lost messages.
    */
-  async begin(writer: ChangeLogWriter, reached: Position): Promise<Position> {
+  async begin(appender: ChangeLogAppender, reached: Position): Promise<Position> {
     const { rows } = await this.#client.query<{ position: string; log_end: string }>(
       'select position::text as position, log_end from pgquorum.sent order by position',
     );
-    const held = rows.findLastIndex((row) => !writer.lacks(row.log_end));
+    const held = rows.findLastIndex((row) => !appender.lacks(row.log_end));
     const isWhole = held === rows.length - 1;
     const from = isWhole ? reached : BigInt(rows[Math.max(held, 0)]!.position);
-    if (!isWhole) await this.#goBack(writer, from, held < 0);
+    if (!isWhole) await this.#goBack(appender, from, held < 0);
     const atMs = monotonicMs();
     for (const row of rows.slice(0, Math.max(held, 0) + 1))
       this.#kept.push({ position: BigInt(row.position), atMs });
     return from;
   }
 
-  async #goBack(writer: ChangeLogWriter, from: Position, lacksMore: boolean): Promise<void> {
+  async #goBack(appender: ChangeLogAppender, from: Position, lacksMore: boolean): Promise<void> {
     this.#onLost?.(lacksMore);
     const origin = this.#origin;
     const reason = 'the change log has lost messages at its end';
@@ -76,7 +76,7 @@ export class SentPositions {
       await this.#client.query('delete from pgquorum.sent where position >= $1', [String(from)]);
       await this.#client.query('insert into pgquorum.sent (position, log_end) values ($1, $2)', [
         String(from),
-        writer.end,
+        appender.end,
       ]);
       await this.#client.query(
         `update pgquorum.progress set position = $2 where origin = $1 and log = 'capture'`,

@@ -30,7 +30,7 @@ import {
 
 const visibleWithinMs = 15_000;
 
-/** Creates the topic if it is missing. Returns its id, and the offsets of the partitions that a writer may use. */
+/** Creates the topic if it is missing. Returns its id, and the offsets of the partitions that an appender may use. */
 export const ensureTopic = (
   address: KafkaAddress,
   topic: string,

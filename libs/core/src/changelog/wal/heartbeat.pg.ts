@@ -59,7 +59,7 @@ export async function runHeartbeat(
   const answerWithinMs = Math.max(5000, 3 * schedule.everyMs);
   let before: string | null = null;
   await withConnection(node, { application, answerWithinMs }, (client) => {
-    const heart = new HeartbeatWriter(client, node.name, clock);
+    const heart = new HeartbeatSender(client, node.name, clock);
     return every(schedule, async () => {
       const dot = await heart.beat();
       const isIdle = dot === before;
@@ -69,7 +69,7 @@ export async function runHeartbeat(
   });
 }
 
-class HeartbeatWriter {
+class HeartbeatSender {
   readonly #client: pg.Client;
   readonly #node: string;
   readonly #clock: ClusterClock;

@@ -33,7 +33,7 @@ import {
   type LevelOptions,
   type NodeAttempt,
   type WriteKind,
-  type Writer,
+  type WriteExecutor,
 } from '../../quorum/index.ts';
 import { assertTopology, type ReplicaRouter } from '../../quorum/index.pg.ts';
 import { checkConflictId } from './query.ts';
@@ -82,7 +82,7 @@ interface RecordPlace {
 
 interface Parts {
   readonly router: ReplicaRouter;
-  readonly writer: Writer;
+  readonly executor: WriteExecutor;
   readonly level: Consistency;
 }
 
@@ -105,7 +105,7 @@ export class RecordTransactions {
     const id = checkConflictId(call.id);
     const place = await this.#find(id, call.deadline);
     if (place === null) throw new PgquorumError('conflict_not_found', `conflict ${id}`);
-    const { writer, router } = this.#parts;
+    const { executor, router } = this.#parts;
     const { collection, shard, key } = place;
     router.nodes.checkTables(collection.name);
     const { deadline, onTimeout, fence } = call;
@@ -121,7 +121,7 @@ export class RecordTransactions {
     } as const;
     let done: T | undefined;
     const kind = deciding(id, async (client, record) => (done = await work(client, record)));
-    const { version, coordinator, acks, reached, token } = await writer.writeOne(
+    const { version, coordinator, acks, reached, token } = await executor.writeOne(
       context,
       { id: key, shard },
       kind,

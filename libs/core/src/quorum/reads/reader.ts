@@ -18,7 +18,7 @@ import { tokenPollMs, usualReplica, type Router } from '../routing/router.ts';
 import type { LevelContext } from '../writes/acknowledgement.ts';
 import type { ParsedItem } from '../writes/item.ts';
 import { isNotFound } from '../writes/request.ts';
-import type { Locate } from '../writes/writer.ts';
+import type { Locate } from '../writes/write-executor.ts';
 import type { LevelReader } from './level-reader.ts';
 import { notThere, resultOf, type ReadResult, type StoredVector } from './stored-vector.ts';
 
@@ -73,8 +73,8 @@ export class Reader {
   }
 
   /**
-   * Finds a node that has each key, for deletes whose coordinator lacks the key (writes/writer.ts). At ONE, no node is
-   * asked.
+   * Finds a node that has each key, for deletes whose coordinator lacks the key (writes/write-executor.ts). At ONE, no
+   * node is asked.
    */
   async locate(
     { collection, deadline, level }: LevelContext,

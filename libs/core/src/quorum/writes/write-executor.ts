@@ -36,7 +36,7 @@ export type Locate = (missed: readonly ParsedItem<KeyItem>[]) => Promise<{
 /** `records`: the written keys that need a request record (records.ts), with their versions. */
 type Results = WriteResults & { readonly records: ReadonlyMap<string, UnchangedKey> };
 
-export class Writer {
+export class WriteExecutor {
   readonly #parts: WriterParts;
   readonly #groups = new GroupCommit();
   readonly #counting = new Set<string>();
