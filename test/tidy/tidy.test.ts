@@ -104,7 +104,7 @@ test('writes, reads by id and transactions stand above the port, and load no fil
     'quorum/writes/quorum-replicator.ts',
     'quorum/reads/reader.ts',
     'quorum/reads/level-reader.ts',
-    'features/transactions/coordinator/coordinator.ts',
+    'features/transactions/manager/manager.ts',
     'two-phase/recovery.ts',
   ];
   expect(loadedBy(...above).filter(talksToPostgres)).toEqual([]);

@@ -1,9 +1,9 @@
 /**
- * Transactions for a program that connects to the nodes directly. It runs the same transaction coordinator as the
+ * Transactions for a program that connects to the nodes directly. It runs the same transaction manager as the
  * gateway, and retries by the same rules as libs/client. It starts no replicator.
  */
 import { fenceText } from '#core/topology/index.ts';
-import type { CommitCall } from '#features/transactions/coordinator/coordinator.ts';
+import type { CommitCall } from '#features/transactions/manager/manager.ts';
 import { anonymous } from '#core/platform/access/rights.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';

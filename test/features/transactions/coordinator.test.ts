@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { TopologyStore } from '#core/topology/control/store.pg.ts';
-import { parseTransactionId, type Coordinator } from '#features/transactions/coordinator/coordinator.ts';
+import { parseTransactionId, type TransactionManager } from '#features/transactions/manager/manager.ts';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { collectGarbage } from '#testing/garbage.ts';
@@ -14,10 +14,10 @@ import { shardedCluster, createSharded, type ShardedCluster } from '../../shards
 import { settingsFor } from '../../support/gateway-fixture.ts';
 
 let cluster: ShardedCluster;
-let coordinator: Coordinator;
+let coordinator: TransactionManager;
 const opened: Operations[] = [];
 
-async function open(env: Record<string, string> = {}): Promise<Coordinator> {
+async function open(env: Record<string, string> = {}): Promise<TransactionManager> {
   const settings = settingsFor(cluster.gateway.nodes, cluster.name, {
     PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '60000',
     ...env,

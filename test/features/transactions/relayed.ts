@@ -4,8 +4,8 @@ import { NestFactory } from '@nestjs/core';
 import { RenewedLeases } from '#core/leases/renewals.ts';
 import type { Nodes } from '#core/nodes/nodes.pg.ts';
 import { Aliases } from '#core/ddl/directory/aliases.pg.ts';
-import { Coordinator } from '#features/transactions/coordinator/coordinator.ts';
-import { Relay } from '#features/transactions/coordinator/relay.ts';
+import { TransactionManager } from '#features/transactions/manager/manager.ts';
+import { Relay } from '#features/transactions/manager/relay.ts';
 import { ReplicaStates } from '#core/quorum/replica/postgres/replica-states.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { GatewayMetrics } from '#host/gateway/metrics.ts';
@@ -17,7 +17,7 @@ import { AppModule } from '../../../apps/gateway/src/app.module.ts';
 
 export interface Relayed extends AsyncDisposable {
   readonly relay: Relay;
-  readonly coordinator: Coordinator;
+  readonly coordinator: TransactionManager;
   readonly nodes: Nodes;
 }
 
@@ -44,7 +44,7 @@ export async function openRelayed(
     ),
     { logger: false, abortOnError: false },
   );
-  const coordinator = app.get(Coordinator);
+  const coordinator = app.get(TransactionManager);
   const relay = new Relay({ coordinator, nodes, tickMs, onError: (err) => logger.error({ err }, 'relay') });
   return {
     relay,

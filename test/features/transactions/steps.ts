@@ -1,5 +1,5 @@
 /** Ways to hold a transaction at a chosen step while the topology changes. */
-import type { Coordinator } from '#features/transactions/coordinator/coordinator.ts';
+import type { TransactionManager } from '#features/transactions/manager/manager.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { loadSettings } from '#testing/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -32,10 +32,10 @@ export const lock = (collection: string, id: string) => ({
 
 export class Steps {
   readonly cluster: Cluster;
-  readonly coordinator: Coordinator;
+  readonly coordinator: TransactionManager;
   readonly #undo: (() => Promise<unknown>)[] = [];
 
-  private constructor(cluster: Cluster, coordinator: Coordinator) {
+  private constructor(cluster: Cluster, coordinator: TransactionManager) {
     this.cluster = cluster;
     this.coordinator = coordinator;
   }

@@ -7,9 +7,9 @@
  * - A **count** takes no lock, and adds one to two counters. It is sent as a whole, or step by step.
  */
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
-import { parseTransactionId, type Coordinator } from '#features/transactions/coordinator/coordinator.ts';
-import type { OperationResult } from '#features/transactions/coordinator/operations.ts';
-import type { CommitAnswer } from '#features/transactions/coordinator/outcome.ts';
+import { parseTransactionId, type Coordinator } from '#features/transactions/manager/manager.ts';
+import type { OperationResult } from '#features/transactions/manager/operations.ts';
+import type { CommitAnswer } from '#features/transactions/manager/outcome.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
 import { retry, until } from '#core/platform/loops.ts';
 import { sleep } from '#core/platform/runtime.ts';

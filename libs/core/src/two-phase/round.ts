@@ -1,5 +1,6 @@
 /**
- * One round of recovery: ends the prepared transactions that their coordinators have abandoned, and redoes lost parts.
+ * One round of recovery: ends the prepared transactions that their transaction managers have abandoned, and redoes lost
+ * parts.
  *
  * Every step may be repeated, and any number of processes may run rounds at once. A round needs only the databases, and
  * for an abort a majority of the Raft group. A round also ends prepared transactions on a restarted node whose database
@@ -35,7 +36,7 @@ export interface RoundOptions {
   readonly replicas: DecisionReplicas;
   /** The name of a node that is treated as removed. */
   readonly gone?: string | undefined;
-  /** Settles only this transaction, and does not leave its second phase to the coordinator. */
+  /** Settles only this transaction, and does not leave its second phase to the transaction manager. */
   readonly only?: string | undefined;
   /** For metrics. Called whenever a part is ended or redone, or fails to settle. */
   readonly onEvent?: ((event: TransactionEvent) => void) | undefined;
@@ -53,10 +54,13 @@ export interface Page {
 }
 
 /**
- * A coordinator has this long, plus its round trips, from its prepare to the decision. Then recovery proposes an abort.
+ * A transaction manager has this long, plus its round trips, from its prepare to the decision. Then recovery proposes
+ * an abort.
  */
 const undecidedMs = 5000;
-/** After the decision, a coordinator has this long for the second phase. Then recovery ends the prepared parts. */
+/**
+ * After the decision, a transaction manager has this long for the second phase. Then recovery ends the prepared parts.
+ */
 const decidedMs = 1000;
 const reason = 'its coordinator has not asked for the commit in time';
 

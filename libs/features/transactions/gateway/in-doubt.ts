@@ -3,7 +3,7 @@ import { Controller, Inject } from '@nestjs/common';
 import { api, type Input, type Result } from '../contract.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
 import { resolveTransaction } from '#core/two-phase/index.pg.ts';
-import { Coordinator } from '../coordinator/coordinator.ts';
+import { TransactionManager } from '../manager/manager.ts';
 import { listInDoubt, StatusBoard } from '#core/health/index.pg.ts';
 import type { Call } from '#host/gateway/serving/caller.ts';
 import { Serves } from '#host/gateway/serving/decorators.ts';
@@ -13,12 +13,12 @@ export class InDoubtController {
   constructor(
     @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(StatusBoard) private readonly board: StatusBoard,
-    @Inject(Coordinator) private readonly coordinator: Coordinator,
+    @Inject(TransactionManager) private readonly manager: TransactionManager,
   ) {}
 
   @Serves(api.listTransactions)
   async list(): Promise<Result<'listTransactions'>> {
-    return { ...(await listInDoubt(this.nodes, this.board)), open: this.coordinator.listOpen() };
+    return { ...(await listInDoubt(this.nodes, this.board)), open: this.manager.listOpen() };
   }
 
   @Serves(api.resolveTransaction)

@@ -1,4 +1,4 @@
-/** Builds the coordinator of transactions, with its metrics, and ends the open ones when the gateway stops. */
+/** Builds the transaction manager, with its metrics, and ends the open ones when the gateway stops. */
 import { Inject, Module, type BeforeApplicationShutdown, type OnApplicationShutdown } from '@nestjs/common';
 import { ABANDON, LOGGER, provide, SETTINGS, Shutdown } from '#host/gateway/core.module.ts';
 import { RenewedLeases } from '#core/leases/index.ts';
@@ -10,20 +10,20 @@ import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { Counter, Gauge, Histogram, latencyBuckets } from '#core/platform/observability/metrics.ts';
 import { InDoubtController } from './in-doubt.ts';
 import { abandon, TransactionsController } from './transactions.ts';
-import { postgresTransactions } from '../coordinator/replica.pg.ts';
-import { Relay } from '../coordinator/relay.ts';
-import { Coordinator, type TransactionEnd } from '../coordinator/coordinator.ts';
+import { postgresTransactions } from '../manager/replica.pg.ts';
+import { Relay } from '../manager/relay.ts';
+import { TransactionManager, type TransactionEnd } from '../manager/manager.ts';
 
 @Module({
   controllers: [TransactionsController, InDoubtController],
   providers: [
     provide(
-      Coordinator,
+      TransactionManager,
       [SETTINGS, ReplicaRouter, QuorumReplicator, ReplicaStates, RenewedLeases, GatewayMetrics],
       (settings, router, replicator, states, { reader: leases }, metrics) => {
-        const onEnd = countTransactions(metrics, () => coordinator.openCount);
+        const onEnd = countTransactions(metrics, () => manager.openCount);
         const replicas = postgresTransactions(router, states, transactionsAtOnce(settings));
-        const coordinator: Coordinator = new Coordinator({
+        const manager: TransactionManager = new TransactionManager({
           settings,
           router,
           replicator,
@@ -31,26 +31,26 @@ import { Coordinator, type TransactionEnd } from '../coordinator/coordinator.ts'
           leases,
           onEnd,
         });
-        return coordinator;
+        return manager;
       },
     ),
-    provide(Relay, [Coordinator, Nodes, LOGGER], (coordinator, nodes, logger) => {
+    provide(Relay, [TransactionManager, Nodes, LOGGER], (manager, nodes, logger) => {
       const onError = (err: unknown) => logger.error({ err }, 'a request from another gateway has failed');
-      return new Relay({ coordinator, nodes, onError });
+      return new Relay({ manager, nodes, onError });
     }),
     { provide: ABANDON, inject: [Relay], useFactory: abandon },
   ],
 })
 export class FeatureModule implements BeforeApplicationShutdown, OnApplicationShutdown {
   constructor(
-    @Inject(Coordinator) private readonly coordinator: Coordinator,
+    @Inject(TransactionManager) private readonly manager: TransactionManager,
     @Inject(Relay) private readonly relay: Relay,
     @Inject(Shutdown) private readonly shutdown: Shutdown,
   ) {}
 
   /** Nest calls this while the servers still listen, so the open transactions can finish. */
   beforeApplicationShutdown(): Promise<void> {
-    return this.coordinator.drain(this.shutdown.graceMs);
+    return this.manager.drain(this.shutdown.graceMs);
   }
 
   onApplicationShutdown(): Promise<void> {

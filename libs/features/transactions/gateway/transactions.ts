@@ -1,11 +1,11 @@
-/** Serves transactions. This file checks the rights for each operation; the transaction coordinator checks the rest. */
+/** Serves transactions. This file checks the rights for each operation; the transaction manager checks the rest. */
 import { Controller, Inject } from '@nestjs/common';
 import { api, type Input, type Result } from '../contract.ts';
 import { deletesByFilter } from '../operations/transactions.ts';
 import { Aliases } from '#core/ddl/index.pg.ts';
-import { Relay } from '../coordinator/relay.ts';
-import { checkOperations, type CommitCall } from '../coordinator/coordinator.ts';
-import { headOf, inOperation, plainOperation, type OperationResult } from '../coordinator/operations.ts';
+import { Relay } from '../manager/relay.ts';
+import { checkOperations, type CommitCall } from '../manager/manager.ts';
+import { headOf, inOperation, plainOperation, type OperationResult } from '../manager/operations.ts';
 import { throwPlain } from '#core/rows/index.ts';
 import type { Capability, Rights } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';

@@ -103,7 +103,7 @@ export type TransactionEnd =
   | { readonly kind: 'aborted'; readonly reason: AbortReason }
   | { readonly kind: 'rolled-back' | 'failed' | 'unknown' };
 
-export interface CoordinatorOptions extends Pick<
+export interface ManagerOptions extends Pick<
   TransactionParts,
   'settings' | 'router' | 'replicator' | 'replicas' | 'leases'
 > {
@@ -178,7 +178,7 @@ function newUuid(principal: string): string {
   return ownedBy(principal, hex.replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-'));
 }
 
-export class Coordinator {
+export class TransactionManager {
   /** The name of this process in the ids of its transactions. */
   readonly owner = randomHex(8);
   readonly #parts: TransactionParts;
@@ -191,7 +191,7 @@ export class Coordinator {
   #isDraining = false;
   #isClosed = false;
 
-  constructor({ onEnd = () => undefined, ...options }: CoordinatorOptions) {
+  constructor({ onEnd = () => undefined, ...options }: ManagerOptions) {
     const { router, replicas, settings } = options;
     this.#onEnd = onEnd;
     this.#parts = {

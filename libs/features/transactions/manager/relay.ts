@@ -1,11 +1,11 @@
 /**
- * Lets any gateway serve the requests of any transaction. It has the methods of the Coordinator, and passes a request
- * on (mailbox.pg.ts) if another process owns the transaction. The gateway that has received a request checks the
- * rights. The owner only checks that the caller is the principal that began the transaction.
+ * Lets any gateway serve the requests of any transaction. It has the methods of the TransactionManager, and passes a
+ * request on (mailbox.pg.ts) if another process owns the transaction. The gateway that has received a request checks
+ * the rights. The owner only checks that the caller is the principal that began the transaction.
  *
  * The sender repeats a request until the owner responds. The owner remembers the operations of its open transactions,
- * so it runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. That
- * fallback is the last resort, because a transaction that is still open can never commit after it.
+ * so it runs each of them once. If the owner is gone or silent, the local TransactionManager answers from the nodes.
+ * That fallback is the last resort, because a transaction that is still open can never commit after it.
  */
 import type { Node, Nodes } from '#core/nodes/index.pg.ts';
 import type { ErrorCode } from '#core/platform/errors/codes.ts';
@@ -27,19 +27,19 @@ import {
   type BeginCall,
   type Begun,
   type CommitCall,
-  type Coordinator,
+  type TransactionManager,
   type ExecuteCall,
   type RollbackCall,
   type RunAnswer,
   type RunCall,
-} from './coordinator.ts';
+} from './manager.ts';
 import { aborted } from './errors.ts';
 import { Mailbox } from './mailbox.pg.ts';
 import type { OperationResult } from './operations.ts';
 import type { CommitAnswer } from './outcome.ts';
 
 export interface RelayOptions {
-  readonly coordinator: Coordinator;
+  readonly manager: TransactionManager;
   readonly nodes: Nodes;
   /** Called with internal errors, whose details the other gateway does not get. */
   readonly onError: (cause: unknown) => void;
@@ -97,7 +97,7 @@ const sentMax = 5;
 const idleTicks = 30;
 
 export class Relay {
-  readonly #coordinator: Coordinator;
+  readonly #manager: TransactionManager;
   readonly #mailbox: Mailbox;
   readonly #onError: RelayOptions['onError'];
   readonly #tickMs: number;
@@ -108,12 +108,12 @@ export class Relay {
   #idleTicks = 0;
   #isClosed = false;
 
-  constructor({ coordinator, nodes, onError, tickMs = 1000 }: RelayOptions) {
-    this.#coordinator = coordinator;
+  constructor({ manager, nodes, onError, tickMs = 1000 }: RelayOptions) {
+    this.#manager = manager;
     this.#onError = onError;
     this.#tickMs = tickMs;
     this.#mailbox = new Mailbox(nodes, {
-      name: coordinator.owner,
+      name: manager.owner,
       keptMs: sentMax * repeatTicks * tickMs,
       onMessage: (body, via) => {
         const serving = this.#receive(body, via)
@@ -126,19 +126,19 @@ export class Relay {
 
   /** If this process cannot listen on any node, other gateways cannot pass requests to it for this transaction. */
   async begin(call: BeginCall): Promise<Begun> {
-    const begun = this.#coordinator.begin(call);
+    const begun = this.#manager.begin(call);
     await this.#listen();
     return begun;
   }
 
   async execute(id: string, operation: unknown, call: ExecuteCall): Promise<OperationResult> {
-    if (this.#isOwn(id)) return this.#coordinator.execute(id, operation, call);
+    if (this.#isOwn(id)) return this.#manager.execute(id, operation, call);
     const { signal, ...rest } = call;
     let failure: PgquorumError;
     try {
       const answer = await this.#ask({ method: 'execute', transaction: id, operation, call: rest }, signal);
       if (answer !== null) return valueOf(answer) as OperationResult;
-      if (signal?.aborted !== true) return await this.#coordinator.execute(id, operation, call);
+      if (signal?.aborted !== true) return await this.#manager.execute(id, operation, call);
       failure = aborted('timeout', 'the caller has closed the request');
     } catch (cause) {
       if (!(cause instanceof RangeError)) throw cause;
@@ -151,34 +151,34 @@ export class Relay {
 
   async commit(id: string, { signal: _signal, ...call }: CommitCall): Promise<CommitAnswer> {
     const answer = this.#isOwn(id) ? null : await this.#ask({ method: 'commit', transaction: id, call });
-    return answer === null ? this.#coordinator.commit(id, call) : (valueOf(answer) as CommitAnswer);
+    return answer === null ? this.#manager.commit(id, call) : (valueOf(answer) as CommitAnswer);
   }
 
   async rollback(id: string, { signal: _signal, ...call }: RollbackCall): Promise<void> {
-    if (this.#isOwn(id)) return this.#coordinator.rollback(id, call);
+    if (this.#isOwn(id)) return this.#manager.rollback(id, call);
     const answer = await this.#ask({ method: 'rollback', transaction: id, call }).catch((cause: unknown) => {
       if (!isPgquorumError(cause)) throw cause;
       return null; // a rollback does not need the owner
     });
     if (answer !== null) valueOf(answer);
     // The transaction may still be open in an owner that does not answer.
-    else await this.#coordinator.rollback(id, { ...call, onlyOpen: false });
+    else await this.#manager.rollback(id, { ...call, onlyOpen: false });
   }
 
   run(operations: readonly unknown[], call: RunCall): Promise<RunAnswer> {
-    return this.#coordinator.run(operations, call);
+    return this.#manager.run(operations, call);
   }
 
-  /** Closes the Coordinator too. Other gateways get the answers to the requests that are running. */
+  /** Closes the TransactionManager too. Other gateways get the answers to the requests that are running. */
   async close(): Promise<void> {
-    await this.#coordinator.close();
+    await this.#manager.close();
     this.#isClosed = true;
     await Promise.all(this.#serving);
     await this.#stopListening();
   }
 
   #isOwn(id: string): boolean {
-    return parseTransactionId(id).owner === this.#coordinator.owner;
+    return parseTransactionId(id).owner === this.#manager.owner;
   }
 
   async #listen(): Promise<void> {
@@ -197,8 +197,8 @@ export class Relay {
   #tick(): void {
     for (const [id, { from, via, answer, transaction }] of this.#served)
       if (answer === null) void this.#mailbox.send(from, encode({ kind: 'working', id }), via);
-      else if (!this.#coordinator.isOpen(transaction)) this.#served.delete(id);
-    const isBusy = this.#coordinator.openCount + this.#awaited.size + this.#served.size > 0;
+      else if (!this.#manager.isOpen(transaction)) this.#served.delete(id);
+    const isBusy = this.#manager.openCount + this.#awaited.size + this.#served.size > 0;
     this.#idleTicks = isBusy ? 0 : this.#idleTicks + 1;
     if (this.#idleTicks > idleTicks) void this.#stopListening();
     else this.#mailbox.maintain();
@@ -211,7 +211,7 @@ export class Relay {
   async #ask(work: Work, signal?: AbortSignal): Promise<Answer | null> {
     const id = randomId();
     const trace = activeSpan()?.headers();
-    const body = await encodeRequest({ kind: 'request', id, from: this.#coordinator.owner, ...work, trace });
+    const body = await encodeRequest({ kind: 'request', id, from: this.#manager.owner, ...work, trace });
     await this.#listen();
     const { problem } = this.#mailbox;
     if (problem !== null)
@@ -288,8 +288,8 @@ export class Relay {
 
   #work({ method, transaction, operation, call }: Work): Promise<unknown> {
     return method === 'execute'
-      ? this.#coordinator.execute(transaction, operation, call)
-      : this.#coordinator[method](transaction, call);
+      ? this.#manager.execute(transaction, operation, call)
+      : this.#manager[method](transaction, call);
   }
 
   #failure(cause: unknown): Answer {

@@ -4,9 +4,9 @@
  * collection.
  */
 import { z } from 'zod';
-import { operationNames, type TransactionVector } from '../coordinator/operations.ts';
-import { operationsMax, transactionMsMax, type Begun } from '../coordinator/coordinator.ts';
-import type { CommitAnswer } from '../coordinator/outcome.ts';
+import { operationNames, type TransactionVector } from '../manager/operations.ts';
+import { operationsMax, transactionMsMax, type Begun } from '../manager/manager.ts';
+import type { CommitAnswer } from '../manager/outcome.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '#api/input.ts';
