@@ -25,17 +25,17 @@ const script = `(trap '' ${forwarded.map((name) => name.slice(3)).join(' ')}
   (read -r line <&3; kill -s KILL 0) &) >/dev/null 2>&1
 exec "$@" 3<&-`;
 
-export interface Permit {
+export interface TimeLimit {
   /** Aborts when the command must end. */
   readonly signal: AbortSignal;
   /** How long the command may continue if this process freezes. */
   readonly remainingMs: number;
 }
 
-/** Resolves with the exit code, as a shell reports it, or with null if the command was killed when `permit` expired. */
+/** Resolves with the exit code, as a shell reports it, or with null if the command was killed when `limit` expired. */
 export async function runGuarded(
   command: readonly string[],
-  { env, permit }: { readonly env: NodeJS.ProcessEnv; readonly permit: Permit },
+  { env, limit }: { readonly env: NodeJS.ProcessEnv; readonly limit: TimeLimit },
 ): Promise<number | null> {
   const send = (name: NodeJS.Signals): void => void (child.pid && signalProcess(-child.pid, name));
   // Ctrl-Z is ignored: it would suspend only this process, and the command would run on and lose its lease.
@@ -50,7 +50,7 @@ export async function runGuarded(
   });
   const exited = once(child, 'exit') as Promise<[number | null, NodeJS.Signals]>;
   try {
-    const hasExpired = child.pid !== undefined && (await watch({ leader: child.pid, runId }, permit, exited));
+    const hasExpired = child.pid !== undefined && (await watch({ leader: child.pid, runId }, limit, exited));
     const [code, by] = await exited;
     return hasExpired ? null : (code ?? 128 + constants.signals[by]);
   } finally {
@@ -62,10 +62,10 @@ export async function runGuarded(
 
 /**
  * Runs the watchdog until the command has exited, and then kills what is left of the command. Returns whether the
- * permit had expired. If the watchdog fails, the command is killed too.
+ * limit had expired. If the watchdog fails, the command is killed too.
  */
-async function watch(command: CommandProcesses, permit: Permit, exited: Promise<unknown>): Promise<boolean> {
-  const deadline = (): string => String(machineMs() + permit.remainingMs);
+async function watch(command: CommandProcesses, limit: TimeLimit, exited: Promise<unknown>): Promise<boolean> {
+  const deadline = (): string => String(machineMs() + limit.remainingMs);
   const program = join(projectRoot, 'dist/libs/host/cli/watchdog.js');
   // The watchdog gets an empty environment, so it does not inherit LEASE_RUN_ID. This process may itself be part of an
   // outer guarded command, and all processes with that command's run id are killed when it ends.
@@ -82,15 +82,15 @@ async function watch(command: CommandProcesses, permit: Permit, exited: Promise<
   const renew = (): void => {
     clearTimeout(timer);
     watchdog.stdin.write(`${deadline()}\n`);
-    if (!permit.signal.aborted) timer = setTimeout(renew, permit.remainingMs / 16);
+    if (!limit.signal.aborted) timer = setTimeout(renew, limit.remainingMs / 16);
   };
-  permit.signal.addEventListener('abort', renew, { once: true });
+  limit.signal.addEventListener('abort', renew, { once: true });
   renew();
   try {
     await Promise.race([exited, closed]);
   } finally {
     clearTimeout(timer);
-    permit.signal.removeEventListener('abort', renew);
+    limit.signal.removeEventListener('abort', renew);
     killAll(command);
     watchdog.kill('SIGKILL');
   }

@@ -64,7 +64,7 @@ export async function runWithLease(
     LEASE_EPOCH: lease.epoch,
     LEASE_HOLDER: lease.holder,
   });
-  const code = lease.isHeld ? await runGuarded(command, { env, permit: lease }) : null;
+  const code = lease.isHeld ? await runGuarded(command, { env, limit: lease }) : null;
   if (lease.isHeld && code !== null) return code;
   const detail = (lease.signal.reason as PgquorumError | undefined)?.detail ?? 'it was not renewed in time';
   print(`lost the lease of ${resource}, and ended the command: ${detail}`, {

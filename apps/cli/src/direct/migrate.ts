@@ -37,7 +37,7 @@ export async function runMigration(
         schemaNode,
         closed,
       });
-      return runGuarded(command, { env: environmentWith({ SCHEMA_NODE: schemaNode }), permit: quiesced });
+      return runGuarded(command, { env: environmentWith({ SCHEMA_NODE: schemaNode }), limit: quiesced });
     },
   );
   for (const { schema, table } of keyless) {

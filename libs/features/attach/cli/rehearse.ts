@@ -139,7 +139,7 @@ async function migrate(
   const { result, stillClosed } = await whileQuiesced(
     nodes,
     { without: [], waitMs: migrationWaitMs },
-    (permit) => runGuarded(command, { env, permit }),
+    (limit) => runGuarded(command, { env, limit }),
   );
   const isUnchanged = result === 0 && (await changes()) === before;
   return [
