@@ -14,7 +14,7 @@ import {
 } from '#core/writer/failover/failover.ts';
 import { positionsIn } from '#core/writer/failover/positions.pg.ts';
 import {
-  hasClaim,
+  hasBid,
   isHolding,
   nextCeiling,
   nextState,
@@ -22,7 +22,7 @@ import {
   standby,
   waitingOf,
 } from '#core/writer/failover/states.ts';
-import type { Claim, Outcome, Sight } from '#core/writer/failover/states.ts';
+import type { Bid, Outcome, Sight } from '#core/writer/failover/states.ts';
 import { setWriter, writerSettingOf, type PositionReport } from '#core/writer/rules/terms.ts';
 import type { Node, World } from './world.ts';
 
@@ -54,7 +54,7 @@ export class Replicator {
   readonly #startedMs: number;
   #state = standby;
   #task: Task;
-  #claim: Claim = { kind: 'none' };
+  #bid: Bid = { kind: 'none' };
   #ticket = 0;
   #steps = 0;
   #sentAtMs = { proposal: -Infinity, ceiling: -Infinity };
@@ -76,10 +76,10 @@ export class Replicator {
     if (state.kind !== this.#state.kind) world.note(state.kind, `${this.node.name} ${sight.lease?.epoch}`);
     if (state !== this.#state) this.#task = new Task(world.nowMs);
     this.#state = state;
-    if (state.kind === 'claiming' && this.#claim.kind === 'none') {
-      this.#claim = { kind: 'asked' };
+    if (state.kind === 'claiming' && this.#bid.kind === 'none') {
+      this.#bid = { kind: 'asked' };
       this.#step({ kind: 'claim', holder: this.node.name, ticket: (this.#ticket += 1), waits: true, ttlMs });
-    } else if (!hasClaim(state)) this.#giveUp();
+    } else if (!hasBid(state)) this.#giveUp();
     if (isHolding(state)) this.#hold(sight, sight.lease!);
     else this.node.port.epoch = 0;
     const proposal = proposalOf(state, sight) ?? this.#review(sight);
@@ -99,9 +99,9 @@ export class Replicator {
       this.heardMs = world.nowMs;
       const newest = world.decided.leases.leases.get(writerLease);
       const isOwn = newest?.session === this.session && newest.ticket === this.#ticket;
-      if (this.#claim.kind === 'asked' && isOwn && world.random.chance(50))
-        this.#claim = { kind: 'granted', epoch: newest.epoch, atMs: world.nowMs, isHeld: true };
-      if (this.#claim.kind === 'granted' && !isOwn && world.random.chance(50)) this.#giveUp();
+      if (this.#bid.kind === 'asked' && isOwn && world.random.chance(50))
+        this.#bid = { kind: 'granted', epoch: newest.epoch, atMs: world.nowMs, isHeld: true };
+      if (this.#bid.kind === 'granted' && !isOwn && world.random.chance(50)) this.#giveUp();
     }
     const { topology, leases } = world.stateOn(node);
     return {
@@ -111,7 +111,7 @@ export class Replicator {
       isAble: true,
       position: node.log.length,
       up: world.nodes.flatMap((other) => (world.reaches(node, other) ? other.name : [])),
-      claim: this.#claim,
+      bid: this.#bid,
       outcome: this.#task.outcome,
       areFollowersOpening: false,
       nowMs: world.nowMs,
@@ -121,8 +121,8 @@ export class Replicator {
   }
 
   #giveUp(): void {
-    if (this.#claim.kind !== 'none') this.#step({ kind: 'drop', ticket: this.#ticket });
-    this.#claim = { kind: 'none' };
+    if (this.#bid.kind !== 'none') this.#step({ kind: 'drop', ticket: this.#ticket });
+    this.#bid = { kind: 'none' };
   }
 
   #step(

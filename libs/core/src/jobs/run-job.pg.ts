@@ -45,7 +45,7 @@ export interface RunOptions {
   readonly logger: Logger;
 }
 
-interface Claimed {
+interface Taken {
   readonly kind: string;
   readonly arguments: unknown;
   readonly secret: unknown;
@@ -77,17 +77,17 @@ export async function runJob(options: RunOptions, stop: AbortSignal): Promise<vo
       [options.id],
     );
     if (!rows[0]!.held) return;
-    const claimed = await claim(client, options.id);
-    if (claimed?.state === 'running') await new JobRun(client, claimed, options).run(stop);
+    const taken = await take(client, options.id);
+    if (taken?.state === 'running') await new JobRun(client, taken, options).run(stop);
   });
 }
 
 /**
- * Claims the job; the caller holds its lock. If the job is already in state `running`, its last runner has died or has
+ * Takes the job; the caller holds its lock. If the job is already in state `running`, its last runner has died or has
  * lost its connection.
  */
-async function claim(client: pg.Client, id: string): Promise<Claimed | null> {
-  const { rows } = await client.query<Claimed>(
+async function take(client: pg.Client, id: string): Promise<Taken | null> {
+  const { rows } = await client.query<Taken>(
     `update pgquorum.job j set updated_at = clock_timestamp(), deaths = j.deaths + (j.state = 'running')::integer,
        state = case when j.cancel_requested and j.on_cancel = 'ends' then 'cancelled' when j.state = 'running'
        and j.deaths >= ${deathsMax} then 'failed' else 'running' end,
@@ -113,7 +113,7 @@ async function claim(client: pg.Client, id: string): Promise<Claimed | null> {
 
 class JobRun {
   readonly #client: pg.Client;
-  readonly #claimed: Claimed;
+  readonly #taken: Taken;
   readonly #options: RunOptions;
   readonly #abort = new AbortController();
   readonly #leftBehind = Promise.withResolvers<null>();
@@ -121,9 +121,9 @@ class JobRun {
   readonly #timeLeft = new TimeLeft();
   #reportedAt = -Infinity;
 
-  constructor(client: pg.Client, claimed: Claimed, options: RunOptions) {
+  constructor(client: pg.Client, taken: Taken, options: RunOptions) {
     this.#client = client;
-    this.#claimed = claimed;
+    this.#taken = taken;
     this.#options = options;
   }
 
@@ -170,7 +170,7 @@ class JobRun {
   async #watch(over: AbortSignal): Promise<void> {
     await every({ everyMs: watchEveryMs, signal: over }, async () => {
       try {
-        if ((await this.#isCancelled()) && !this.#claimed.isRollback && !over.aborted) this.#end('cancelled');
+        if ((await this.#isCancelled()) && !this.#taken.isRollback && !over.aborted) this.#end('cancelled');
       } catch {
         if (!over.aborted) this.#end('lost');
       }
@@ -182,18 +182,18 @@ class JobRun {
     const { signal } = this.#abort;
     const job: JobHandle = {
       id,
-      arguments: this.#claimed.arguments,
-      secret: this.#claimed.secret,
-      checkpoint: this.#claimed.checkpoint,
+      arguments: this.#taken.arguments,
+      secret: this.#taken.secret,
+      checkpoint: this.#taken.checkpoint,
       signal,
-      isRollback: this.#claimed.isRollback,
+      isRollback: this.#taken.isRollback,
       report: (progress, checkpoint) => this.#report(progress, checkpoint),
       reportLast: async (progress, checkpoint) => {
         await this.#refuseCancel();
         await this.#report(progress, checkpoint);
       },
     };
-    const working = works[this.#claimed.kind]!(job, { home, nodes }).then(
+    const working = works[this.#taken.kind]!(job, { home, nodes }).then(
       (result) => ({ result }),
       (failure: unknown) => ({ failure }),
     );
@@ -253,14 +253,14 @@ class JobRun {
     const { id } = this.#options;
     if ('result' in outcome) failpoint('job-worked');
     if ('result' in outcome)
-      return this.#claimed.isRollback
+      return this.#taken.isRollback
         ? this.#write(`state = 'cancelled', error = null`, [])
         : this.#write(`state = 'done', error = null, result = $2::jsonb`, [
             JSON.stringify(outcome.result ?? null),
           ]);
     // A cancelled job that must undo its work goes back to `waiting`, to run once more. Check the job's row too,
     // because the work may have noticed the cancellation before the runner did.
-    if (this.#ending === 'cancelled' || (!this.#claimed.isRollback && (await this.#isCancelled())))
+    if (this.#ending === 'cancelled' || (!this.#taken.isRollback && (await this.#isCancelled())))
       return this.#write(
         `state = case when j.on_cancel = 'rollback' then 'waiting' else 'cancelled' end, error = null`,
         [],
@@ -268,7 +268,7 @@ class JobRun {
     if (this.#ending === 'stopping') return this.#write(`state = 'waiting'`, []);
     const { failure } = outcome;
     const error = errorOf(failure);
-    const { kind, error: before } = this.#claimed;
+    const { kind, error: before } = this.#taken;
     // The job is waiting, and has not failed. It runs again after a pause, as often as needed. The reason is logged
     // once.
     if (isJobWaiting(failure)) {

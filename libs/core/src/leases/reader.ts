@@ -79,7 +79,7 @@ export class LeaseReader {
 
   /**
    * Guesses whether the resource is free, from the first node that answers. Returns false if no node answers quickly.
-   * Only the Raft log decides whether a claim is granted.
+   * Only the Raft log decides whether a bid is granted.
    */
   async seemsFree(resource: string): Promise<boolean> {
     const reports = await this.#links.read(

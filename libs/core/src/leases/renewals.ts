@@ -8,7 +8,7 @@
  * not make all other leases end when the gateway pauses briefly.
  */
 import { hasCode, PgquorumError } from '../platform/errors/error.ts';
-import { Shares, type Claimant } from '../platform/requests/shares.ts';
+import { Shares, type Requester } from '../platform/requests/shares.ts';
 import { Links } from './links.ts';
 import { checkResource, checkTtl, leaseInfo, parseEpoch, type LeaseInfo } from '../topology/index.ts';
 import type { LeaseNetwork } from './port.ts';
@@ -24,7 +24,7 @@ export interface RenewedAcquire {
   /** All repeats of one request have the same value. Other clients must not be able to guess it. */
   readonly request?: string | undefined;
   readonly signal?: AbortSignal | undefined;
-  readonly caller?: Claimant | undefined;
+  readonly caller?: Requester | undefined;
 }
 
 export type Renewed = { readonly kind: 'granted'; readonly lease: LeaseInfo };
@@ -44,7 +44,7 @@ export class RenewedLeases {
   readonly #shares = new Shares();
   readonly #heldMax: number;
 
-  /** The default of `heldMax` is below `claimsMax` (session.ts), so that callers can still wait for a lease. */
+  /** The default of `heldMax` is below `bidsMax` (session.ts), so that callers can still wait for a lease. */
   constructor(network: LeaseNetwork, heldMax = 18_000) {
     this.#network = network;
     this.#heldMax = heldMax;
@@ -99,7 +99,7 @@ export class RenewedLeases {
    * A lease that is adopted from another gateway counts towards the caller's share, but is never refused because of
    * that share.
    */
-  async renew(resource: string, epoch: string, caller?: Claimant): Promise<Renewed | Lost> {
+  async renew(resource: string, epoch: string, caller?: Requester): Promise<Renewed | Lost> {
     checkResource(resource);
     const wanted = parseEpoch(epoch);
     const now = await this.reader.get(resource);
@@ -128,7 +128,7 @@ export class RenewedLeases {
   }
 
   /** Starts the TTL of the lease anew. The lease is released unless `#keep` is called again within the TTL. */
-  #keep(lease: WriterLease, ttlMs: number, caller: Claimant | undefined): void {
+  #keep(lease: WriterLease, ttlMs: number, caller: Requester | undefined): void {
     const { resource, signal } = lease;
     if (signal.aborted) return;
     const before = this.#kept.get(resource);

@@ -1,5 +1,5 @@
 /**
- * The lease session of one process: its claims (requests for leases), and the commands that it sends to the Raft log.
+ * The lease session of one process: its bids (requests for leases), and the commands that it sends to the Raft log.
  * Pure.
  *
  * One loop does everything. Each round asks all nodes, which also keeps the session's advisory locks alive
@@ -10,7 +10,7 @@
  * A round waits for a majority. If the nodes are far away, rounds alone would notice a decision up to a round trip
  * late. So while a command is undecided, each node is also asked between the rounds.
  *
- * Invariant: a claim is granted only when a majority of the nodes has the lease (reader.ts says why).
+ * Invariant: a bid is granted only when a majority of the nodes has the lease (reader.ts says why).
  */
 import { isDeepStrictEqual } from 'node:util';
 import { backoffMs } from '../platform/backoff.ts';
@@ -21,16 +21,16 @@ import { orAfter, pauseOn, type LeaseTimers, type Report } from './port.ts';
 import type { Presence } from './presence.ts';
 import type { Lease, LeaseCommand, LeaseStep, SessionState } from '../topology/index.ts';
 
-type Claiming = Extract<LeaseStep, { kind: 'claim' | 'adopt' }>;
+type Bidding = Extract<LeaseStep, { kind: 'claim' | 'adopt' }>;
 type WithoutTicket<S> = S extends unknown ? Omit<S, 'ticket'> : never;
 
-/** A claim as its own session knows it. */
-export class OwnClaim {
+/** A bid as its own session knows it. */
+export class OwnBid {
   readonly resource: string;
   readonly ticket: number;
-  /** Resolves when the claim is in the Raft log. */
+  /** Resolves when the bid is in the Raft log. */
   readonly placed = Promise.withResolvers<void>();
-  /** Null if the claim has ended before it was granted. */
+  /** Null if the bid has ended before it was granted. */
   readonly granted = Promise.withResolvers<Lease | null>();
   readonly ended = new AbortController();
   isPlaced = false;
@@ -45,7 +45,7 @@ export class OwnClaim {
 
 interface Queued {
   readonly step: LeaseStep;
-  readonly claim?: OwnClaim;
+  readonly bid?: OwnBid;
   readonly stored?: () => void;
 }
 
@@ -59,7 +59,7 @@ interface Storing {
 
 const stepsMax = 1000;
 const fewSteps = 32;
-const claimsMax = 20_000;
+const bidsMax = 20_000;
 /** If a command is not decided within this time plus `roundTripsToDecide` round trips, the next node is asked. */
 const askNextMs = 400;
 const roundTripsToDecide = 3;
@@ -84,9 +84,9 @@ export class LeaseSession {
   /** Resolves when the session has ended and its connections are closed. */
   readonly closed: Promise<void>;
   readonly #timers: LeaseTimers;
-  readonly #claims = new Map<number, OwnClaim>();
-  /** The claims that are in the log, and still wait for their lease. */
-  readonly #waiting = new Set<OwnClaim>();
+  readonly #bids = new Map<number, OwnBid>();
+  /** The bids that are in the log, and still wait for their lease. */
+  readonly #waiting = new Set<OwnBid>();
   readonly #queue: Queued[] = [];
   #sent: {
     readonly command: LeaseCommand;
@@ -103,7 +103,7 @@ export class LeaseSession {
    */
   readonly #late = new Map<string, number>();
   #state: SessionState | null = null;
-  /** True if another session has changed a claim of this one. The next round reads all claims to find out which. */
+  /** True if another session has changed a bid of this one. The next round reads all bids to find out which. */
   #isTouched = false;
   #index = 0;
   #tickets = 0;
@@ -124,35 +124,35 @@ export class LeaseSession {
     this.closed = this.#run();
   }
 
-  get claims(): number {
-    return this.#claims.size;
+  get bids(): number {
+    return this.#bids.size;
   }
 
   /** Throws `lease_lost` if the session is over. */
-  claim(step: WithoutTicket<Claiming>): OwnClaim {
+  bid(step: WithoutTicket<Bidding>): OwnBid {
     this.presence.over.throwIfAborted();
-    if (this.#claims.size >= claimsMax)
-      throw new PgquorumError('overloaded', `this process holds or waits for ${claimsMax} leases`);
-    const claim = new OwnClaim(step.resource, (this.#tickets += 1));
-    this.#claims.set(claim.ticket, claim);
-    this.#enqueue({ step: { ...step, ticket: claim.ticket }, claim });
-    return claim;
+    if (this.#bids.size >= bidsMax)
+      throw new PgquorumError('overloaded', `this process holds or waits for ${bidsMax} leases`);
+    const bid = new OwnBid(step.resource, (this.#tickets += 1));
+    this.#bids.set(bid.ticket, bid);
+    this.#enqueue({ step: { ...step, ticket: bid.ticket }, bid });
+    return bid;
   }
 
   /**
-   * Ends a claim at once. Resolves when a majority of the nodes has stored the end of the claim, or the session is
+   * Ends a bid at once. Resolves when a majority of the nodes has stored the end of the bid, or the session is
    * over.
    */
-  async drop(claim: OwnClaim, why: string): Promise<void> {
-    if (claim.ended.signal.aborted) return;
-    this.#end(claim, new PgquorumError('lease_lost', why));
-    const unsent = this.#queue.findIndex((queued) => queued.claim === claim);
+  async drop(bid: OwnBid, why: string): Promise<void> {
+    if (bid.ended.signal.aborted) return;
+    this.#end(bid, new PgquorumError('lease_lost', why));
+    const unsent = this.#queue.findIndex((queued) => queued.bid === bid);
     if (unsent >= 0) this.#queue.splice(unsent, 1);
-    else await this.send({ kind: 'drop', resource: claim.resource, ticket: claim.ticket });
+    else await this.send({ kind: 'drop', resource: bid.resource, ticket: bid.ticket });
   }
 
   /** Resolves when a majority of the nodes has the step, or the session is over. */
-  async send(step: Exclude<LeaseStep, Claiming>): Promise<void> {
+  async send(step: Exclude<LeaseStep, Bidding>): Promise<void> {
     const stored = new Promise<void>((resolve) => this.#enqueue({ step, stored: resolve }));
     await orAfter(this.#timers, Infinity, stored, this.presence.over);
   }
@@ -267,9 +267,9 @@ export class LeaseSession {
 
   async #poll(): Promise<void> {
     const readsAll = this.#isTouched;
-    const claims = readsAll ? [...this.#claims.values()] : [];
+    const bids = readsAll ? [...this.#bids.values()] : [];
     const steps = this.#sent?.isRead === true ? this.#sent.batch.map(({ step }) => step) : [];
-    const resources = new Set([...claims, ...steps].map((claimOrStep) => claimOrStep.resource));
+    const resources = new Set([...bids, ...steps].map((bidOrStep) => bidOrStep.resource));
     const reports = await this.presence.read({ resources: [...resources], session: this.presence.id });
     if (reports.size === 0 || !this.presence.isAlive()) return;
     this.#take(newestReport(reports), resources, readsAll);
@@ -304,7 +304,7 @@ export class LeaseSession {
     }
   }
 
-  /** Processes a report that has the leases of `resources`. `hasAll`: `resources` covers all claims of this session. */
+  /** Processes a report that has the leases of `resources`. `hasAll`: `resources` covers all bids of this session. */
   #take(report: Report, resources: ReadonlySet<string>, hasAll: boolean): void {
     if (report.index < this.#index) return;
     this.#index = report.index;
@@ -329,34 +329,34 @@ export class LeaseSession {
 
   #noteDecided(batch: readonly Queued[]): void {
     this.#sent = null;
-    for (const { claim, stored } of batch) {
+    for (const { bid, stored } of batch) {
       if (stored !== undefined) this.#storing.push({ index: this.#index, done: stored, allUntilMs: 0 });
-      if (claim === undefined || claim.ended.signal.aborted) continue;
-      claim.isPlaced = true;
-      claim.placed.resolve();
-      this.#waiting.add(claim);
+      if (bid === undefined || bid.ended.signal.aborted) continue;
+      bid.isPlaced = true;
+      bid.placed.resolve();
+      this.#waiting.add(bid);
     }
   }
 
-  /** Grants or ends this session's claims for these resources, according to the leases in the report. */
+  /** Grants or ends this session's bids for these resources, according to the leases in the report. */
   #follow(report: Report, resources: ReadonlySet<string>): void {
     if (resources.size === 0) return;
     const leases = new Map(report.leases.map((lease) => [lease.resource, lease]));
-    for (const claim of this.#claims.values()) {
-      if (!claim.isPlaced || !resources.has(claim.resource)) continue;
-      const lease = (claim.seen = leases.get(claim.resource) ?? null);
+    for (const bid of this.#bids.values()) {
+      if (!bid.isPlaced || !resources.has(bid.resource)) continue;
+      const lease = (bid.seen = leases.get(bid.resource) ?? null);
       const isOwn = ({ session, ticket }: Pick<Lease, 'session' | 'ticket'>): boolean =>
-        session === this.presence.id && ticket === claim.ticket;
+        session === this.presence.id && ticket === bid.ticket;
       if (lease !== null && isOwn(lease)) {
-        if (!this.#waiting.delete(claim)) continue;
-        const done = (): void => claim.granted.resolve(lease);
+        if (!this.#waiting.delete(bid)) continue;
+        const done = (): void => bid.granted.resolve(lease);
         const allUntilMs = this.#timers.now() + allWithinMs + roundTripsToAll * this.presence.farthestMs;
         this.#storing.push({ index: this.#index, done, allUntilMs });
         this.#pauses = 0;
       } else if (lease?.waiting.some(isOwn) !== true)
         this.#end(
-          claim,
-          new PgquorumError('lease_lost', `the lease of ${claim.resource} was released or handed over`),
+          bid,
+          new PgquorumError('lease_lost', `the lease of ${bid.resource} was released or handed over`),
         );
     }
   }
@@ -376,16 +376,16 @@ export class LeaseSession {
     });
   }
 
-  #end(claim: OwnClaim, reason: unknown): void {
-    this.#claims.delete(claim.ticket);
-    this.#waiting.delete(claim);
-    claim.placed.resolve();
-    claim.granted.resolve(null);
-    claim.ended.abort(reason);
+  #end(bid: OwnBid, reason: unknown): void {
+    this.#bids.delete(bid.ticket);
+    this.#waiting.delete(bid);
+    bid.placed.resolve();
+    bid.granted.resolve(null);
+    bid.ended.abort(reason);
   }
 
   #endAll(): void {
-    for (const claim of this.#claims.values()) this.#end(claim, this.presence.over.reason);
+    for (const bid of this.#bids.values()) this.#end(bid, this.presence.over.reason);
     this.#wake.abort();
   }
 }

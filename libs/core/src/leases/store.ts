@@ -22,7 +22,7 @@ import {
 import { orAfter, pauseOn, type LeaseNetwork } from './port.ts';
 import { Presence } from './presence.ts';
 import { LeaseReader } from './reader.ts';
-import { LeaseSession, type OwnClaim } from './session.ts';
+import { LeaseSession, type OwnBid } from './session.ts';
 
 export interface LeaseStoreOptions {
   /** The name under which the store holds leases, unless a call gives another name. */
@@ -56,7 +56,7 @@ const held = (lease: Lease): Held => ({ kind: 'held', by: leaseInfo(lease) });
 
 const decidedWithinMs = 10_000;
 /**
- * How long `acquire` retries while the nodes are unavailable and none of its claims has reached the Raft log. This is
+ * How long `acquire` retries while the nodes are unavailable and none of its bids has reached the Raft log. This is
  * enough for a cluster that starts at the same time as the caller.
  */
 const firstAnswerWithinMs = 30_000;
@@ -119,7 +119,7 @@ export class LeaseStore implements AsyncDisposable {
         if (outcome !== null) return outcome;
         if (timers.now() > untilMs + decidedWithinMs) throw undecided();
       } catch (cause) {
-        // While the nodes are unavailable, retry until `waitMs` is over. Give up sooner if no claim has reached the
+        // While the nodes are unavailable, retry until `waitMs` is over. Give up sooner if no bid has reached the
         // Raft log yet, because a setting may be wrong.
         const patientUntilMs = acquiring.wasInLine
           ? untilMs
@@ -209,10 +209,10 @@ export class LeaseStore implements AsyncDisposable {
   /** Takes over a lease that another process has acquired, and keeps it alive. Its holder and epoch do not change. */
   adopt(resource: string, epoch: string): Promise<Granted | Lost> {
     return this.#changing(resource, epoch, async ({ session, reader }, lease) => {
-      const claim = session.claim({ kind: 'adopt', resource, epoch: lease.epoch });
-      const granted = await orAfter(this.#network.timers, decidedWithinMs, claim.granted.promise);
-      if (granted != null) return this.#granted(session, claim, granted);
-      void session.drop(claim, 'the cluster did not decide in time');
+      const bid = session.bid({ kind: 'adopt', resource, epoch: lease.epoch });
+      const granted = await orAfter(this.#network.timers, decidedWithinMs, bid.granted.promise);
+      if (granted != null) return this.#granted(session, bid, granted);
+      void session.drop(bid, 'the cluster did not decide in time');
       const now = granted === null && session.presence.isAlive() ? await reader.get(resource) : lease;
       // The lease is not lost if its epoch is unchanged: another process may have adopted it at the same time.
       if (now?.epoch === lease.epoch) throw undecided();
@@ -244,17 +244,17 @@ export class LeaseStore implements AsyncDisposable {
     const { resource, holder, untilMs, signal, onBehalf } = acquiring;
     if (session.presence.links.nodes.length === 2 && this.#options.isOwn !== true) throw twoNodes();
     const waits = timers.now() < untilMs;
-    // A caller that does not wait writes no claim to the log if the lease is held. Only its first attempt guesses
+    // A caller that does not wait writes no bid to the log if the lease is held. Only its first attempt guesses
     // whether the lease is free. Later attempts read a majority.
-    const claimsAtOnce = waits || (acquiring.attempts++ === 0 && (await open.reader.seemsFree(resource)));
-    const before = claimsAtOnce ? null : await open.reader.get(resource);
+    const bidsAtOnce = waits || (acquiring.attempts++ === 0 && (await open.reader.seemsFree(resource)));
+    const before = bidsAtOnce ? null : await open.reader.get(resource);
     if (before !== null) {
       if (!(await session.endGone()).includes(before.session)) return held(before);
       await pauseOn(timers, pollEveryMs / 2, signal);
       return null;
     }
     if (!session.presence.isAlive()) return null;
-    const claim = session.claim({
+    const bid = session.bid({
       kind: 'claim',
       resource,
       holder,
@@ -262,16 +262,16 @@ export class LeaseStore implements AsyncDisposable {
       ttlMs: this.#options.ttlMs,
       ...onBehalf,
     });
-    await orAfter(timers, decidedWithinMs, claim.placed.promise, signal);
-    acquiring.wasInLine ||= claim.isPlaced;
+    await orAfter(timers, decidedWithinMs, bid.placed.promise, signal);
+    acquiring.wasInLine ||= bid.isPlaced;
     const isOwn = (): boolean =>
-      claim.seen?.session === session.presence.id && claim.seen.ticket === claim.ticket;
-    const wait = (ms: number) => orAfter(timers, ms, claim.granted.promise, signal);
-    let granted = await wait(claim.isPlaced ? untilMs - timers.now() : 0);
+      bid.seen?.session === session.presence.id && bid.seen.ticket === bid.ticket;
+    const wait = (ms: number) => orAfter(timers, ms, bid.granted.promise, signal);
+    let granted = await wait(bid.isPlaced ? untilMs - timers.now() : 0);
     if (granted === undefined && isOwn()) granted = await wait(decidedWithinMs);
-    if (granted != null) return this.#granted(session, claim, granted);
-    const { seen } = claim;
-    const left = session.drop(claim, 'its holder has stopped waiting');
+    if (granted != null) return this.#granted(session, bid, granted);
+    const { seen } = bid;
+    const left = session.drop(bid, 'its holder has stopped waiting');
     if (signal?.aborted === true) return null;
     if (granted === undefined && (seen === null || isOwn())) throw undecided();
     if (granted === null && waits && seen !== null && seen.waiting.length >= waitingMax)
@@ -280,25 +280,25 @@ export class LeaseStore implements AsyncDisposable {
         `${waitingMax} holders already wait for the lease of ${resource}`,
       );
     if (granted === null) return null;
-    // Wait until the claim is dropped. Otherwise the caller's next attempt could find the lease held by its own old
-    // claim.
+    // Wait until the bid is dropped. Otherwise the caller's next attempt could find the lease held by its own old
+    // bid.
     await orAfter(timers, decidedWithinMs, left);
     const now = await open.reader.get(resource);
     return now === null ? null : held(now);
   }
 
-  #granted(session: LeaseSession, claim: OwnClaim, lease: Lease): Granted {
-    claim.ended.signal.addEventListener('abort', () => this.#closeWhenIdle(), { once: true });
+  #granted(session: LeaseSession, bid: OwnBid, lease: Lease): Granted {
+    bid.ended.signal.addEventListener('abort', () => this.#closeWhenIdle(), { once: true });
     const release = async (): Promise<void> => {
-      await orAfter(this.#network.timers, decidedWithinMs, session.drop(claim, 'the lease was released'));
+      await orAfter(this.#network.timers, decidedWithinMs, session.drop(bid, 'the lease was released'));
     };
-    const isHeld = (): boolean => session.presence.isAlive() && !claim.ended.signal.aborted;
+    const isHeld = (): boolean => session.presence.isAlive() && !bid.ended.signal.aborted;
     const remainingMs = (): number => (isHeld() ? session.presence.remainingMs() : 0);
     return {
       kind: 'granted',
       lease: new WriterLease(lease, {
         store: this,
-        signal: claim.ended.signal,
+        signal: bid.ended.signal,
         isHeld,
         remainingMs,
         release,
@@ -364,11 +364,11 @@ export class LeaseStore implements AsyncDisposable {
     return (this.#open = { session, reader: new LeaseReader(presence.links, timers) });
   }
 
-  /** Closes the session after `idleMs` without calls and claims, so that an unused store keeps no connections. */
+  /** Closes the session after `idleMs` without calls and bids, so that an unused store keeps no connections. */
   #closeWhenIdle(): void {
     this.#cancelIdle?.();
     const session = this.#open?.session;
-    const isIdle = (): boolean => this.#calls === 0 && session?.claims === 0 && !this.#isClosed;
+    const isIdle = (): boolean => this.#calls === 0 && session?.bids === 0 && !this.#isClosed;
     if (isIdle())
       this.#cancelIdle = this.#network.timers.after(idleMs, () => void (isIdle() && session!.close()));
   }
@@ -431,7 +431,7 @@ export class WriterLease implements AsyncDisposable {
     return this.#holding.remainingMs();
   }
 
-  /** Whether the given lease is still held through this object's claim. False after an adoption or a new grant. */
+  /** Whether the given lease is still held through this object's bid. False after an adoption or a new grant. */
   keeps({ session, ticket }: Lease): boolean {
     return session === this.#lease.session && ticket === this.#lease.ticket;
   }

@@ -1,6 +1,6 @@
 /** The time by which a request must be done. Its times are those of the monotonic clock. */
 import { PgquorumError } from '../platform/errors/error.ts';
-import type { Claimant } from '../platform/requests/shares.ts';
+import type { Requester } from '../platform/requests/shares.ts';
 import { clearTimer, monotonicMs, setTimer } from '../platform/runtime.ts';
 
 export interface Deadline {
@@ -9,7 +9,7 @@ export interface Deadline {
   /** Aborted when the caller is gone: the call was cancelled, or the connection closed. */
   readonly signal?: AbortSignal;
   /** The caller for whom the work is done. The work is limited to this caller's share of the connections. */
-  readonly caller?: Claimant | undefined;
+  readonly caller?: Requester | undefined;
 }
 
 export const timeOver = (deadline: Deadline): PgquorumError =>

@@ -14,7 +14,7 @@ import {
 } from './lease-state.ts';
 
 const shard = (number: number): string => shardLease({ name: 'docs', epoch: 0 }, number);
-const claim = (holder: string, { resource = 'job', ticket = 1, waits = true } = {}): LeaseStep => ({
+const bid = (holder: string, { resource = 'job', ticket = 1, waits = true } = {}): LeaseStep => ({
   kind: 'claim',
   resource,
   holder,
@@ -41,17 +41,17 @@ const after = (...commands: LeaseCommand[]): LeaseState =>
 describe('sessions', () => {
   test('the end of a session does not end a later one with the same id', () => {
     const state = after(
-      stepsOf('a', 1, claim('ada')),
+      stepsOf('a', 1, bid('ada')),
       end('a', 1),
-      stepsOf('a', 1, claim('ada')),
+      stepsOf('a', 1, bid('ada')),
       end('a', 1),
     );
     expect(state.leases.get('job')).toMatchObject({ holder: 'ada', epoch: 3 });
   });
 
   test('only so many claims wait', () => {
-    const claims = Array.from({ length: waitingMax + 2 }, (_, ticket) => claim('ada', { ticket }));
-    const { waiting } = after(stepsOf('a', 1, ...claims)).leases.get('job')!;
+    const bids = Array.from({ length: waitingMax + 2 }, (_, ticket) => bid('ada', { ticket }));
+    const { waiting } = after(stepsOf('a', 1, ...bids)).leases.get('job')!;
     expect(waiting.map(({ ticket }) => ticket)).toEqual(
       Array.from({ length: waitingMax }, (_, at) => at + 1),
     );
@@ -60,7 +60,7 @@ describe('sessions', () => {
 
 describe('the writer generations of shards', () => {
   const resource = shard(0);
-  const inLine = [stepsOf('a', 1, claim('ada', { resource })), stepsOf('b', 1, claim('bob', { resource }))];
+  const inLine = [stepsOf('a', 1, bid('ada', { resource })), stepsOf('b', 1, bid('bob', { resource }))];
 
   test('a transfer continues the writer generation', () => {
     const state = after(...inLine, stepsOf('a', 2, { kind: 'transfer', resource, epoch: 1, to: 'bob' }));
@@ -81,10 +81,10 @@ describe('the writer generations of shards', () => {
   });
 
   test('the shards of one command share a number, and other leases have none', () => {
-    const claims = [shard(0), shard(1), 'job'].map((resourceName, ticket) =>
-      claim('ada', { resource: resourceName, ticket }),
+    const bids = [shard(0), shard(1), 'job'].map((resourceName, ticket) =>
+      bid('ada', { resource: resourceName, ticket }),
     );
-    const state = after(stepsOf('a', 1, ...claims));
+    const state = after(stepsOf('a', 1, ...bids));
     expect([...state.leases.values()].map(({ generation }) => generation?.number)).toEqual([1, 1, undefined]);
   });
 
@@ -133,8 +133,8 @@ describe('any log', () => {
       const made = steps.map(({ kind: step, resource, holder: name, waits, stale }): LeaseStep => {
         const lease = before.leases.get(resource);
         const epoch = (lease?.epoch ?? 0) - stale;
-        const own = lease && [lease, ...lease.waiting].findLast((claimant) => claimant.session === session);
-        if (step === 'claim') return claim(name, { resource, waits, ticket: (tickets += 1) });
+        const own = lease && [lease, ...lease.waiting].findLast((bidder) => bidder.session === session);
+        if (step === 'claim') return bid(name, { resource, waits, ticket: (tickets += 1) });
         if (step === 'drop') return { kind: step, resource, ticket: (own?.ticket ?? 0) - stale };
         if (step === 'adopt') return { kind: step, resource, epoch, ticket: (tickets += 1) };
         return step === 'release'
@@ -154,11 +154,11 @@ describe('any log', () => {
     fc.assert(fc.property(logs, (log) => log.forEach(check)));
 
   /**
-   * The reference model: one list of all claims. The first claim for a resource holds the lease, and gets an epoch when
+   * The reference model: one list of all bids. The first bid for a resource holds the lease, and gets an epoch when
    * it becomes the first.
    */
   class Model {
-    claims: { resource: string; holder: string; session: string; ticket: number; epoch?: number }[] = [];
+    bids: { resource: string; holder: string; session: string; ticket: number; epoch?: number }[] = [];
     readonly #sessions = new Map<string, { opened: number; last: number }>();
 
     apply(command: LeaseCommand, index: number): void {
@@ -166,7 +166,7 @@ describe('any log', () => {
         const [{ id, opened }] = command.sessions as [{ id: string; opened: number }];
         if (this.#sessions.get(id)?.opened !== opened) return;
         this.#sessions.delete(id);
-        this.claims = this.claims.filter(({ session }) => session !== id);
+        this.bids = this.bids.filter(({ session }) => session !== id);
         return this.#grant(index);
       }
       const { opened = index, last = 0 } = this.#sessions.get(command.session) ?? {};
@@ -179,25 +179,25 @@ describe('any log', () => {
     }
 
     of(resource: string): Model['claims'] {
-      return this.claims.filter((held) => held.resource === resource);
+      return this.bids.filter((held) => held.resource === resource);
     }
 
     #take(step: LeaseStep, session: string): void {
       const [first, ...waiting] = this.of(step.resource);
-      const without = (...removed: unknown[]) => this.claims.filter((held) => !removed.includes(held));
+      const without = (...removed: unknown[]) => this.bids.filter((held) => !removed.includes(held));
       if (step.kind === 'claim') {
         if (step.waits || first === undefined)
-          this.claims.push({ resource: step.resource, holder: step.holder, ticket: step.ticket, session });
+          this.bids.push({ resource: step.resource, holder: step.holder, ticket: step.ticket, session });
       } else if (step.kind === 'drop')
-        this.claims = without(
+        this.bids = without(
           ...this.of(step.resource).filter((held) => held.session === session && held.ticket === step.ticket),
         );
       else if (first?.epoch !== step.epoch) return;
-      else if (step.kind === 'release') this.claims = without(first);
+      else if (step.kind === 'release') this.bids = without(first);
       else if (step.kind === 'adopt') Object.assign(first, { session, ticket: step.ticket });
       else if (step.kind === 'transfer') {
         const next = waiting.find((waiter) => waiter.holder === step.to);
-        if (next !== undefined) this.claims = [next, ...without(first, next)];
+        if (next !== undefined) this.bids = [next, ...without(first, next)];
       }
     }
 
@@ -214,8 +214,8 @@ describe('any log', () => {
           model.apply(command, index);
           for (const resource of resources) {
             const lease = state.leases.get(resource);
-            const claims = lease ? [lease, ...lease.waiting.map((waiter) => ({ ...waiter, resource }))] : [];
-            expect(claims).toMatchObject(model.of(resource));
+            const bids = lease ? [lease, ...lease.waiting.map((waiter) => ({ ...waiter, resource }))] : [];
+            expect(bids).toMatchObject(model.of(resource));
           }
         }
       }),

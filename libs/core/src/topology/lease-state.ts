@@ -9,12 +9,12 @@ import { shardLeasePrefix, writerLease } from '../tables/writers.ts';
 import { unreachable } from '../platform/errors/error.ts';
 
 /** The request of one holder for one resource. */
-export interface Claim {
+export interface Bid {
   /** The name that the holder has given itself. */
   readonly holder: string;
-  /** The session that keeps the claim alive. */
+  /** The session that keeps the bid alive. */
   readonly session: string;
-  /** Identifies the claim within its session. */
+  /** Identifies the bid within its session. */
   readonly ticket: number;
   readonly ttlMs: number;
   /** Identifies the request of a client, so that a retry finds the lease that an earlier try was granted. */
@@ -42,14 +42,14 @@ export interface Ceiling {
 /** How far a ceiling is set ahead of the clock. */
 export const ceilingAheadMs = 30_000;
 
-export interface Lease extends Claim {
+export interface Lease extends Bid {
   readonly resource: string;
   /** The log index of the command that granted the lease. */
   readonly epoch: number;
   /** When the lease was granted, by the clock of the proposer. It is only displayed. */
   readonly since: string;
-  /** The claims that wait for the lease. The first one gets it next. */
-  readonly waiting: readonly Claim[];
+  /** The bids that wait for the lease. The first one gets it next. */
+  readonly waiting: readonly Bid[];
   readonly generation: WriterGeneration | null;
   /** Only the writer lease has one, and only since the SQL port has first written in this cluster. */
   readonly ceiling?: Ceiling;
@@ -94,8 +94,8 @@ export const noLeases: LeaseState = {
 export const generationsLeap = 10_000;
 
 export type LeaseStep = { readonly resource: string } & (
-  | ({ readonly kind: 'claim'; readonly waits: boolean } & Omit<Claim, 'session'>)
-  /** Withdraws a claim of this session, whether it holds the lease or waits. */
+  | ({ readonly kind: 'claim'; readonly waits: boolean } & Omit<Bid, 'session'>)
+  /** Withdraws a bid of this session, whether it holds the lease or waits. */
   | { readonly kind: 'drop'; readonly ticket: number }
   /** Moves the lease to this session, which keeps it alive from now on. Its holder and epoch do not change. */
   | { readonly kind: 'adopt'; readonly epoch: number; readonly ticket: number }
@@ -121,7 +121,7 @@ export const isLeaseCommand = (entry: object): entry is LeaseCommand => 'kind' i
 /** The resources of pgquorum itself begin with this. */
 export const ownPrefix = 'pgquorum:';
 
-/** The number of waiting claims is limited, because every change of a lease rewrites its whole list of waiters. */
+/** The number of waiting bids is limited, because every change of a lease rewrites its whole list of waiters. */
 export const waitingMax = 256;
 
 export function decideLeases(state: LeaseState, command: LeaseCommand, index: number): LeaseState {
@@ -144,7 +144,7 @@ export function decideLeases(state: LeaseState, command: LeaseCommand, index: nu
   return next.state;
 }
 
-const claimOf = ({ holder, session, ticket, ttlMs, request }: Claim): Claim => ({
+const bidOf = ({ holder, session, ticket, ttlMs, request }: Bid): Bid => ({
   holder,
   session,
   ticket,
@@ -185,18 +185,18 @@ class NextState {
   take(step: LeaseStep, session: string): void {
     const lease = this.#leases.get(step.resource);
     if (step.kind === 'claim') {
-      const claim = claimOf({ ...step, session });
-      if (lease === undefined) this.#grant(step.resource, [claim]);
+      const bid = bidOf({ ...step, session });
+      if (lease === undefined) this.#grant(step.resource, [bid]);
       else if (step.waits && lease.waiting.length < waitingMax)
-        this.#leases.set(step.resource, { ...lease, waiting: [...lease.waiting, claim] });
+        this.#leases.set(step.resource, { ...lease, waiting: [...lease.waiting, bid] });
       return;
     }
     if (lease === undefined || (step.kind !== 'drop' && step.epoch !== lease.epoch)) return;
     switch (step.kind) {
       case 'drop':
-        return this.withdraw(lease, (claim) => claim.session === session && claim.ticket === step.ticket);
+        return this.withdraw(lease, (bid) => bid.session === session && bid.ticket === step.ticket);
       case 'release':
-        return this.withdraw(lease, (claim) => claim === lease);
+        return this.withdraw(lease, (bid) => bid === lease);
       case 'adopt':
         this.#touch(lease);
         this.#leases.set(lease.resource, { ...lease, session, ticket: step.ticket });
@@ -218,9 +218,9 @@ class NextState {
     }
   }
 
-  /** Removes claims. If the holder is among them, the first one that waits gets the lease. */
-  withdraw(lease: Lease, isMeant: (claim: Claim) => boolean): void {
-    const waiting = lease.waiting.filter((claim) => !isMeant(claim));
+  /** Removes bids. If the holder is among them, the first one that waits gets the lease. */
+  withdraw(lease: Lease, isMeant: (bid: Bid) => boolean): void {
+    const waiting = lease.waiting.filter((bid) => !isMeant(bid));
     if (isMeant(lease)) {
       this.#touch(lease);
       this.#grant(lease.resource, waiting);
@@ -229,7 +229,7 @@ class NextState {
 
   #grant(
     resource: string,
-    [first, ...waiting]: readonly Claim[],
+    [first, ...waiting]: readonly Bid[],
     handed: WriterGeneration | null = null,
   ): void {
     if (first === undefined) return void this.#leases.delete(resource);
@@ -248,7 +248,7 @@ class NextState {
     this.#ceilingMs = Math.max(ceiling.ms, ceiling.inheritedMs);
   }
 
-  #touch({ session: id }: Claim): void {
+  #touch({ session: id }: Bid): void {
     const session = this.sessions.get(id);
     if (session !== undefined) this.sessions.set(id, { ...session, touched: this.#index });
   }

@@ -10,7 +10,7 @@ import type { LogBatch, Position } from '#core/model/changes/change.ts';
 import { PendingWork } from '#core/platform/pending-work.ts';
 import type { ChangeLogReader } from '#core/changelog/index.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { Shares, type Claimant } from '#core/platform/requests/shares.ts';
+import { Shares, type Requester } from '#core/platform/requests/shares.ts';
 import { monotonicMs, sleep } from '#core/platform/runtime.ts';
 import type { OriginPosition } from './position.ts';
 import type { ChangeSource } from './source.ts';
@@ -62,7 +62,7 @@ export class ChangeChannel {
   async *follow(
     place: OriginPosition,
     signal: AbortSignal,
-    caller?: Claimant,
+    caller?: Requester,
   ): AsyncGenerator<LogBatch, void> {
     let held = place.position;
     for (let near = await this.#isNear(held); !signal.aborted; near = true) {
@@ -157,7 +157,7 @@ export class ChangeChannel {
   async *#catchUp(
     place: OriginPosition,
     signal: AbortSignal,
-    caller: Claimant | undefined,
+    caller: Requester | undefined,
   ): AsyncGenerator<LogBatch, void> {
     if (!this.#own.admits(caller, this.source.readingsMax))
       throw new PgquorumError(

@@ -19,7 +19,7 @@ import {
   type OriginPosition,
   type StreamPosition,
 } from './position.ts';
-import type { Claimant } from '#core/platform/requests/shares.ts';
+import type { Requester } from '#core/platform/requests/shares.ts';
 
 export interface ChangeStep {
   /** Null if there was nothing new for a while. */
@@ -39,7 +39,7 @@ export interface OpenOptions {
   readonly from: string;
   readonly signal: AbortSignal;
   /** Identifies the caller, so that the limited number of readers for catching up is divided among the callers. */
-  readonly caller?: Claimant | undefined;
+  readonly caller?: Requester | undefined;
   /**
    * Returns a barrier for each origin: a position in its WAL. The stream ends when it has returned all commits before
    * these barriers. To detect that, each log must get a commit after its barrier, such as a heartbeat.

@@ -23,7 +23,7 @@ import { requestError } from '#core/postgres/request-error.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { patiently } from '#core/postgres/session.pg.ts';
 import { retry } from '#core/platform/loops.ts';
-import type { Claimant } from '#core/platform/requests/shares.ts';
+import type { Requester } from '#core/platform/requests/shares.ts';
 import type { ReplicaRouter } from '#core/quorum/index.pg.ts';
 import { RowScanner, type Page, type PageRow } from '#core/rows/index.pg.ts';
 import { splitTenant, type Filter } from '#core/rows/index.ts';
@@ -43,7 +43,7 @@ export interface ExportRequest extends ExportWanted {
   /** The export includes the writes that this token names. */
   readonly token: Token | null;
   readonly signal: AbortSignal;
-  readonly caller?: Claimant;
+  readonly caller?: Requester;
 }
 
 interface Place {

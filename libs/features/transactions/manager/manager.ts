@@ -16,7 +16,7 @@ import type { Consistency } from '#core/platform/config/choices.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { retry, until, type RetryPolicy } from '#core/platform/loops.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
-import { claimantOf, largeShare, Shares } from '#core/platform/requests/shares.ts';
+import { requesterOf, largeShare, Shares } from '#core/platform/requests/shares.ts';
 import { AdmissionQueue } from '#core/platform/requests/admission-queue.ts';
 import {
   clearTimer,
@@ -316,7 +316,7 @@ export class TransactionManager {
       ? this.#keyOf(call, call.body ?? JSON.stringify(operations), options.level, collections)
       : null;
     await this.#checkFence(options);
-    const leave = await this.#runs.enter(call.signal, claimantOf(call.principal, tenant));
+    const leave = await this.#runs.enter(call.signal, requesterOf(call.principal, tenant));
     const committed = await retry(() => {
       if (this.#isClosed) throw shuttingDown();
       const id = this.#newId(call.principal);
@@ -371,8 +371,8 @@ export class TransactionManager {
     const ownMax = Math.max(1, Math.floor((2 * max) / 3));
     const own = [...this.#open.values()].filter((open) => open.principal === principal).length;
     const shares = new Shares(ownMax / max);
-    for (const open of this.#open.values()) shares.take(claimantOf(open.principal, open.tenant));
-    if (own >= ownMax || !shares.admits(claimantOf(principal, tenant), max))
+    for (const open of this.#open.values()) shares.take(requesterOf(open.principal, open.tenant));
+    if (own >= ownMax || !shares.admits(requesterOf(principal, tenant), max))
       throw new PgquorumError(
         'too_many_transactions',
         shares.taken < max

@@ -1,6 +1,6 @@
 /** The identity of a caller, and how long it is valid. */
 import type { Rights } from '#core/platform/access/rights.ts';
-import type { Claimant } from '#core/platform/requests/shares.ts';
+import type { Requester } from '#core/platform/requests/shares.ts';
 import { timeoutSignal, machineClockMs } from '#core/platform/runtime.ts';
 
 export interface Identity {
@@ -17,7 +17,7 @@ export interface Identity {
   readonly revoked?: AbortSignal;
 }
 
-export const callerOf = ({ principal, rights }: Identity): Claimant => ({ principal, tenant: rights.tenant });
+export const callerOf = ({ principal, rights }: Identity): Requester => ({ principal, tenant: rights.tenant });
 
 /** Returns a signal that aborts with `signal`, and also when the caller's JWT expires. */
 export function untilExpired({ expiresAtMs }: Identity, signal: AbortSignal): AbortSignal {

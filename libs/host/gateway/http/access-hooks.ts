@@ -7,7 +7,7 @@ import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
 import type { Operation } from '#api/operation.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Leave, AdmissionQueue } from '#core/platform/requests/admission-queue.ts';
-import type { Claimant } from '#core/platform/requests/shares.ts';
+import type { Requester } from '#core/platform/requests/shares.ts';
 import type { Access } from '../access/access.ts';
 import type { AuditLog, Source } from '../access/audit.ts';
 import { nobody } from '../access/guard.ts';
@@ -141,7 +141,7 @@ async function acquireSlot(request: FastifyRequest, reply: FastifyReply, limits:
 }
 
 /** If the caller disconnects, the request stops waiting. */
-async function waitForSlot(reply: FastifyReply, queue: AdmissionQueue, caller: Claimant): Promise<Leave> {
+async function waitForSlot(reply: FastifyReply, queue: AdmissionQueue, caller: Requester): Promise<Leave> {
   const gone = new AbortController();
   const leaveRow = (): void => gone.abort();
   reply.raw.once('close', leaveRow);

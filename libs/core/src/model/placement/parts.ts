@@ -19,7 +19,7 @@ export function zoneLevel(zones: readonly (readonly unknown[])[], replicas: numb
   return level;
 }
 
-interface Claim {
+interface Demand {
   readonly weight: number;
   readonly min: number;
   readonly max: number;
@@ -43,18 +43,18 @@ export function nodeParts(nodes: readonly WeightedNode[], replicas: number): Map
   );
   return new Map(
     zones.flatMap((zone, at) => {
-      const claims = zone.map(({ weight }) => ({ weight, min: 0, max: 1 }));
-      return divide(ofZones[at]!, claims).map((part, place) => [zone[place]!.name, part] as const);
+      const demands = zone.map(({ weight }) => ({ weight, min: 0, max: 1 }));
+      return divide(ofZones[at]!, demands).map((part, place) => [zone[place]!.name, part] as const);
     }),
   );
 }
 
-/** Divides `total` among the claims by weight. Each claim gets at least its `min` and at most its `max`. */
-function divide(total: number, claims: readonly Claim[]): number[] {
+/** Divides `total` among the demands by weight. Each demand gets at least its `min` and at most its `max`. */
+function divide(total: number, demands: readonly Demand[]): number[] {
   const at = (rate: number): number[] =>
-    claims.map(({ weight, min, max }) => Math.min(max, Math.max(min, rate * weight)));
+    demands.map(({ weight, min, max }) => Math.min(max, Math.max(min, rate * weight)));
   let low = 0;
-  let high = Math.max(0, ...claims.map(({ weight, max }) => max / weight));
+  let high = Math.max(0, ...demands.map(({ weight, max }) => max / weight));
   for (let halved = 0; halved < 100; halved += 1) {
     const middle = (low + high) / 2;
     if (sum(at(middle), (part) => part) < total) low = middle;

@@ -6,7 +6,7 @@
  */
 import { clearTimer, setTimer } from '../runtime.ts';
 import { PgquorumError } from '../errors/error.ts';
-import { Shares, type Claimant } from './shares.ts';
+import { Shares, type Requester } from './shares.ts';
 
 export interface AdmissionLimits {
   /** How many requests may run at once. The value is read at each use, so it may be a getter. */
@@ -21,7 +21,7 @@ export interface AdmissionLimits {
 export type Leave = () => void;
 
 interface Waiting {
-  readonly caller: Claimant | undefined;
+  readonly caller: Requester | undefined;
   /** Called when the request may run. */
   readonly go: (leave: Leave) => void;
 }
@@ -50,16 +50,16 @@ export class AdmissionQueue {
    * Waits until the request may run. Throws `overloaded` if the queue is full or the wait is too long. If `gone` aborts
    * first, the request stops waiting.
    */
-  async enter(gone?: AbortSignal, caller?: Claimant): Promise<Leave> {
+  async enter(gone?: AbortSignal, caller?: Requester): Promise<Leave> {
     return this.enterNow(caller) ?? this.#enqueue(gone, caller);
   }
 
   /** Like `enter`, but returns null if the request would have to wait. */
-  enterNow(caller?: Claimant): Leave | null {
+  enterNow(caller?: Requester): Leave | null {
     return this.#places.admits(caller, this.#limits.runningMax) ? this.#placeOf(caller) : null;
   }
 
-  #placeOf(caller: Claimant | undefined): Leave {
+  #placeOf(caller: Requester | undefined): Leave {
     const release = this.#places.take(caller);
     return () => {
       release();
@@ -72,7 +72,7 @@ export class AdmissionQueue {
     };
   }
 
-  #enqueue(gone: AbortSignal | undefined, caller: Claimant | undefined): Promise<Leave> {
+  #enqueue(gone: AbortSignal | undefined, caller: Requester | undefined): Promise<Leave> {
     const { waitingMax, waitMs } = this.#limits;
     if (!this.#queue.admits(caller, waitingMax))
       throw overloaded(

@@ -1,10 +1,10 @@
 import { expect, test } from '@jest/globals';
-import { claimantOf, largeShare, ownerOf, Shares, type Claimant } from './shares.ts';
+import { requesterOf, largeShare, ownerOf, Shares, type Requester } from './shares.ts';
 
-const key = (name: string, tenant: string | null = null): Claimant => ({ principal: `key:${name}`, tenant });
+const key = (name: string, tenant: string | null = null): Requester => ({ principal: `key:${name}`, tenant });
 
 /** Takes places until one is refused. */
-function fill(shares: Shares, max: number, callerAt: (at: number) => Claimant): number {
+function fill(shares: Shares, max: number, callerAt: (at: number) => Requester): number {
   let taken = 0;
   for (; shares.admits(callerAt(taken), max); taken += 1) shares.take(callerAt(taken));
   return taken;
@@ -35,5 +35,5 @@ test('the caller with the fewest places is next', () => {
 });
 
 test('an owner tells its principal', () => {
-  expect(claimantOf(ownerOf('jwt:a/b', 'acme'), 'acme')).toEqual({ principal: 'jwt:a/b', tenant: 'acme' });
+  expect(requesterOf(ownerOf('jwt:a/b', 'acme'), 'acme')).toEqual({ principal: 'jwt:a/b', tenant: 'acme' });
 });

@@ -8,7 +8,7 @@
  * could invent any number of tenants. So all tenants of one API key together are limited too, to a larger share.
  */
 
-export interface Claimant {
+export interface Requester {
   /** `key:…`, `jwt:…`, or `anonymous`. Anonymous callers cannot be told apart, so no share limits them. */
   readonly principal: string;
   readonly tenant: string | null;
@@ -35,7 +35,7 @@ export class Shares {
   }
 
   /** Whether the caller may take another one of `max` places. `caller` is undefined for the process's own work. */
-  admits(caller: Claimant | undefined, max: number): boolean {
+  admits(caller: Requester | undefined, max: number): boolean {
     const free = max - this.#taken;
     if (free <= 0 || caller === undefined || this.#share >= 1) return free > 0;
     const fits = (held: number, share: number) => held === 0 || (free > 1 && held < share * (held + free));
@@ -44,7 +44,7 @@ export class Shares {
   }
 
   /** Returns the waiter whose caller has the fewest places and may take another. Among equals, the first wins. */
-  next<T>(waiting: Iterable<T>, callerOf: (one: T) => Claimant | undefined, max: number): T | undefined {
+  next<T>(waiting: Iterable<T>, callerOf: (one: T) => Requester | undefined, max: number): T | undefined {
     if (this.#taken >= max) return undefined;
     let next = undefined as T | undefined;
     let fewest = Infinity;
@@ -61,7 +61,7 @@ export class Shares {
   }
 
   /** Returns a function that releases the place. Further calls of it have no effect. */
-  take(caller: Claimant | undefined): () => void {
+  take(caller: Requester | undefined): () => void {
     this.#count(caller, 1);
     let isHeld = true;
     return () => {
@@ -70,13 +70,13 @@ export class Shares {
     };
   }
 
-  #heldBy(caller: Claimant | undefined): number {
+  #heldBy(caller: Requester | undefined): number {
     if (caller === undefined) return 0;
     const { principal, tenant } = caller;
     return (tenant === null ? this.#byPrincipal.get(principal) : this.#byTenant.get(tenant)) ?? 0;
   }
 
-  #count(caller: Claimant | undefined, change: 1 | -1): void {
+  #count(caller: Requester | undefined, change: 1 | -1): void {
     this.#taken += change;
     if (caller === undefined) return;
     if (caller.tenant !== null) add(this.#byTenant, caller.tenant, change);
@@ -98,7 +98,7 @@ export const ownerOf = (principal: string, tenant: string | null): string =>
   tenant === null ? principal : `tenant:${tenant}/${principal}`;
 
 /** The reverse of `ownerOf`. */
-export const claimantOf = (owner: string, tenant: string | null): Claimant => ({
+export const requesterOf = (owner: string, tenant: string | null): Requester => ({
   principal: owner.replace(/^tenant:[^/]*\//, ''),
   tenant,
 });

@@ -61,7 +61,7 @@ export type Outcome =
   | { readonly kind: 'not transferred'; readonly hasClosed: boolean };
 
 /** The request of this process for the lease. The node has a lease some round trips before it is `granted` here. */
-export type Claim =
+export type Bid =
   | { readonly kind: 'none' | 'asked' }
   | { readonly kind: 'granted'; readonly epoch: number; readonly atMs: number; readonly isHeld: boolean };
 
@@ -76,7 +76,7 @@ export interface Sight {
   readonly position: number;
   /** The nodes that answer the probes of this process, and can write. */
   readonly up: readonly string[];
-  readonly claim: Claim;
+  readonly bid: Bid;
   readonly outcome: Outcome | undefined;
   /** Leased collections or locking transactions are being opened (followers.pg.ts). */
   readonly areFollowersOpening: boolean;
@@ -87,7 +87,7 @@ export interface Sight {
 
 export const standby: WriterState = { kind: 'standby' };
 export const isHolding = (state: WriterState): state is HoldingState => 'epoch' in state;
-export const hasClaim = (state: WriterState): boolean => state.kind === 'claiming' || isHolding(state);
+export const hasBid = (state: WriterState): boolean => state.kind === 'claiming' || isHolding(state);
 
 /**
  * A node waits `perRank` for each better node before it asks for the lease. After its start, it leaves a free lease to
@@ -143,26 +143,26 @@ export function nextState(state: WriterState, sight: Sight): WriterState {
 }
 
 function withoutLease(state: Exclude<WriterState, Holding>, sight: Sight): WriterState {
-  const { node, lease, claim, nowMs, ttlMs } = sight;
+  const { node, lease, bid, nowMs, ttlMs } = sight;
   if (state.kind === 'claiming') {
-    if (claim.kind === 'none') return standby;
+    if (bid.kind === 'none') return standby;
     if (lease?.holder === node && lease.epoch > state.after)
       return { kind: 'catching up', epoch: lease.epoch, sinceMs: nowMs };
     // A node that does not learn of its own lease cannot open, and would keep all others from it.
-    if (claim.kind === 'granted' && nowMs > claim.atMs + ttlMs) return standby;
+    if (bid.kind === 'granted' && nowMs > bid.atMs + ttlMs) return standby;
   }
   if (!wantsLease(sight)) return standby;
   if (state.kind === 'standby') return { kind: 'queued', sinceMs: nowMs };
-  if (state.kind === 'claiming' || claim.kind !== 'none' || nowMs < turnAtMs(state.sinceMs, sight))
+  if (state.kind === 'claiming' || bid.kind !== 'none' || nowMs < turnAtMs(state.sinceMs, sight))
     return state;
   return { kind: 'claiming', sinceMs: state.sinceMs, after: lease?.epoch ?? 0 };
 }
 
 /** False as soon as the lease may have ended, also if the node does not know that. */
-export function holds({ epoch, sinceMs }: Holding, { lease, claim, nowMs, ttlMs }: Sight): boolean {
+export function holds({ epoch, sinceMs }: Holding, { lease, bid, nowMs, ttlMs }: Sight): boolean {
   if (lease?.epoch !== epoch) return false;
-  if (claim.kind === 'granted') return claim.isHeld && claim.epoch === epoch;
-  return claim.kind === 'asked' && nowMs < sinceMs + ttlMs;
+  if (bid.kind === 'granted') return bid.isHeld && bid.epoch === epoch;
+  return bid.kind === 'asked' && nowMs < sinceMs + ttlMs;
 }
 
 /** The node to which an operator wants the present lease moved. */
@@ -209,8 +209,8 @@ function turnAtMs(queuedMs: number, sight: Sight): number {
 }
 
 /** The nodes to which the lease can be transferred now, the best one first. */
-export function waitingOf({ topology, lease, claim, up }: Sight): string[] {
-  if (claim.kind !== 'granted' || lease === undefined) return [];
+export function waitingOf({ topology, lease, bid, up }: Sight): string[] {
+  if (bid.kind !== 'granted' || lease === undefined) return [];
   return writerCandidates(topology, lease).filter(
     (name) =>
       name !== lease.holder && up.includes(name) && lease.waiting.some(({ holder }) => holder === name),

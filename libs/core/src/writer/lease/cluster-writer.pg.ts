@@ -1,5 +1,5 @@
 /**
- * Does what the state of this node in the writer lease asks for (states.ts): it claims the lease, proposes, opens and
+ * Does what the state of this node in the writer lease asks for (states.ts): it bids for the lease, proposes, opens and
  * closes the SQL port, and runs the task of the state. The loop `writer` (writer.pg.ts) calls `poll`.
  *
  * Invariant: after a poll, nothing is open under a lease that this process does not hold.
@@ -24,7 +24,7 @@ import { advanceSequencesSql, closePortSql, moveWriterTo } from '../failover/mov
 import { ownPositions, positionsIn, type PositionContext } from '../failover/positions.pg.ts';
 import { Spread } from '../failover/spread.pg.ts';
 import {
-  hasClaim,
+  hasBid,
   holds,
   isBusy,
   isHolding,
@@ -33,7 +33,7 @@ import {
   proposalOf,
   standby,
   waitingOf,
-  type Claim,
+  type Bid,
   type HoldingState,
   type Outcome,
   type Sight,
@@ -85,7 +85,7 @@ export class ClusterWriter {
   readonly #closing = new PendingWork();
   #state = standby;
   #now!: WriterPoll;
-  #claim: { readonly giveUp: AbortController; granted?: { own: WriterLease; atMs: number } } | undefined;
+  #bid: { readonly giveUp: AbortController; granted?: { own: WriterLease; atMs: number } } | undefined;
   #held: Held | undefined;
   #proposed = { revision: -1, atMs: 0 };
   #reviewed = { revision: -1, atMs: 0 };
@@ -116,20 +116,20 @@ export class ClusterWriter {
     const state = nextState(this.#state, sight);
     if (state !== this.#state) this.#wake();
     this.#state = state;
-    if (!hasClaim(state)) this.#claim?.giveUp.abort();
-    if (state.kind === 'claiming' && this.#claim === undefined) void this.#acquire(state.after > 0);
+    if (!hasBid(state)) this.#bid?.giveUp.abort();
+    if (state.kind === 'claiming' && this.#bid === undefined) void this.#acquire(state.after > 0);
     if (isHolding(state)) await this.#hold(state, (this.#held ??= this.#beginHolding()));
     else if (this.#endHolding()) await this.#client.query(closeWriterSql);
     const proposal = proposalOf(state, sight);
     await (proposal === null ? this.#review() : this.#propose(proposal));
-    if (this.#held?.tasks.names.length === 0 || this.#claim === undefined)
+    if (this.#held?.tasks.names.length === 0 || this.#bid === undefined)
       this.#closing.add(this.#connections.closeUnused(''));
   }
 
   /** Stops all work. The caller closes the writer on the node. */
   async stop(): Promise<void> {
     this.#state = standby;
-    this.#claim?.giveUp.abort();
+    this.#bid?.giveUp.abort();
     this.#endHolding();
     this.#closing.add(this.#connections[Symbol.asyncDispose]());
     await this.#closing.ended();
@@ -141,10 +141,10 @@ export class ClusterWriter {
   }
 
   #sight(): Sight {
-    const { granted } = this.#claim ?? {};
-    const claim: Claim =
+    const { granted } = this.#bid ?? {};
+    const bid: Bid =
       granted === undefined
-        ? { kind: this.#claim === undefined ? 'none' : 'asked' }
+        ? { kind: this.#bid === undefined ? 'none' : 'asked' }
         : {
             kind: 'granted',
             epoch: Number(granted.own.epoch),
@@ -155,7 +155,7 @@ export class ClusterWriter {
       ...this.#now,
       node: this.#options.node.name,
       up: this.#up(),
-      claim,
+      bid,
       outcome: this.#held?.outcome?.of === this.#state ? this.#held.outcome.value : undefined,
       areFollowersOpening: this.#held?.followers.areOpening === true,
       nowMs: monotonicMs(),
@@ -168,7 +168,7 @@ export class ClusterWriter {
     const { node, nodes, logger } = this.#options;
     const giveUp = new AbortController();
     const { signal } = giveUp;
-    this.#claim = { giveUp };
+    this.#bid = { giveUp };
     for (const { name, address } of nodes.filter((other) => this.#up().includes(other.name)))
       this.#connections
         .on(address)
@@ -178,7 +178,7 @@ export class ClusterWriter {
       const outcome = await this.#store.acquire(writerLease, { signal });
       if (outcome.kind === 'held') return;
       const own = outcome.lease;
-      this.#claim.granted = { own, atMs: monotonicMs() };
+      this.#bid.granted = { own, atMs: monotonicMs() };
       this.#wake();
       const over = AbortSignal.any([signal, own.signal]);
       if (!over.aborted)
@@ -189,7 +189,7 @@ export class ClusterWriter {
         logger.warn({ err }, 'the node cannot ask for the writer lease, and will try again');
       await pause(proposeAgainMs, signal);
     } finally {
-      this.#claim = undefined;
+      this.#bid = undefined;
       this.#wake();
     }
   }
@@ -255,7 +255,7 @@ export class ClusterWriter {
         onFailure: (reason) => this.#note(held, state.epoch, reason),
       });
     // A merge must begin after a majority knows the writer generation (handover.pg.ts).
-    const isStaying = isHandedOver(lease) || (this.#claim?.granted !== undefined && held.note !== undefined);
+    const isStaying = isHandedOver(lease) || (this.#bid?.granted !== undefined && held.note !== undefined);
     // The writes of a leased collection would win against commits for which the operator wants to wait.
     const waits =
       state.kind === 'catching up' && !isHandedOver(lease) && writerSettingOf(topology).failover === 'wait';
@@ -288,7 +288,7 @@ export class ClusterWriter {
   /** Tells the triggers until when the lease lasts, and between which timestamps they may write. */
   async #renew({ sinceMs }: HoldingState, { tasks, isPortOpen }: Held, lease: Lease): Promise<void> {
     const { topology, clockMs } = this.#now;
-    const own = this.#claim?.granted?.own;
+    const own = this.#bid?.granted?.own;
     // This begins with the time of the poll, so a statement that arrives late extends nothing.
     const untilMs = Math.floor(clockMs + (own?.remainingMs ?? sinceMs + this.#options.ttlMs - monotonicMs()));
     const values = [untilMs, lease.ceiling?.ms ?? 0, floorOf(writerSettingOf(topology))];
@@ -312,7 +312,7 @@ export class ClusterWriter {
     if (held.outcome?.of === state) return;
     const end = (value: Outcome): void => void (held.outcome = { of: state, value });
     const { to } = state;
-    const { own } = this.#claim!.granted!;
+    const { own } = this.#bid!.granted!;
     let hasClosed = false;
     const pass = (): Promise<void> => {
       context.logger.info({ to }, 'passing the writer lease on');

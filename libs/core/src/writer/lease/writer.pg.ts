@@ -130,7 +130,7 @@ interface PollRow {
 }
 
 /** This node's request for the lease of one shard. `own` is set once the lease is granted. */
-interface Claim {
+interface Bid {
   readonly giveUp: AbortController;
   own?: WriterLease;
   isOpen?: boolean;
@@ -150,7 +150,7 @@ class NodeWriter implements AsyncDisposable {
   readonly #store: LeaseStore;
   #writer: ClusterWriter | undefined;
   /** This map and the next two are keyed by the name (`resource`) of the lease. */
-  readonly #claims = new Map<string, Claim>();
+  readonly #bids = new Map<string, Bid>();
   #leases = new Map<string, Lease>();
   #freeSinceMs = new Map<string, number>();
   /** The transaction leases that have had a holder. */
@@ -204,13 +204,13 @@ class NodeWriter implements AsyncDisposable {
     });
     const groups = all.filter((group) => !followsWriter(group));
     const prefixes = groups.map(shardLeasesOf);
-    for (const [resource, { giveUp }] of this.#claims)
+    for (const [resource, { giveUp }] of this.#bids)
       if (!prefixes.some((prefix) => resource.startsWith(prefix))) giveUp.abort();
     const freeSinceMs = this.#freeSinceMs;
     this.#freeSinceMs = new Map();
     for (const group of groups) {
       const able = new Set(held?.[groupText(group)]);
-      this.#claimShards(group, able, freeSinceMs);
+      this.#bidForShards(group, able, freeSinceMs);
       this.#workOn(group, able);
     }
     this.#shards = groups.reduce((sum, { shards }) => sum + shards, 0);
@@ -270,13 +270,13 @@ class NodeWriter implements AsyncDisposable {
   async #forgetEnded(): Promise<void> {
     if (!this.#hasEnded) return;
     this.#hasEnded = false;
-    const kept = [...this.#claims].flatMap(([resource, { own }]) => (own === undefined ? [] : resource));
+    const kept = [...this.#bids].flatMap(([resource, { own }]) => (own === undefined ? [] : resource));
     await this.#client.query('delete from pgquorum.shard_writer o where o.resource <> all ($1)', [
       [...kept, writerLease],
     ]);
   }
 
-  #claimShards(group: LeaseGroup, able: ReadonlySet<number>, before: ReadonlyMap<string, number>): void {
+  #bidForShards(group: LeaseGroup, able: ReadonlySet<number>, before: ReadonlyMap<string, number>): void {
     const { node, placement } = this.#options;
     const orderOf = holderOrder(this.#topology, group, placement);
     const isUp = (name = ''): boolean => {
@@ -288,28 +288,28 @@ class NodeWriter implements AsyncDisposable {
     for (let shard = 0; shard < group.shards; shard += 1) {
       const resource = shardLease(group, shard);
       const lease = this.#leases.get(resource);
-      const claim = this.#claims.get(resource);
+      const bid = this.#bids.get(resource);
       if (isForTransactions && lease !== undefined) this.#everHeld.add(resource);
-      if (claim?.own !== undefined) continue;
+      if (bid?.own !== undefined) continue;
       if (lease === undefined) this.#freeSinceMs.set(resource, before.get(resource) ?? nowMs);
       const freeMs = nowMs - (this.#freeSinceMs.get(resource) ?? nowMs);
       const order = able.has(shard) ? orderOf(shard) : [];
       const isNew = isForTransactions && !this.#everHeld.has(resource) && isUp(order[0]);
       const situation = { order, lease, freeMs, isUp: isUp(node.name), isNew, shards: group.shards };
       const want = wantOf(node.name, situation);
-      if (want !== null && claim === undefined) void this.#claim(resource, want === 'take' ? 0 : Infinity);
-      else if (want === null && lease !== undefined && lease.holder !== node.name) claim?.giveUp.abort();
+      if (want !== null && bid === undefined) void this.#bid(resource, want === 'take' ? 0 : Infinity);
+      else if (want === null && lease !== undefined && lease.holder !== node.name) bid?.giveUp.abort();
     }
   }
 
-  async #claim(resource: string, waitMs: number): Promise<void> {
-    const claim: Claim = { giveUp: new AbortController() };
-    const { signal } = claim.giveUp;
-    this.#claims.set(resource, claim);
+  async #bid(resource: string, waitMs: number): Promise<void> {
+    const bid: Bid = { giveUp: new AbortController() };
+    const { signal } = bid.giveUp;
+    this.#bids.set(resource, bid);
     try {
       const outcome = await this.#store.acquire(resource, { waitMs, signal });
       if (outcome.kind === 'held') return;
-      const own = (claim.own = outcome.lease);
+      const own = (bid.own = outcome.lease);
       this.#hurry();
       const over = AbortSignal.any([signal, own.signal]);
       if (!over.aborted)
@@ -317,13 +317,13 @@ class NodeWriter implements AsyncDisposable {
       void own.release();
       this.#hasEnded = true;
     } catch (cause) {
-      // A failed claim ends the loop only if the node holds no lease, because ending the loop would also end all its
+      // A failed bid ends the loop only if the node holds no lease, because ending the loop would also end all its
       // valid leases.
       const holdsAny =
-        this.#writer?.isHolder === true || [...this.#claims.values()].some(({ own }) => own?.isHeld === true);
+        this.#writer?.isHolder === true || [...this.#bids.values()].some(({ own }) => own?.isHeld === true);
       if (!signal.aborted && !holdsAny) this.#failure = cause;
     } finally {
-      this.#claims.delete(resource);
+      this.#bids.delete(resource);
     }
   }
 
@@ -336,25 +336,25 @@ class NodeWriter implements AsyncDisposable {
     const canServe = (peer: string): boolean => this.#options.canServe(peer, group.collections);
     const task = this.#tasks.get(group.name);
     const held = this.#heldShards(group);
-    if (held.some(({ claim }) => claim.isOpen === undefined)) task?.yields.abort();
+    if (held.some(({ bid }) => bid.isOpen === undefined)) task?.yields.abort();
     // Stops the task if a node that it needs cannot serve any more. A statement on that node would wait for long.
     if (task !== undefined) return void (task.needs.every(canServe) || task.stop.abort());
     // Gives up the lease of a closed shard if this node does not store the shard, and so cannot merge its writes.
-    for (const { shard, claim } of held) if (claim.isOpen !== true && !able.has(shard)) claim.giveUp.abort();
+    for (const { shard, bid } of held) if (bid.isOpen !== true && !able.has(shard)) bid.giveUp.abort();
     const peers = nodes.filter((peer) => peer.name !== node.name && canServe(peer.name));
-    const closed = held.filter(({ shard, claim }) => claim.isOpen !== true && able.has(shard));
+    const closed = held.filter(({ shard, bid }) => bid.isOpen !== true && able.has(shard));
     if (closed.length > 0)
       return this.#start(group, { kind: 'opening', peers }, async (context) => {
         const shards = closed.map(({ shard, lease }) => ({ shard, lease, hasWrites: isHandedOver(lease) }));
         await openShards(context, shards, { sources: peers });
-        for (const { claim } of closed) claim.isOpen = true;
+        for (const { bid } of closed) bid.isOpen = true;
         context.logger.info(
           { shards: closed.map(({ shard }) => shard) },
           group.kind === 'writes' ? 'this node now writes shards' : 'this node now runs transactions',
         );
       });
     const orderOf = holderOrder(this.#topology, group, placement);
-    const open = held.filter(({ claim }) => claim.isOpen === true);
+    const open = held.filter(({ bid }) => bid.isOpen === true);
     const bySuccessor = Map.groupBy(open, ({ shard, lease }) =>
       successorOf(node.name, orderOf(shard), lease),
     );
@@ -362,7 +362,7 @@ class NodeWriter implements AsyncDisposable {
     if (target === undefined) return;
     const handed = bySuccessor.get(target.name)!;
     this.#start(group, { kind: 'handing', peers: [target] }, async (context) => {
-      for (const { claim } of handed) claim.isOpen = false;
+      for (const { bid } of handed) bid.isOpen = false;
       await handOver(context, handed, target);
       context.logger.info(
         { shards: handed.map(({ shard }) => shard), to: target.name },
@@ -372,14 +372,14 @@ class NodeWriter implements AsyncDisposable {
   }
 
   /** The shards whose leases this process holds. A lease counts only once the node has stored it too. */
-  #heldShards(group: LeaseGroup): (HeldShard & { readonly claim: Claim })[] {
+  #heldShards(group: LeaseGroup): (HeldShard & { readonly bid: Bid })[] {
     return Array.from({ length: group.shards }, (_, shard) => shard).flatMap((shard) => {
       const resource = shardLease(group, shard);
-      const claim = this.#claims.get(resource);
+      const bid = this.#bids.get(resource);
       const lease = this.#leases.get(resource);
-      const own = claim?.own;
+      const own = bid?.own;
       return own?.isHeld === true && own.epoch === String(lease?.epoch)
-        ? { shard, lease: lease!, own, claim: claim! }
+        ? { shard, lease: lease!, own, bid: bid! }
         : [];
     });
   }

@@ -54,14 +54,14 @@ function created(writes: 'any' | 'leased', replicas: string[][] = []) {
 const docs = created('leased') as LeasedCollection;
 const orderIn = (topology: Topology) => writerOrder(topology, docs, { replicasOf: () => ['c', 'a', 'b'] });
 
-const claimOf = (holder: string) => ({ holder, session: holder, ticket: 1, ttlMs: 1000 });
+const bidOf = (holder: string) => ({ holder, session: holder, ticket: 1, ttlMs: 1000 });
 const leaseOf = (holder: string, ...waiting: string[]): Lease => ({
-  ...claimOf(holder),
+  ...bidOf(holder),
   resource: 'shard',
   epoch: 1,
   since: 'noon',
   generation: null,
-  waiting: waiting.map(claimOf),
+  waiting: waiting.map(bidOf),
 });
 
 test('only a collection that exists and says so is leased', () => {

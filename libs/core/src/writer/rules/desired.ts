@@ -34,7 +34,7 @@ export type LeasedCollection = DecidedCollection & { readonly live: LiveCollecti
 export const isLeased = (collection: DecidedCollection): collection is LeasedCollection =>
   collection.live?.definition.writes === 'leased';
 
-/** A group of leases, one for each shard. Nodes claim the leases of a group, and hand them over, in batches. */
+/** A group of leases, one for each shard. Nodes bid for the leases of a group, and hand them over, in batches. */
 export interface LeaseGroup {
   /** Only the holder of such a lease may run these. */
   readonly kind: 'writes' | 'transactions';
@@ -196,7 +196,7 @@ export interface LeaseSituation {
   readonly isUp: boolean;
   /** True for a transaction lease that this node has never seen held, while the first node in `order` is up. */
   readonly isNew?: boolean;
-  /** The number of shards of the collection. Many shards take longer to claim. */
+  /** The number of shards of the collection. Many shards take longer to acquire. */
   readonly shards?: number;
 }
 
