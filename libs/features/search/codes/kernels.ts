@@ -85,8 +85,8 @@ export interface Kernel {
 }
 
 /** Adds up `count` values on the stack. */
-const sumOf = (count: number, add: string, term: (at: number) => string): string =>
-  Array.from({ length: count }, (_, at) => (at === 0 ? term(at) : `${term(at)} (${add})`)).join('\n');
+const sumOf = (count: number, add: string, summand: (at: number) => string): string =>
+  Array.from({ length: count }, (_, at) => (at === 0 ? summand(at) : `${summand(at)} (${add})`)).join('\n');
 
 /** The number of ones in `code <operation> plane of the question`, as an i32. */
 function bitsWat({ bytes }: Layout, operation: 'xor' | 'and' | 'or', plane = 0): string {
@@ -96,10 +96,10 @@ function bitsWat({ bytes }: Layout, operation: 'xor' | 'and' | 'or', plane = 0):
   return `(i32.wrap_i64 (block (result i64) ${sumOf(bytes / 8, 'i64.add', word)}))`;
 }
 
-/** The sum of `term` over the numbers of the code and of the question, as an f32. */
-function numbersWat({ bytes }: Layout, term: (both: string) => string): string {
+/** The sum of `summand` over the numbers of the code and of the question, as an f32. */
+function numbersWat({ bytes }: Layout, summand: (both: string) => string): string {
   const four = (at: number): string =>
-    term(
+    summand(
       ['$at', '$question']
         .map((of) => `(v128.load offset=${field.code + 16 * at} (local.get ${of}))`)
         .join(' '),

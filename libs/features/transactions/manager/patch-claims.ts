@@ -162,7 +162,7 @@ export class PatchClaims {
   ): Promise<Granted[]> {
     const holders = items.flatMap(({ shard }) => this.#holderOf({ ...context, shard }) ?? []);
     const isLocking = holders.length > 0;
-    const terms = {
+    const conditions = {
       untilMs: versionMs + marginMs,
       generation: Math.max(0, ...holders.map(({ generation }) => generation.number)),
       isLocking,
@@ -170,7 +170,7 @@ export class PatchClaims {
     };
     const granted = await awaitAll(
       laggingOf(this.#router, context, this.#node, items).map((lagging) =>
-        askForClaims(this.#router, context, lagging, terms),
+        askForClaims(this.#router, context, lagging, conditions),
       ),
     );
     for (const { lagging, byNode, generation } of granted) {

@@ -60,7 +60,7 @@ export interface Situation {
 
 /** The result of a failover. The new writer proposes it, and the cluster records it in the topology. */
 export interface Takeover {
-  /** Where the earlier terms end. */
+  /** Where the earlier writer terms end. */
   readonly ends: Positions;
   /** How far the node has the logs of the earlier writers, and the ceiling of their timestamps. */
   readonly applied: Positions;

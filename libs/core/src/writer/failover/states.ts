@@ -20,7 +20,7 @@ import { unreachable } from '../../platform/errors/error.ts';
 import { withCuts } from '../rules/cuts.ts';
 import { isHandedOver, writerCandidates } from '../rules/desired.ts';
 import type { Takeover } from './failover.ts';
-import { setWriter, withKnownEnd, withOpened, withTerm, writerSettingOf } from '../rules/terms.ts';
+import { setWriter, withKnownEnd, withOpened, withWriterTerm, writerSettingOf } from '../rules/terms.ts';
 
 interface Holding {
   /** The epoch of the lease, and when this process first saw it. */
@@ -45,7 +45,7 @@ export type WriterState =
   | ({ readonly kind: 'catching up' } & Holding)
   /** It gives the lease away without a hand-over, so the next holder begins a writer generation. */
   | ({ readonly kind: 'passing'; readonly to: string } & Holding)
-  /** After a failover, it waits until the cluster has recorded its term and its cuts. */
+  /** After a failover, it waits until the cluster has recorded its writer term and its cuts. */
   | ({ readonly kind: 'opening' } & CaughtUp)
   | ({ readonly kind: 'open' } & CaughtUp)
   /** It closes, brings its successor all commits, and transfers the lease (move.pg.ts). */
@@ -119,7 +119,7 @@ export function nextState(state: WriterState, sight: Sight): WriterState {
     case 'passing':
       return outcome === undefined ? state : { kind: 'catching up', ...holding };
     case 'opening': {
-      // The successor in a move has recorded its term before, and nothing is late.
+      // The successor in a move has recorded its writer term before, and nothing is late.
       const isReady = isHandedOver(lease!)
         ? !areFollowersOpening || nowMs > state.sinceMs + followersWithinMs
         : isRecorded(sight);
@@ -249,7 +249,7 @@ export function proposalOf(
   if (!isHolding(state)) {
     const term = setting.terms[node];
     if (!mayBeHanded(sight) || (term?.epoch === lease!.epoch && term.number === own.number)) return null;
-    return { command: setWriter(topology, withTerm(setting, { ...origin, epoch: lease!.epoch })) };
+    return { command: setWriter(topology, withWriterTerm(setting, { ...origin, epoch: lease!.epoch })) };
   }
   if (state.kind !== 'opening' && state.kind !== 'open') return null;
   const { epoch, takeover } = state;
@@ -257,7 +257,7 @@ export function proposalOf(
     return hasGivenUp(state) && isFit(sight)
       ? { command: setWriter(topology, { ...setting, move: null }) }
       : null;
-  const begun = withTerm(setting, { ...origin, epoch });
+  const begun = withWriterTerm(setting, { ...origin, epoch });
   const opened = withCuts(withOpened(begun, { node, epoch }, takeover), takeover.cuts);
   const role = schemaChangesOf(topology);
   // The cuts are right only for this lease, and a proposal may be decided much later.

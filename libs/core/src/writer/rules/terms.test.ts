@@ -9,12 +9,12 @@ import {
   withKnownEnd,
   withOpened,
   type PositionReport,
-  type Term,
+  type WriterTerm,
 } from './terms.ts';
 
-const open: Term = { number: 1, from: 10, to: 10, epoch: 5 };
-const ended: Term = { ...open, to: 50, epoch: null };
-const settingWith = (a: Term) => ({ ...noWriter, move: { node: 'b', epoch: 5 }, terms: { a } });
+const open: WriterTerm = { number: 1, from: 10, to: 10, epoch: 5 };
+const ended: WriterTerm = { ...open, to: 50, epoch: null };
+const settingWith = (a: WriterTerm) => ({ ...noWriter, move: { node: 'b', epoch: 5 }, terms: { a } });
 
 const reportOf = (position: number | null, confirmedAtMost: number | null = null): PositionReport => ({
   name: 'b',
@@ -81,7 +81,7 @@ test('a new writer ends the earlier term, and the request to move', () => {
 });
 
 test('a node ends its own term only if the end is not known', () => {
-  const endOf = (term: Term) =>
+  const endOf = (term: WriterTerm) =>
     withKnownEnd(settingWith(term), { name: 'a', number: 1, position: 80 })?.terms.a?.to;
   expect([open, ended, { ...ended, to: endless }, { ...ended, number: 7 }].map(endOf)).toEqual([
     undefined,

@@ -1,15 +1,15 @@
 /**
  * The record of the past writers, and the conclusions that a new writer draws from the positions of the nodes. Pure.
  *
- * A node records a term before it opens as the writer. The next writer ends that term at the furthest position that was
- * reported to it. Invariant: every commit that the SQL port has acknowledged lies in a term. So only the terms can keep
- * a new writer closed, and a dead letter outside them cannot.
+ * A node records a writer term before it opens as the writer. The next writer ends that term at the furthest position
+ * that was reported to it. Invariant: every commit that the SQL port has acknowledged lies in a term. So only the terms
+ * can keep a new writer closed, and a dead letter outside them cannot.
  */
 import { writerSetting } from '../../tables/writers.ts';
 import type { SchemaCut, SetCommand, Topology, TopologyNode } from '../../topology/index.ts';
 
 /** The part of its log that a node may have written as the writer. If it was the writer twice, one term spans both. */
-export interface Term {
+export interface WriterTerm {
   /** The node number to which the positions belong. */
   readonly number: number;
   readonly from: number;
@@ -62,7 +62,7 @@ export interface WriterSetting {
   /** The last writer that has opened. */
   readonly last: NodeAtEpoch | null;
   /** By the name of the node. */
-  readonly terms: Readonly<Record<string, Term>>;
+  readonly terms: Readonly<Record<string, WriterTerm>>;
   readonly failover: FailoverMode;
   /** Both lists have the oldest first. SQL reads them too (migrations/000022_failover.sql). */
   readonly cuts: readonly Cut[];
@@ -162,7 +162,7 @@ export function neededFor(
   reporters: readonly PositionReport[],
   { terms, nodes, reports }: Survey,
 ): Positions {
-  const neededOf = (name: string, { number, to, epoch }: Term): number | null => {
+  const neededOf = (name: string, { number, to, epoch }: WriterTerm): number | null => {
     const origin = nodes.find((node) => node.name === name);
     const itself = reports.find((report) => report.name === name);
     // No node keeps a position for a former number. A removal or a resync brings its writes to all nodes.
@@ -235,21 +235,21 @@ export function lacksOf({ name, origins }: PositionReport, needed: Positions): L
 
 const gapsMax = 16;
 
-/** Begins the term of a node whose log ends at `position`. */
-export function withTerm(
+/** Begins the writer term of a node whose log ends at `position`. */
+export function withWriterTerm(
   setting: WriterSetting,
   { name, number, position, epoch }: Origin & { readonly position: number; readonly epoch: number },
 ): WriterSetting {
   const before = setting.terms[name];
-  const term: Term = before?.number === number ? before : { number, from: position, to: position, epoch };
+  const term: WriterTerm = before?.number === number ? before : { number, from: position, to: position, epoch };
   const gap = term.epoch === null && term.to < position ? [[term.to, position] as const] : [];
   const gaps = [...(term.gaps ?? []), ...gap].slice(-gapsMax);
   return { ...setting, terms: { ...setting.terms, [name]: { ...term, gaps, epoch } } };
 }
 
 /**
- * A term has no known end if a reporter was in a resync, or if its node has a new number. When that node is whole
- * again, it ends the term at the end of its log. Returns null if nothing changes.
+ * A writer term has no known end if a reporter was in a resync, or if its node has a new number. When that node is
+ * whole again, it ends the term at the end of its log. Returns null if nothing changes.
  */
 export function withKnownEnd(
   setting: WriterSetting,
@@ -261,7 +261,7 @@ export function withKnownEnd(
   return { ...setting, terms: { ...setting.terms, [name]: ended } };
 }
 
-/** Records that a writer has opened, and ends the earlier terms of the other nodes. */
+/** Records that a writer has opened, and ends the earlier writer terms of the other nodes. */
 export function withOpened(
   setting: WriterSetting,
   last: NodeAtEpoch,
@@ -271,7 +271,7 @@ export function withOpened(
     ceilingMs,
   }: { readonly ends: Positions; readonly applied: Positions; readonly ceilingMs: number },
 ): WriterSetting {
-  const terms = Object.entries(setting.terms).map(([name, term]): [string, Term] =>
+  const terms = Object.entries(setting.terms).map(([name, term]): [string, WriterTerm] =>
     name === last.node || term.epoch === null || term.epoch >= last.epoch
       ? [name, term]
       : [
