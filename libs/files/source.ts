@@ -73,12 +73,12 @@ export async function openSource(file: DataFile, choice: Choice = {}): Promise<S
       throw first[0] === undefined
         ? new FileError(`${file.name}: has no rows`, 'Check the program that wrote it.')
         : new FileError(`${placeOf(first[0])}: ${first[0].problem}`, 'None of the first rows can be read.');
-    const roles = rolesOf(file.name, sample, choice);
+    const mapping = mappingOf(file.name, sample, choice);
     const entryOf = (row: Row, number: number, shape?: Shape): Entry => {
       const place = placeOf(row);
       try {
         if (row.problem !== undefined) return { place, problem: row.problem };
-        return { place, item: itemOf(row, { ...roles, number, shape }) };
+        return { place, item: itemOf(row, { ...mapping, number, shape }) };
       } catch (cause) {
         if (!(cause instanceof ValueError)) throw cause;
         return { place, problem: cause.message };
@@ -88,7 +88,7 @@ export async function openSource(file: DataFile, choice: Choice = {}): Promise<S
     const example = entries.map((entry) => entry.problem === undefined && entry.item.embedding).find(Boolean);
     return {
       ...table,
-      ...roles,
+      ...mapping,
       shape: example === undefined ? null : shapeOf(example as ReadEmbedding),
       sample: entries,
       close,
@@ -161,14 +161,14 @@ function joined(main: OpenTable, side: OpenTable): OpenTable {
   return { ...main, rows: rows() };
 }
 
-interface Roles extends Pick<Source, 'columns' | 'id' | 'embedding' | 'text'> {
+interface Mapping extends Pick<Source, 'columns' | 'id' | 'embedding' | 'text'> {
   /** If the embedding is spread over one column for each dimension, the names of these columns. Otherwise empty. */
   readonly spread: readonly string[];
   readonly isMetadata: (column: string) => boolean;
   readonly idPrefix: string;
 }
 
-function rolesOf(name: string, sample: readonly ReadRow[], choice: Choice): Roles {
+function mappingOf(name: string, sample: readonly ReadRow[], choice: Choice): Mapping {
   const columns = [...new Set(sample.flatMap(({ values }) => Object.keys(values)))];
   const refuse = (what: string, hint: string) => new ColumnError(`${name}: ${what}`, hint, columns);
   const guesses = choice.text === undefined ? embeddingsIn(columns, sample) : [];
@@ -260,11 +260,11 @@ const numbered = (columns: readonly string[], prefix: string): string[] =>
     .filter((column) => column.startsWith(prefix) && /^\d+$/.test(column.slice(prefix.length)))
     .toSorted((a, b) => Number(a.slice(prefix.length)) - Number(b.slice(prefix.length)));
 
-function itemOf(row: ReadRow, roles: Roles & { number: number; shape: Shape | undefined }): ImportItem {
-  const id = roles.idPrefix + (roles.id === null ? String(roles.number) : idOf(row, roles.id));
+function itemOf(row: ReadRow, mapping: Mapping & { number: number; shape: Shape | undefined }): ImportItem {
+  const id = mapping.idPrefix + (mapping.id === null ? String(mapping.number) : idOf(row, mapping.id));
   const { own, columns } = ownFields(row.values);
   const kept = Object.entries(columns).filter(
-    ([column, value]) => value !== undefined && roles.isMetadata(column),
+    ([column, value]) => value !== undefined && mapping.isMetadata(column),
   );
   // The fields of a column named `metadata` are unpacked, because an export, and a copy of a collection's table, have
   // all their metadata in that column.
@@ -274,10 +274,10 @@ function itemOf(row: ReadRow, roles: Roles & { number: number; shape: Shape | un
     return isObject(inner) ? Object.entries(inner) : [[column, value] as const];
   });
   const metadata = Object.fromEntries(fields.map(([name, value]) => [name, jsonValue(value)]));
-  if (roles.text !== null) return { id, metadata: withText(row.values, metadata, roles.text), ...own };
+  if (mapping.text !== null) return { id, metadata: withText(row.values, metadata, mapping.text), ...own };
   return {
     id,
-    embedding: embeddingIn(row, roles.embedding!, roles),
+    embedding: embeddingIn(row, mapping.embedding!, mapping),
     ...(kept.length === 0 ? {} : { metadata }),
     ...own,
   };
@@ -326,7 +326,7 @@ function idOf({ values, written }: ReadRow, column: string): string {
 function embeddingIn(
   { values, written }: ReadRow,
   column: string,
-  { spread, shape }: Roles & { shape: Shape | undefined },
+  { spread, shape }: Mapping & { shape: Shape | undefined },
 ): ReadEmbedding | null {
   // A row of NDJSON that lacks the field is more likely a mistake than a row without an embedding.
   if (spread.length === 0 && !(column in values))

@@ -2,7 +2,7 @@
  * The WAL of a simulated transaction. Its entries are encoded as the messages of pgoutput, so that the production code
  * parses and joins them, and decides which columns a change leaves out.
  */
-import { TransactionJoin, type Joined, type RelationRole } from '#core/changelog/wal/join.ts';
+import { TransactionJoin, type Joined, type RelationUsage } from '#core/changelog/wal/join.ts';
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
 import type { ConflictRecord } from '#core/model/changes/change.ts';
 import { sameClock, type Clock } from '#core/model/clocks/clock.ts';
@@ -84,8 +84,8 @@ const versionColumns = {
 const versionTypes = Object.values(versionColumns);
 const rowTypes = table.columns.map(() => 'text' as const);
 
-const rowsRole: RelationRole = { kind: 'rows', table, keyAt: [0] };
-const versionsRole: RelationRole = {
+const rowsUsage: RelationUsage = { kind: 'rows', table, keyAt: [0] };
+const versionsUsage: RelationUsage = {
   kind: 'versions',
   collection,
   table: {
@@ -103,7 +103,7 @@ export function joinTransaction(entries: readonly WalEntry[], faults: ReadonlySe
     if (entry.kind === 'conflict') continue;
     const message = parsePgoutput(entry.kind === 'row' ? rowMessage(entry) : versionMessage(entry));
     if (message.kind !== 'row') throw new Error(`a change of a row was parsed as ${message.kind}`);
-    join.add(entry.kind === 'row' ? rowsRole : versionsRole, message.tuple);
+    join.add(entry.kind === 'row' ? rowsUsage : versionsUsage, message.tuple);
   }
   return join.take();
 }

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { changeCodec, changeType, type EncodedChange } from '#core/changelog/encoding/codec.ts';
 import type { DecodedChange } from '#core/changelog/encoding/message.ts';
 import { OriginCatalog } from '#core/changelog/wal/catalog.pg.ts';
-import { TransactionJoin, type RelationRole } from '#core/changelog/wal/join.ts';
+import { TransactionJoin, type RelationUsage } from '#core/changelog/wal/join.ts';
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
 import type { Change, DataChange, WriteChange } from '#core/model/changes/change.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
@@ -38,7 +38,7 @@ async function readWal(messages: readonly Buffer[]) {
   const catalog = new OriginCatalog(client);
   await catalog.reload();
   const types = new Map<number, string>();
-  const roles = new Map<number, RelationRole>();
+  const usages = new Map<number, RelationUsage>();
   const tables: Record<string, unknown> = {};
   const changes: DataChange[] = [];
   const oidOf = async (name: string, kind: 'regclass' | 'regtype') =>
@@ -56,13 +56,13 @@ async function readWal(messages: readonly Buffer[]) {
         ...column,
         typeOid: ownTypes.get(column.typeOid) ?? column.typeOid,
       }));
-      const role = await catalog.roleOf(
+      const usage = await catalog.usageOf(
         { id: await oidOf(`${schema}.${name}`, 'regclass'), schema, name, columns },
         types,
       );
-      roles.set(id, role);
-      if ('table' in role) tables[`${schema}.${name}`] = role.table.columns;
-    } else if (message.kind === 'row') join.add(roles.get(message.relationId)!, message.tuple);
+      usages.set(id, usage);
+      if ('table' in usage) tables[`${schema}.${name}`] = usage.table.columns;
+    } else if (message.kind === 'row') join.add(usages.get(message.relationId)!, message.tuple);
     else if (message.kind === 'commit') {
       const joined = join.take();
       expect(joined).toMatchObject({ reread: [], unversioned: [], gaps: new Map() });

@@ -5,7 +5,7 @@
 import { covers } from '#core/topology/edges.ts';
 import { noTopology, type Topology } from '#core/topology/topology.ts';
 import type { EdgeKind } from '#core/model/names.ts';
-import { allReplicasOf, roleAfter, shardText, type ShardEntry } from '#core/model/shards/entry.ts';
+import { allReplicasOf, shardRoleAfter, shardText, type ShardEntry } from '#core/model/shards/entry.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Barrier } from '#core/replication/drain/drain.ts';
 import { prepareEdge, type EdgeEnds, type HeldShards } from '#core/replication/resync/prepare-edge.ts';
@@ -116,7 +116,7 @@ export class SetNode {
         const entry = live!.map[at];
         if (before !== null && (entry?.epoch ?? 0) <= before.epoch) continue;
         const first = entry?.replicas.includes(this.name) === false ? 'none' : 'replica';
-        const role = entry ? roleAfter(this.name, before ?? { role: first, epoch: 0 }, entry) : first;
+        const role = entry ? shardRoleAfter(this.name, before ?? { role: first, epoch: 0 }, entry) : first;
         roles.set(shardText(place), { ...place, role, epoch: entry?.epoch ?? 0 });
       }
     }

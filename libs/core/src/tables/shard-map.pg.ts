@@ -3,7 +3,7 @@ import type pg from 'pg';
 import { locks } from '../postgres/locks.ts';
 import { transactionWith } from '../postgres/transaction.pg.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
-import { roleAfter, type ShardEntry, type ShardMap, type ShardRole } from '../model/shards/entry.ts';
+import { shardRoleAfter, type ShardEntry, type ShardMap, type ShardRole } from '../model/shards/entry.ts';
 import { awaitAll } from '../postgres/await-all.ts';
 import { hasCondition } from '../postgres/sqlstate.ts';
 import type { CollectionTable } from './definition.ts';
@@ -152,7 +152,7 @@ export async function adoptEntries(client: Client, me: string, entries: ShardMap
       await transactionWith(client, briefWait, async () => {
         const here = await lockEntry(client, entry);
         if (here === null || here.entry.epoch >= entry.epoch) return;
-        await putEntry(client, entry, roleAfter(me, { role: here.role, epoch: here.entry.epoch }, entry));
+        await putEntry(client, entry, shardRoleAfter(me, { role: here.role, epoch: here.entry.epoch }, entry));
         taken.push(entry);
       });
     } catch (cause) {

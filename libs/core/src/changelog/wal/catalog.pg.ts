@@ -1,5 +1,5 @@
 /**
- * Reads the origin's catalog for the WAL reader: which role each published relation has in replication, and how SQL
+ * Reads the origin's catalog for the WAL reader: what replication uses each published relation for, and how SQL
  * reads the relation's rows in binary format.
  */
 import type pg from 'pg';
@@ -14,7 +14,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import type { RelationRole } from './join.ts';
+import type { RelationUsage } from './join.ts';
 import type { Relation } from './pgoutput.ts';
 import { isKeyType } from './values.ts';
 
@@ -310,7 +310,7 @@ export class OriginCatalog {
     return this.former.get(id) ?? [];
   }
 
-  async roleOf(relation: Relation, announced: ReadonlyMap<number, string>): Promise<RelationRole> {
+  async usageOf(relation: Relation, announced: ReadonlyMap<number, string>): Promise<RelationUsage> {
     if (relation.schema === 'pgquorum' && relation.name === 'heartbeat') return { kind: 'heartbeat' };
     const builtin = await this.typeNames();
     const columns = relation.columns.map((column) => ({

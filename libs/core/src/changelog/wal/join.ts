@@ -36,8 +36,8 @@ import { unchanged, type Tuple } from './pgoutput.ts';
 import type { SpilledRows } from './spilled-rows.ts';
 import { readClock, readJsonbText, readKeyText, readUuid } from './values.ts';
 
-/** The role of a published relation in replication, and the columns that the join reads. */
-export type RelationRole =
+/** The usage of a published relation in replication, and the columns that the join reads. */
+export type RelationUsage =
   | { readonly kind: 'rows'; readonly table: TableImage; readonly keyAt: readonly number[] }
   | {
       readonly kind: 'versions';
@@ -172,29 +172,29 @@ export class TransactionJoin {
     );
   }
 
-  add(role: RelationRole, tuple: Tuple): void {
-    switch (role.kind) {
+  add(usage: RelationUsage, tuple: Tuple): void {
+    switch (usage.kind) {
       case 'rows':
-        return this.addRow(role, tuple);
+        return this.addRow(usage, tuple);
       case 'versions':
-        return this.addVersion(role, tuple);
+        return this.addVersion(usage, tuple);
       case 'conflicts':
-        return this.addConflict(role, tuple);
+        return this.addConflict(usage, tuple);
       case 'schema': {
-        const row = rowJson(role, tuple);
+        const row = rowJson(usage, tuple);
         this.schema = { kind: 'schema', number: Number(row['number']), row: JSON.stringify(row) };
         return;
       }
       case 'requests':
-        return void this.requests.push(requestRecordOf(rowJson(role, tuple)));
+        return void this.requests.push(requestRecordOf(rowJson(usage, tuple)));
       case 'heartbeat':
         this.heartbeat = true;
         return;
       case 'port':
-        this.mark = { writerEpoch: Number(tuple.message.readBigInt64BE(tuple.startOf(role.at.epoch))) };
+        this.mark = { writerEpoch: Number(tuple.message.readBigInt64BE(tuple.startOf(usage.at.epoch))) };
         return;
       case 'gaps':
-        return this.miss(textOf(tuple, role.at.collection), textOf(tuple, role.at.reason));
+        return this.miss(textOf(tuple, usage.at.collection), textOf(tuple, usage.at.reason));
       case 'other':
         return;
     }
@@ -205,11 +205,11 @@ export class TransactionJoin {
     this.gaps.set(collection, reason);
   }
 
-  private addRow(role: RelationRole & { kind: 'rows' }, tuple: Tuple): void {
+  private addRow(usage: RelationUsage & { kind: 'rows' }, tuple: Tuple): void {
     if (this.dropped && this.spilled === null) return;
-    const { collection } = role.table;
-    const key = keyText(keyOf(role.table, role.keyAt, tuple));
-    const row = rowOf(role, tuple, { key, rows: { get: (text) => this.heldRow(collection, text) } });
+    const { collection } = usage.table;
+    const key = keyText(keyOf(usage.table, usage.keyAt, tuple));
+    const row = rowOf(usage, tuple, { key, rows: { get: (text) => this.heldRow(collection, text) } });
     if (this.spilled !== null) return this.spilled.set(collection, key, row);
     const rows = mapOf(this.rows, collection);
     const before = rows.get(key);
@@ -231,21 +231,21 @@ export class TransactionJoin {
     return row === undefined ? undefined : row === null ? 'reread' : { row, bytes: 0 };
   }
 
-  private addVersion(role: RelationRole & { kind: 'versions' }, tuple: Tuple): void {
-    const key = keyOf(role.table, role.keyAt, tuple);
-    const versions = mapOf(this.versions, role.collection);
+  private addVersion(usage: RelationUsage & { kind: 'versions' }, tuple: Tuple): void {
+    const key = keyOf(usage.table, usage.keyAt, tuple);
+    const versions = mapOf(this.versions, usage.collection);
     const text = keyText(key);
     const earlier = versions.get(text);
-    const entry = readVersionEntry(key, role.at, { tuple, earlier });
+    const entry = readVersionEntry(key, usage.at, { tuple, earlier });
     this.bytes += entry.bytes - (earlier?.bytes ?? 0);
     // Count the size of the spilled row too, because `take` will load it into memory.
-    this.bytes += this.spilled?.bytesOf(role.collection, text) ?? 0;
+    this.bytes += this.spilled?.bytesOf(usage.collection, text) ?? 0;
     versions.set(text, entry);
     this.checkBudget();
   }
 
-  private addConflict(role: RelationRole & { kind: 'conflicts' }, tuple: Tuple): void {
-    const at = role.at;
+  private addConflict(usage: RelationUsage & { kind: 'conflicts' }, tuple: Tuple): void {
+    const at = usage.at;
     const { message } = tuple;
     if (message[tuple.startOf(at.applied)] === 1) return;
     const id = readUuid(bytesOf(tuple, at.id));
@@ -257,7 +257,7 @@ export class TransactionJoin {
     };
     if (this.dropped || tuple.incomplete) this.conflictRefs.set(id, ref);
     else {
-      this.conflicts.push(recordFromJson(rowJson(role, tuple) as unknown as ConflictJson));
+      this.conflicts.push(recordFromJson(rowJson(usage, tuple) as unknown as ConflictJson));
       this.bytes += entryBytes + tuple.bytes;
       this.checkBudget();
     }
@@ -351,7 +351,7 @@ export class TransactionJoin {
  * unchanged since before the transaction.
  */
 function rowOf(
-  { table, keyAt }: RelationRole & { kind: 'rows' },
+  { table, keyAt }: RelationUsage & { kind: 'rows' },
   tuple: Tuple,
   { key, rows }: { readonly key: string; readonly rows: Pick<Map<string, HeldRow>, 'get'> },
 ): RowDelta | null {
@@ -490,9 +490,9 @@ function readVersionEntry(
   };
 }
 
-function rowJson(role: { readonly table: TableImage }, tuple: Tuple): Record<string, unknown> {
+function rowJson(usage: { readonly table: TableImage }, tuple: Tuple): Record<string, unknown> {
   const result: Record<string, unknown> = {};
-  role.table.columns.forEach((column, at) => {
+  usage.table.columns.forEach((column, at) => {
     const value = tuple.at(at);
     result[column.name] = value instanceof Buffer ? readSimple(column.type, value) : null;
   });

@@ -17,7 +17,7 @@ import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { lsnFromText } from '../lsn.ts';
 import type { ChangeLogReader, HeldPositions } from '../port.ts';
 import { OriginCatalog } from './catalog.pg.ts';
-import { TransactionJoin, type Joined, type RelationRole } from './join.ts';
+import { TransactionJoin, type Joined, type RelationUsage } from './join.ts';
 import { OriginSession, type OriginSessionOptions } from './origin-session.pg.ts';
 import { parsePgoutput, type PgoutputMessage, type Tuple } from './pgoutput.ts';
 import { PublicationCheck } from './publication.pg.ts';
@@ -168,7 +168,7 @@ class Reading {
   private readonly catalog: OriginCatalog;
   private readonly published: PublicationCheck;
   private readonly rereader: Rereader;
-  private readonly roles = new Map<number, RelationRole>();
+  private readonly usages = new Map<number, RelationUsage>();
   private readonly types = new Map<number, string>();
   private transaction: OpenTransaction | null = null;
   private spilled: SpilledRows | null = null;
@@ -245,15 +245,15 @@ class Reading {
     switch (message.kind) {
       case 'row': {
         const { join } = this.current();
-        const role = this.roles.get(message.relationId);
-        if (role === undefined)
+        const usage = this.usages.get(message.relationId);
+        if (usage === undefined)
           throw new PgquorumError(
             'invariant_broken',
             `a row of relation ${message.relationId} came before its description`,
           );
-        addRow(join, role, message.tuple);
+        addRow(join, usage, message.tuple);
         if (!join.full) return null;
-        return role.kind === 'schema' ? this.schemaChanged(join.take()) : this.finish(join.take(), null);
+        return usage.kind === 'schema' ? this.schemaChanged(join.take()) : this.finish(join.take(), null);
       }
       case 'begin':
         this.transaction = {
@@ -273,7 +273,7 @@ class Reading {
         return this.commit(message.endLsn);
       case 'relation':
         return this.catalog.reloadFor(this.current().xid).then(async () => {
-          this.roles.set(message.relation.id, await this.catalog.roleOf(message.relation, this.types));
+          this.usages.set(message.relation.id, await this.catalog.usageOf(message.relation, this.types));
           return null;
         });
       case 'type':
@@ -344,11 +344,11 @@ const isEmpty = (joined: Joined): boolean =>
  * If a row cannot be read, records a gap for its collection, so that the readers copy that collection. The other
  * collections continue.
  */
-function addRow(join: TransactionJoin, role: RelationRole, tuple: Tuple): void {
+function addRow(join: TransactionJoin, usage: RelationUsage, tuple: Tuple): void {
   try {
-    join.add(role, tuple);
+    join.add(usage, tuple);
   } catch (cause) {
-    if (role.kind !== 'rows' && role.kind !== 'versions') throw cause;
-    join.miss(role.table.collection, reasonOf(cause));
+    if (usage.kind !== 'rows' && usage.kind !== 'versions') throw cause;
+    join.miss(usage.table.collection, reasonOf(cause));
   }
 }

@@ -32,7 +32,7 @@ import { replaceTriggerFunctions } from '../../tables/renew-triggers.pg.ts';
 import { putEntry, putMap } from '../../tables/shard-map.pg.ts';
 import { versionTable } from '../../tables/trigger.ts';
 import { thinPublicationName } from '../../model/names.ts';
-import { roleAfter } from '../../model/shards/entry.ts';
+import { shardRoleAfter } from '../../model/shards/entry.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { sqlStateOf, isCondition, hasCondition, type Condition } from '../../postgres/sqlstate.ts';
@@ -240,7 +240,7 @@ export async function redefine(
     // The node had no shard map, so it has held every shard until now. Its roles start from `replica`, even if the map
     // has changed since it was first decided.
     await awaitAll(
-      map.map((entry) => putEntry(client, entry, roleAfter(node, { role: 'replica', epoch: 0 }, entry))),
+      map.map((entry) => putEntry(client, entry, shardRoleAfter(node, { role: 'replica', epoch: 0 }, entry))),
     );
   }
   if (isOurs) await followEmbedder(client, { before: here.table, after: table, role });

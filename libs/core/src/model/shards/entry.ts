@@ -93,7 +93,7 @@ export function newest(maps: readonly ShardMap[]): ShardMap {
  * `replica` only if it has that role already, or if it has copied the shard and has been receiving its changes ever
  * since.
  */
-export function roleAfter(
+export function shardRoleAfter(
   node: string,
   before: { readonly role: ShardRole; readonly epoch: number },
   { replicas, next, copied }: ShardEntry,

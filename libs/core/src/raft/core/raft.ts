@@ -39,10 +39,10 @@ import { voteResult, type NodeId } from './quorum.ts';
 import { checkSettings, type RaftSettings } from './settings.ts';
 import { NodeState, nothingStored, type Past, type ConfirmedRead } from './state.ts';
 
-export type Role = 'follower' | 'pre-candidate' | 'candidate' | 'leader';
+export type RaftRole = 'follower' | 'pre-candidate' | 'candidate' | 'leader';
 
 export interface SoftState {
-  readonly role: Role;
+  readonly role: RaftRole;
   readonly leader: NodeId | undefined;
 }
 
@@ -92,7 +92,7 @@ export type Outcome = 'done' | 'dropped' | 'stranger';
 export class Raft {
   readonly #state: NodeState;
   readonly #chooseElectionTicks: (electionTicks: number) => number;
-  #role: Role = 'follower';
+  #role: RaftRole = 'follower';
   /** Only while this node leads. */
   #leader: Leader | undefined;
   #votes = new Map<NodeId, boolean>();
@@ -556,7 +556,7 @@ export class Raft {
     this.#leader.sendAppends();
   }
 
-  #begin(role: Role, term: number, leader: NodeId | undefined): void {
+  #begin(role: RaftRole, term: number, leader: NodeId | undefined): void {
     const state = this.#state;
     if (term !== state.term) state.vote = undefined;
     state.term = term;

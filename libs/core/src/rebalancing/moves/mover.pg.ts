@@ -171,7 +171,7 @@ export class Mover implements AsyncDisposable {
     const { nodes, placement } = this.#options;
     await using store = new TopologyStore(nodes, kept);
     // Reconciles the nodes first: a node must know that it has become a replica before the shard's entry changes again
-    // (`roleAfter`).
+    // (`shardRoleAfter`).
     if (this.#held !== null) await store.reconcileNodes();
     const reachable = (await store.members()).map(({ name }) => name);
     return { topology: await store.read(), reachable, placement, nowMs: wallClockMs() };

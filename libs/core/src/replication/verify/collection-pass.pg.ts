@@ -310,7 +310,7 @@ export class CollectionPass implements AsyncDisposable {
       this.complete &&
       this.#replicas(shard).length > 0 &&
       this.nodes.every((node) => {
-        const role = node.roleOf(shard);
+        const role = node.shardRoleOf(shard);
         const digests = this.#digests.get(node.name) ?? [];
         return role === 'replica' || (role === 'none' && !digests.some((digest) => digest.shard === shard));
       })

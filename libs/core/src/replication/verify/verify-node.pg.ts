@@ -114,11 +114,11 @@ export class VerifyNode {
    * deleted one by one, after the replicas have them.
    */
   holds(shard: number): boolean {
-    const role = this.roleOf(shard);
+    const role = this.shardRoleOf(shard);
     return !this.joining && (role === 'replica' || (role === 'joining' && this.#withJoining));
   }
 
-  roleOf(shard: number): string {
+  shardRoleOf(shard: number): string {
     return this.#roles.get(shard) ?? 'none';
   }
 
@@ -128,7 +128,7 @@ export class VerifyNode {
       'select role from pgquorum.shard_role where collection = $1 and shard = $2',
       [this.table.collection, shard],
     );
-    return (rows[0]?.role ?? 'none') !== this.roleOf(shard);
+    return (rows[0]?.role ?? 'none') !== this.shardRoleOf(shard);
   }
 
   /** The names and types of the compared columns, as text. */

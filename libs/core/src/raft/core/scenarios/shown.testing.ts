@@ -3,10 +3,10 @@ import { isVoter, type Membership, type MembershipChange, type MembershipStep } 
 import type { Entry, HardState, Message, Proposal, Snapshot } from '../message.ts';
 import type { NodeId } from '../quorum.ts';
 import type { Progress } from '../progress.ts';
-import type { Raft, Ready, Role } from '../raft.ts';
+import type { Raft, Ready, RaftRole } from '../raft.ts';
 import { numberOf } from './scenario-file.testing.ts';
 
-const roles: Readonly<Record<Role, string>> = {
+const roles: Readonly<Record<RaftRole, string>> = {
   follower: 'StateFollower',
   'pre-candidate': 'StatePreCandidate',
   candidate: 'StateCandidate',

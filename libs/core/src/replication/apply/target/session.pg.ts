@@ -17,7 +17,7 @@ import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
 import { becomeReplica, mayRun, originTrials } from '../../../postgres/rights.pg.ts';
 import { originPrefix } from '../../../model/names.ts';
 import { ReplicationOrigin } from './origin.pg.ts';
-import { KnownRoles } from './shard-roles.ts';
+import { KnownShardRoles } from './shard-roles.ts';
 import { TargetCatalog } from './target.pg.ts';
 import { confirmedSql } from '../../../changelog/index.pg.ts';
 
@@ -72,7 +72,7 @@ export class ApplySession {
   readonly statementMsMax: number;
   /** Whether the start of the server is known to be confirmed (unconfirmed.pg.ts). */
   isConfirmed: boolean;
-  readonly roles = new KnownRoles();
+  readonly roles = new KnownShardRoles();
   private readonly sendBuffer = new SendBuffer();
   /** Null if the role may not use replication origins. */
   private readonly replicationOrigin: ReplicationOrigin | null;

@@ -9,7 +9,7 @@ import type { ShardRole } from '../../../model/shards/entry.ts';
 import { ShardRolesChanged } from './outcomes.ts';
 
 /** A session's cache of this node's role in each shard. The cache may be outdated, so every use is verified. */
-export class KnownRoles {
+export class KnownShardRoles {
   readonly #roles = new Map<string, Map<number, ShardRole>>();
 
   /** Stores the roles that were read for the shards `asked`. A shard without an entry in `roles` does not exist. */

@@ -85,7 +85,7 @@ export class LocalStates {
       // the horizons include every version that was purged before the read above.
       this.readTableState([...keys.keys()], places),
     ]);
-    this.updateRoles(places, shards.rows);
+    this.updateShardRoles(places, shards.rows);
     const [columnsFingerprint, userTriggers, acting, losers, horizonRows, epoch, merging, hasUpdateRule] =
       readTableState;
     if (columnsFingerprint !== table.columnsFingerprint) {
@@ -112,11 +112,11 @@ export class LocalStates {
       readEpoch(session, table.collection),
       places.length === 0 ? Promise.resolve({ rows: [] }) : this.shards(places),
     ]);
-    this.updateRoles(places, shards.rows);
+    this.updateShardRoles(places, shards.rows);
     return epoch;
   }
 
-  private updateRoles(
+  private updateShardRoles(
     asked: readonly number[],
     rows: readonly { readonly shard: number; readonly role: ShardRole }[],
   ): void {
