@@ -133,7 +133,7 @@ comment on column pgquorum.vector_index.build_progress is 'From 0 to 1 while new
 
 -- Searching in SQL
 --
--- The arithmetic is that of the gateway (libs/features/search/codes/question.ts), which explains it.
+-- The arithmetic is that of the gateway (libs/features/search/codes/query-vector.ts), which explains it.
 -- ---------------------------------------------------------------------------------------------------------------------
 
 create function pgquorum.index_question(

@@ -48,8 +48,8 @@ type Coding = Pick<Codebook, 'centre'> & { readonly vectors: Vectors };
 export const indexedRowsMin = 500;
 /** A whole vector serves as its own code only up to this dimension. */
 export const wholeDimensionMax = 2000;
-/** Each element of a question is rounded to this many bits. pgquorum.index_question has the same number. */
-export const questionBits = 4;
+/** Each element of a query vector is rounded to this many bits. pgquorum.index_question has the same number. */
+export const queryBits = 4;
 /** Postgres moves a value that is larger than this out of its row, to TOAST. */
 const toastedBytes = 2000;
 
@@ -118,14 +118,14 @@ export function codeSql({ metric }: Vectors, vector: string, centre: string | nu
     from (select public.vector_l2_squared_distance(${vector}, ${centre}) as square offset 0) m`;
 }
 
-/** SQL: the cost (features/search/codes/question.ts) of two prepared vectors. */
+/** SQL: the cost (features/search/codes/query-vector.ts) of two prepared vectors. */
 export const costSql = ({ metric }: Vectors, a: string, b: string): string =>
   metric === 'cosine' || metric === 'l2'
     ? `public.vector_l2_squared_distance(${a}, ${b}) / 2`
     : `(${a} operator(public.${metricOperators[metric].operator}) ${b})`;
 
-/** SQL expressions for the parts of a question to binary codes. */
-export interface QuestionSql {
+/** SQL expressions for the parts of a query vector to binary codes. */
+export interface QueryVectorSql {
   readonly planes: readonly string[];
   readonly step: string;
   readonly shift: string;
@@ -133,21 +133,21 @@ export interface QuestionSql {
 }
 
 /** The result of pgquorum.index_question, as `q`. */
-export const computedQuestion: QuestionSql = {
-  planes: Array.from({ length: questionBits }, (_, at) => `q.plane${at}`),
+export const computedQuery: QueryVectorSql = {
+  planes: Array.from({ length: queryBits }, (_, at) => `q.plane${at}`),
   step: 'q.step',
   shift: 'q.shift',
   weight: 'q.weight',
 };
 
-/** SQL: the estimate of the entry `e`. For whole vectors as codes, the question is a prepared vector. */
-export function estimateSql(vectors: Vectors, question: QuestionSql | string): string {
-  if (typeof question === 'string') return `(e.base + ${costSql(vectors, 'e.code', question)})`;
-  const { planes, step, shift, weight } = question;
+/** SQL: the estimate of the entry `e`. For whole vectors as codes, the query vector is a prepared vector. */
+export function estimateSql(vectors: Vectors, query: QueryVectorSql | string): string {
+  if (typeof query === 'string') return `(e.base + ${costSql(vectors, 'e.code', query)})`;
+  const { planes, step, shift, weight } = query;
   const differing = planes
     .map((plane) => `public.hamming_distance(e.code, ${plane})`)
     .reduce((higher, lower) => `(2 * ${higher} + ${lower})`);
-  const most = (vectors.dimension * (2 ** questionBits - 1)) / 2;
+  const most = (vectors.dimension * (2 ** queryBits - 1)) / 2;
   return `(${shift} + ${weight} * e.base - e.scale * ${step} * (${most} - ${differing}))`;
 }
 
@@ -191,7 +191,7 @@ function nearestSql(collection: string, { number, vectors, centre }: Edition & C
       : `e.estimate, e.deviation from pgquorum.index_edition g,
           pgquorum.index_question(${near}::real[], g.centre, '${vectors.metric}', g.noise) q,
           lateral (select e.key, e.digest,
-            ${estimateSql(vectors, computedQuestion)} as estimate, e.scale * q.spread as deviation
+            ${estimateSql(vectors, computedQuery)} as estimate, e.scale * q.spread as deviation
             from ${entriesSql(number)} e offset 0) e
         where g.number = ${number}`;
   const ofPlan = (value: string): string =>

@@ -49,10 +49,10 @@ export class Centroids implements Disposable {
   }
 
   /** All cells, the most promising first. Null if an estimate is not a number. */
-  order(question: Uint8Array): Uint32Array | null {
+  order(query: Uint8Array): Uint32Array | null {
     const runs = this.#runs;
     const { addresses } = this.#arena.scanner.scan({
-      parts: [{ layout: this.#layout, question, runs, stages: [runs.length] }],
+      parts: [{ layout: this.#layout, query, runs, stages: [runs.length] }],
       sources: 1,
       count: this.count,
       enough: null,

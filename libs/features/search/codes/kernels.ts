@@ -1,12 +1,12 @@
 /**
  * The inner loops of a scan, in WebAssembly, which has instructions that count bits and that compare four numbers at
  * once. A kernel is compiled for one size of code, so that the loop over a code is unrolled. This file also defines how
- * a record and a question are laid out in memory.
+ * a record and a query vector are laid out in memory.
  */
 import compile from 'watr/compile';
 import type { Metric } from '#core/tables/definition.ts';
-import { codeBytes, questionBits, type Codebook } from '#core/tables/vector-index.ts';
-import type { Question } from './question.ts';
+import { codeBytes, queryBits, type Codebook } from '#core/tables/vector-index.ts';
+import type { QueryVector } from './query-vector.ts';
 
 /** The offsets of the fields of a record, in bytes. store.ts says what the fields mean. */
 export const field = {
@@ -41,24 +41,24 @@ export const recordBytes = ({ bytes }: Layout): number => field.code + bytes;
 export const hasBits = ({ kind }: Layout): boolean =>
   kind === 'signs' || kind === 'hamming' || kind === 'jaccard';
 
-/** A question begins with these numbers. Its code is at the same offset as the code of a record. */
+/** A query vector begins with these numbers. Its code is at the same offset as the code of a record. */
 const factors = ['shift', 'weight', 'roughMost', 'roughStep', 'most', 'step'] as const;
 /** The first test lets an entry pass if it misses the limit by at most this many standard deviations. */
 const roughMargin = 2.3;
 
-export function encodeQuestion(question: Question, { bytes }: Layout, dimension: number): Uint8Array {
-  const parts = question.kind === 'whole' ? [question.code] : question.planes;
+export function encodeQuery(query: QueryVector, { bytes }: Layout, dimension: number): Uint8Array {
+  const parts = query.kind === 'whole' ? [query.code] : query.planes;
   const encoded = new Uint8Array(field.code + parts.length * bytes);
   for (const [at, { buffer, byteOffset, byteLength }] of parts.entries())
     encoded.set(new Uint8Array(buffer, byteOffset, byteLength), field.code + at * bytes);
-  if (question.kind === 'whole') return encoded;
-  const { shift, weight, step, signStep, signError } = question;
+  if (query.kind === 'whole') return encoded;
+  const { shift, weight, step, signStep, signError } = query;
   const values = {
     shift,
     weight,
     roughMost: signStep * dimension + roughMargin * signError,
     roughStep: 2 * signStep,
-    most: (step * dimension * (2 ** questionBits - 1)) / 2,
+    most: (step * dimension * (2 ** queryBits - 1)) / 2,
     step,
   };
   new Float32Array(encoded.buffer).set(factors.map((name) => values[name]));
@@ -70,10 +70,10 @@ export interface Kernel {
    * Reads `count` records from the address `at` on. For each that has a bit of `sources` and an estimate of at most
    * `limit`, writes the address and the estimate to `out`. Returns the end of what it wrote.
    */
-  scan(question: number, at: number, count: number, sources: number, limit: number, out: number): number;
+  scan(query: number, at: number, count: number, sources: number, limit: number, out: number): number;
   /** Like `scan`, for the records whose addresses are at `list`. There must be at least one. */
   scanListed(
-    question: number,
+    query: number,
     list: number,
     count: number,
     sources: number,
@@ -88,19 +88,19 @@ export interface Kernel {
 const sumOf = (count: number, add: string, summand: (at: number) => string): string =>
   Array.from({ length: count }, (_, at) => (at === 0 ? summand(at) : `${summand(at)} (${add})`)).join('\n');
 
-/** The number of ones in `code <operation> plane of the question`, as an i32. */
+/** The number of ones in `code <operation> plane of the query vector`, as an i32. */
 function bitsWat({ bytes }: Layout, operation: 'xor' | 'and' | 'or', plane = 0): string {
   const word = (at: number): string => `(i64.popcnt (i64.${operation}
     (i64.load offset=${field.code + 8 * at} (local.get $at))
-    (i64.load offset=${field.code + plane * bytes + 8 * at} (local.get $question))))`;
+    (i64.load offset=${field.code + plane * bytes + 8 * at} (local.get $query))))`;
   return `(i32.wrap_i64 (block (result i64) ${sumOf(bytes / 8, 'i64.add', word)}))`;
 }
 
-/** The sum of `summand` over the numbers of the code and of the question, as an f32. */
+/** The sum of `summand` over the numbers of the code and of the query vector, as an f32. */
 function numbersWat({ bytes }: Layout, summand: (both: string) => string): string {
   const four = (at: number): string =>
     summand(
-      ['$at', '$question']
+      ['$at', '$query']
         .map((of) => `(v128.load offset=${field.code + 16 * at} (local.get ${of}))`)
         .join(' '),
     );
@@ -110,12 +110,12 @@ function numbersWat({ bytes }: Layout, summand: (both: string) => string): strin
 
 const float = (integer: string): string => `(f32.convert_i32_s ${integer})`;
 const factor = (name: (typeof factors)[number]): string =>
-  `(f32.load offset=${4 * factors.indexOf(name)} (local.get $question))`;
+  `(f32.load offset=${4 * factors.indexOf(name)} (local.get $query))`;
 const ofRecord = (name: 'base' | 'scale'): string => `(f32.load offset=${field[name]} (local.get $at))`;
 const squaresWat = (layout: Layout): string =>
   numbersWat(layout, (both) => `(f32x4.mul (local.tee $four (f32x4.sub ${both})) (local.get $four))`);
 
-/** The signs of the question alone rule out most entries. Only the others are compared with all its planes. */
+/** The signs of the query vector alone rule out most entries. Only the others are compared with all its planes. */
 function signsWat(layout: Layout): string {
   const estimate = (most: string, step: string): string =>
     `(f32.sub (f32.add ${factor('shift')} (f32.mul ${factor('weight')} ${ofRecord('base')}))
@@ -125,7 +125,7 @@ function signsWat(layout: Layout): string {
   return `(block (result f32)
     (local.set $bits ${bitsWat(layout, 'xor')})
     (br_if $skip (f32.gt ${estimate(factor('roughMost'), factor('roughStep'))} (local.get $limit)))
-    ${Array.from({ length: questionBits - 1 }, addPlane).join('\n')}
+    ${Array.from({ length: queryBits - 1 }, addPlane).join('\n')}
     ${estimate(factor('most'), factor('step'))})`;
 }
 
@@ -169,7 +169,7 @@ function scanListedWat(layout: Layout): string {
     (br_if $records (i32.lt_u (local.tee $done (i32.add (local.get $done) (i32.const 1))) (local.get $count))))`;
   const touch = (line: number): string =>
     `(i32.load offset=${Math.min(64 * line, recordBytes(layout) - 4)} (local.get $at))`;
-  return `(func (export "scanListed") (param $question i32) (param $list i32) ${scanParametersWat}
+  return `(func (export "scanListed") (param $query i32) (param $list i32) ${scanParametersWat}
     (local $at i32) (local $done i32)
     ${eachListed(`(i32.store (local.get $out) (block (result i32) ${sumOf(3, 'i32.add', touch)}))`)}
     ${eachListed(testRecordWat(layout))}
@@ -182,11 +182,11 @@ function moduleWat(layout: Layout): string {
     (local.set $at (i32.add (local.get $at) (i32.const ${recordBytes(layout)})))
     (br_if $records (local.tee $count (i32.sub (local.get $count) (i32.const 1)))))))`;
   return `(module (import "arena" "memory" (memory 1 65536 shared))
-    (func (export "scan") (param $question i32) (param $at i32) ${scanParametersWat}
+    (func (export "scan") (param $query i32) (param $at i32) ${scanParametersWat}
       ${eachRecord(testRecordWat(layout))}
       (local.get $out))
     ${scanListedWat(layout)}
-    (func (export "nearest") (param $question i32) (param $at i32) (param $count i32) (param $out i32) (result i32)
+    (func (export "nearest") (param $query i32) (param $at i32) (param $count i32) (param $out i32) (result i32)
       (local $value f32) (local $least f32) (local $best i32) (local $four v128)
       (local.set $least (f32.const inf))
       (local.set $best (local.get $at))

@@ -21,7 +21,7 @@ import { columnsStampSql } from '#core/postgres/columns.pg.ts';
 import { readWhole } from '#core/postgres/connect.pg.ts';
 import { inOneAnswer } from '#core/postgres/driver/pipeline.pg.ts';
 import { runPrepared } from '#core/postgres/driver/statements.pg.ts';
-import type { Question } from './question.ts';
+import type { QueryVector } from './query-vector.ts';
 import type { ScanGoal } from './scanner.ts';
 import type { Candidates } from './store.ts';
 
@@ -80,21 +80,21 @@ export function unseenSql({ number }: Named, { snapshot }: Position, bind: Bind)
 }
 
 /** SQL: the estimate of the entry `e`. */
-export function boundEstimateSql({ vectors }: Codebook, question: Question, bind: Bind): string {
+export function boundEstimateSql({ vectors }: Codebook, query: QueryVector, bind: Bind): string {
   const bits = (packed: Buffer): string => {
     const value = Buffer.allocUnsafe(4 + packed.length);
     packed.copy(value, value.writeInt32BE(vectors.dimension));
     return `${bind(value)}::varbit`;
   };
   const number = (value: number): string => `${bind(value)}::float8`;
-  if (question.kind === 'whole') {
-    const { code } = question;
+  if (query.kind === 'whole') {
+    const { code } = query;
     return estimateSql(
       vectors,
       code instanceof Float32Array ? `${bind(`[${code.join()}]`)}::${typeSql.vector}` : bits(code),
     );
   }
-  const { planes, step, shift, weight } = question;
+  const { planes, step, shift, weight } = query;
   return estimateSql(vectors, {
     planes: planes.map(bits),
     step: number(step),
@@ -202,18 +202,18 @@ const inOrder =
 export async function scanLog(
   client: pg.ClientBase,
   codebook: Codebook,
-  question: Question,
+  query: QueryVector,
   { count }: Pick<ScanGoal, 'count'>,
 ): Promise<Candidates & { readonly position: Position }> {
   const values: unknown[] = [];
   const bind: Bind = (value) => `$${values.push(value)}`;
   const text = `select ${positionSql}, coalesce(json_agg(e.key), '[]') as keys,
       coalesce(array_agg(e.estimate), '{}') as estimates, coalesce(array_agg(e.scale), '{}') as scales
-    from (select e.key, e.scale, ${boundEstimateSql(codebook, question, bind)} as estimate
+    from (select e.key, e.scale, ${boundEstimateSql(codebook, query, bind)} as estimate
       from ${entriesSql(codebook.number)} e order by estimate limit ${bind(count)}::int) e`;
   type Read = Position & { keys: string[]; estimates: number[]; scales: number[] };
   const { keys, estimates, scales, ...position } = (await readWhole<Read>(client, text, values)).rows[0]!;
-  const spread = question.kind === 'signs' ? question.spread : 0;
+  const spread = query.kind === 'signs' ? query.spread : 0;
   const bound = keys.length < count ? Infinity : estimates.at(-1)!;
   return {
     keys,

@@ -1,29 +1,30 @@
 /**
  * The arithmetic of a search by codes (docs/internals/vector-index.md). Pure.
  *
- * A row's cost is its distance from the question; for the metric l2 it is half the square of the distance. A code gives
- * an estimate of the cost. The functions index_question and index_cutoff do the same arithmetic for searches in SQL.
+ * A row's cost is its distance from the query vector; for the metric l2 it is half the square of the distance. A code
+ * gives an estimate of the cost. The functions index_question and index_cutoff do the same arithmetic for searches in
+ * SQL.
  */
 import type { Metric } from '#core/tables/definition.ts';
-import { questionBits, type Codebook } from '#core/tables/vector-index.ts';
+import { queryBits, type Codebook } from '#core/tables/vector-index.ts';
 
 /** The vector to search near: its numbers, or the packed bits of a bit vector. */
 export type Near = Float32Array | Buffer;
 
 /** The vector to search near, prepared for the codes of one codebook. */
-export type Question = WholeQuestion | SignsQuestion;
+export type QueryVector = WholeQuery | SignsQuery;
 
 /** For codes that are whole vectors. Their estimates are exact. */
-export interface WholeQuestion {
+export interface WholeQuery {
   readonly kind: 'whole';
   readonly code: Near;
 }
 
 /**
  * For binary codes. An entry's estimate is `shift + weight * base - scale * product`, where `product` is the inner
- * product of the entry's signs and the centred question.
+ * product of the entry's signs and the centred query vector.
  */
-export interface SignsQuestion {
+export interface SignsQuery {
   readonly kind: 'signs';
   /** Each element is rounded to a multiple of `step`. A plane has one bit of each element. The first has the signs. */
   readonly planes: readonly Buffer[];
@@ -32,7 +33,9 @@ export interface SignsQuestion {
   readonly weight: number;
   /** The standard deviation of an estimate, for each unit of the entry's scale. */
   readonly spread: number;
-  /** The signs times `signStep` stand for the whole question in a first test. `signError` is the length of the rest. */
+  /**
+   * The signs times `signStep` stand for the whole query vector in a first test. `signError` is the length of the rest.
+   */
   readonly signStep: number;
   readonly signError: number;
 }
@@ -46,12 +49,12 @@ function dot(a: ArrayLike<number>, b: ArrayLike<number>): number {
   return sum;
 }
 
-export function questionOf(near: Near, { vectors: { metric }, centre, noise }: Codebook): Question {
+export function queryVectorOf(near: Near, { vectors: { metric }, centre, noise }: Codebook): QueryVector {
   if (!(near instanceof Float32Array)) return { kind: 'whole', code: near };
   const divisor = metric === 'cosine' ? Math.sqrt(dot(near, near)) : 1;
   if (centre === null) return { kind: 'whole', code: near.map((value) => value / divisor) };
 
-  // For the inner product, the length of the question is arbitrary. So subtract its own part along the centre.
+  // For the inner product, the length of the query vector is arbitrary. So subtract its own part along the centre.
   const along = metric === 'inner-product' ? dot(near, centre) : null;
   const weight = along === null ? 1 : Math.max(1e-6, along / (dot(centre, centre) || 1));
   const centred = new Float64Array(near.length);
@@ -65,7 +68,7 @@ export function questionOf(near: Near, { vectors: { metric }, centre, noise }: C
     sum += Math.abs(value);
     square += value * value;
   }
-  const step = largest / 2 ** (questionBits - 1);
+  const step = largest / 2 ** (queryBits - 1);
   const signStep = square / (sum || 1);
   return {
     kind: 'signs',
@@ -80,15 +83,15 @@ export function questionOf(near: Near, { vectors: { metric }, centre, noise }: C
 }
 
 function planesOf(centred: Float64Array, step: number): Buffer[] {
-  const levels = 2 ** questionBits;
+  const levels = 2 ** queryBits;
   const bytes = Math.ceil(centred.length / 8);
-  const packed = Buffer.allocUnsafe(questionBits * bytes).fill(0);
+  const packed = Buffer.allocUnsafe(queryBits * bytes).fill(0);
   for (let at = 0; at < centred.length; at += 1) {
     const level = Math.min(levels - 1, Math.floor(centred[at]! / (step || 1)) + levels / 2);
-    for (let plane = 0; plane < questionBits; plane += 1)
-      packed[plane * bytes + (at >> 3)]! |= ((level >> (questionBits - 1 - plane)) & 1) << (7 - (at & 7));
+    for (let plane = 0; plane < queryBits; plane += 1)
+      packed[plane * bytes + (at >> 3)]! |= ((level >> (queryBits - 1 - plane)) & 1) << (7 - (at & 7));
   }
-  return Array.from({ length: questionBits }, (_, plane) =>
+  return Array.from({ length: queryBits }, (_, plane) =>
     packed.subarray(plane * bytes, (plane + 1) * bytes),
   );
 }

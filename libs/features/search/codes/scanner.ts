@@ -12,14 +12,14 @@ declare const WebAssembly: {
 
 export const kernelName = ({ kind, bytes }: Layout): string => `${kind} ${bytes}`;
 
-/** The first half holds the question, and the second what a kernel returns for one page. */
+/** The first half holds the query vector, and the second what a kernel returns for one page. */
 export const scratchBytes = 32_768;
 
 /** A kernel gets so many scattered records at once. They fit into the processor's fastest cache. */
 const scatteredAtOnce = 64;
 
 /** Records of one codebook: whole pages, or single `records` by their addresses. */
-export type ScanPart = { readonly layout: Layout; readonly question: Uint8Array } & (
+export type ScanPart = { readonly layout: Layout; readonly query: Uint8Array } & (
   Pages | { readonly records: Uint32Array }
 );
 
@@ -55,7 +55,7 @@ export class Scanner {
   readonly #bytes: Uint8Array;
   readonly #words: Uint32Array;
   readonly #floats: Float32Array;
-  readonly #question: number;
+  readonly #query: number;
   readonly #out: number;
   readonly #moduleOf: (layout: Layout) => KernelModule;
   readonly #kernels = new Map<string, Kernel>();
@@ -66,7 +66,7 @@ export class Scanner {
     this.#bytes = new Uint8Array(memory.buffer);
     this.#words = new Uint32Array(memory.buffer);
     this.#floats = new Float32Array(memory.buffer);
-    this.#question = scratch;
+    this.#query = scratch;
     this.#out = scratch + scratchBytes / 2;
   }
 
@@ -81,13 +81,13 @@ export class Scanner {
     };
     for (const part of parts) {
       const kernel = this.#kernel(part.layout);
-      this.#bytes.set(part.question, this.#question);
+      this.#bytes.set(part.query, this.#query);
       if ('records' in part) {
         const list = out + 8 * scatteredAtOnce;
         for (let at = 0; at < part.records.length; at += scatteredAtOnce) {
           const records = part.records.subarray(at, at + scatteredAtOnce);
           this.#words.set(records, list >> 2);
-          collect(kernel.scanListed(this.#question, list, records.length, sources, best.limit, out));
+          collect(kernel.scanListed(this.#query, list, records.length, sources, best.limit, out));
         }
         continue;
       }
@@ -96,7 +96,7 @@ export class Scanner {
       for (const end of stages) {
         stage += 1;
         for (; run < end; run += 2)
-          collect(kernel.scan(this.#question, runs[run]!, runs[run + 1]!, sources, best.limit, out));
+          collect(kernel.scan(this.#query, runs[run]!, runs[run + 1]!, sources, best.limit, out));
         const mayStop = enough !== null && end !== stages[0] && end !== runs.length;
         if (mayStop && best.gainOf(stage, enough.best) <= enough.gainMax) break;
       }
@@ -108,11 +108,11 @@ export class Scanner {
   /** Returns the address of the record in `runs` whose code is nearest to that of `record`. */
   nearest(layout: Layout, record: Uint8Array, runs: Uint32Array): number {
     const kernel = this.#kernel(layout);
-    this.#bytes.set(record, this.#question);
+    this.#bytes.set(record, this.#query);
     let nearest = runs[0]!;
     let least = Infinity;
     for (let run = 0; run < runs.length; run += 2) {
-      const address = kernel.nearest(this.#question, runs[run]!, runs[run + 1]!, this.#out) >>> 0;
+      const address = kernel.nearest(this.#query, runs[run]!, runs[run + 1]!, this.#out) >>> 0;
       const distance = this.#floats[this.#out >> 2]!;
       if (distance >= least) continue;
       nearest = address;

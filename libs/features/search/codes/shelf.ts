@@ -122,9 +122,9 @@ export class Shelf implements Disposable {
     return address;
   }
 
-  /** Lists the pages in the order in which a scan for this question should read them. */
-  plan(question: Uint8Array): Pages {
-    const order = this.#loose.length > this.#addresses.size / 2 ? null : this.#centroids?.order(question);
+  /** Lists the pages in the order in which a scan for this query vector should read them. */
+  plan(query: Uint8Array): Pages {
+    const order = this.#loose.length > this.#addresses.size / 2 ? null : this.#centroids?.order(query);
     const runs = new Uint32Array(2 * this.#addresses.size);
     const stages: number[] = [];
     let end = 0;

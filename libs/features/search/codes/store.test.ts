@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import type { Codebook } from '#core/tables/vector-index.ts';
 import { Arena, ArenaFull } from './arena.ts';
-import { questionOf } from './question.ts';
+import { queryVectorOf } from './query-vector.ts';
 import type { ScanGoal } from './scanner.ts';
 import { CodeStore, hashesOf, type Source } from './store.ts';
 
@@ -42,7 +42,7 @@ async function nearest(store: CodeStore, source: Source, { near, among, count = 
   const vector = new Float32Array(source.shelf.codebook.vectors.dimension);
   vector.set(pointOf(near));
   const keys = among ? await hashesOf(Buffer.from(among.map((key) => `${key}\0`).join(''))) : null;
-  return store.nearest(source, (codebook) => questionOf(vector, codebook), { count, enough }, keys);
+  return store.nearest(source, (codebook) => queryVectorOf(vector, codebook), { count, enough }, keys);
 }
 
 async function expectNearest(

@@ -11,8 +11,8 @@
 import { codeBytes, type Codebook } from '#core/tables/vector-index.ts';
 import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
 import { pageBytes, type Arena } from './arena.ts';
-import { encodeQuestion, field, hasBits, recordBytes } from './kernels.ts';
-import type { Question } from './question.ts';
+import { encodeQuery, field, hasBits, recordBytes } from './kernels.ts';
+import type { QueryVector } from './query-vector.ts';
 import type { ScanGoal } from './scanner.ts';
 import { keyOf, keyTextsOf, Shelf } from './shelf.ts';
 
@@ -192,7 +192,7 @@ export class CodeStore implements Disposable {
    */
   async nearest(
     source: Source,
-    questionFor: (codebook: Codebook) => Question,
+    queryFor: (codebook: Codebook) => QueryVector,
     goal: ScanGoal,
     among: Uint32Array | null,
   ): Promise<Candidates | null> {
@@ -203,17 +203,17 @@ export class CodeStore implements Disposable {
     const shelves = [...this.#shelves.values()]
       .filter(({ count }) => count > 0)
       .sort((a, b) => b.count - a.count);
-    const questions = shelves.map(({ codebook }) => questionFor(codebook));
+    const queries = shelves.map(({ codebook }) => queryFor(codebook));
     const parts = shelves.map((shelf, at) => {
       const { layout, codebook } = shelf;
-      const question = encodeQuestion(questions[at]!, layout, codebook.vectors.dimension);
-      if (listed === null) return { layout, question, ...shelf.plan(question) };
-      return { layout, question, records: listed.get(shelf) ?? new Uint32Array() };
+      const query = encodeQuery(queries[at]!, layout, codebook.vectors.dimension);
+      if (listed === null) return { layout, query, ...shelf.plan(query) };
+      return { layout, query, records: listed.get(shelf) ?? new Uint32Array() };
     });
     const { addresses, estimates, isPartial } = await arena.scan({ ...goal, parts, sources: source.bit });
     if (!this.#sources.has(source)) return null;
 
-    const spreads = questions.map((question) => (question.kind === 'signs' ? question.spread : 0));
+    const spreads = queries.map((query) => (query.kind === 'signs' ? query.spread : 0));
     const keys = keyTextsOf(arena, addresses);
     // A record that was moved during the scan is on no shelf.
     const spreadOf = (record: number): number =>

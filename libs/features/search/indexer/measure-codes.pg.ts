@@ -1,12 +1,12 @@
 /**
- * Measures how well binary codes suit the vectors of a table. Some rows of a sample serve as questions. The errors of
- * the estimates for their nearest rows give the noise, from which each search computes how many rows it must rank.
+ * Measures how well binary codes suit the vectors of a table. Some rows of a sample serve as query vectors. The errors
+ * of the estimates for their nearest rows give the noise, from which each search computes how many rows it must rank.
  */
 import type pg from 'pg';
 import { tableNameOf } from '#core/tables/definition.ts';
 import {
   codeSql,
-  computedQuestion,
+  computedQuery,
   costSql,
   estimateSql,
   preparedSql,
@@ -20,14 +20,14 @@ import type { Defined } from '#core/ddl/index.ts';
 const sampledRows = 2000;
 /** The sample is drawn from the pages of this many rows, because the rows of one page are often alike. */
 const pooledRows = 40_000;
-const questions = 40;
+const queries = 40;
 /** Up to `always` dimensions the codes are whole vectors. Up to `ifBetter`, they are if signs rank the rows badly. */
 const wholeDimensions = { always: 63, ifBetter: 256 };
 /** Signs rank badly if a search for ten rows has to rank more rows than this. */
 const candidatesMax = 200;
 /** Larger whole vectors might not fit into a gateway. They are chosen only if signs fail even within the sample. */
 const affordableBytes = 64 * 2 ** 20;
-/** The noise for vectors without any structure. Real questions may be less like the rows than the sample shows. */
+/** The noise for vectors without any structure. Real query vectors may be less like the rows than the sample shows. */
 const noise = { usual: 0.6, min: 0.45 };
 /** A centre is outdated if its squared distance from the mean is this share of that of the rows. */
 const driftMax = 0.15;
@@ -66,8 +66,8 @@ export async function measureCodes(client: pg.Client, measured: Measured, presen
 }
 
 /**
- * Only the part of a question that is perpendicular to a row causes an error. The noise is relative to that part, so
- * that it does not seem small merely because the table has near duplicates.
+ * Only the part of a query vector that is perpendicular to a row causes an error. The noise is relative to that part,
+ * so that it does not seem small merely because the table has near duplicates.
  */
 async function sample(
   client: pg.Client,
@@ -91,19 +91,19 @@ async function sample(
       select place, vector, ${squareSql('vector')} as square, c.*
       from sample, middle, lateral (${codeSql(vectors, 'vector', 'centre')}) c
     ), pair as materialized (
-      select p.* from (select * from sample where place <= ${questions}) s, middle,
+      select p.* from (select * from sample where place <= ${queries}) s, middle,
         pgquorum.index_question(s.vector::real[], centre::real[], '${vectors.metric}', 0) q,
         lateral (select row_number() over w as rank, cost, estimate, scale,
             sqrt(greatest(q.square / 4,
               q.square - (q.shift + q.weight * base - cost) ^ 2 / nullif(e.square, 0))) as across,
             estimate < nth_value(cost, ${matches}) over w + scale * sqrt(q.square) as is_candidate
           from (select ${costSql(vectors, 'e.vector', 's.vector')} as cost, e.scale, e.base, e.square,
-            ${estimateSql(vectors, computedQuestion)} as estimate from entry e where e.place <> s.place
+            ${estimateSql(vectors, computedQuery)} as estimate from entry e where e.place <> s.place
             order by cost limit ${5 * candidatesMax}) e window w as (order by cost)) p
     ) select mean::real[], ${squareSql('mean')} / (select nullif(avg(square), 0) from entry) as drift,
       (select percentile_cont(0.977) within group (order by (estimate - cost) / nullif(scale * across, 0)) / 2
         from pair where rank <= 20) as noise,
-      (select sum(is_candidate::integer)::float8 * 10 / ${matches * questions} from pair) as candidates
+      (select sum(is_candidate::integer)::float8 * 10 / ${matches * queries} from pair) as candidates
     from middle`;
   const settings = { work_mem: '64MB', max_parallel_workers_per_gather: 0 };
   return transactionWith(client, { access: 'read only', settings }, async () => {

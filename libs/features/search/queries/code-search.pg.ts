@@ -2,8 +2,8 @@
  * One search through the index `async` on one node (docs/internals/vector-index.md). The codes name candidates, and
  * Postgres ranks them: it adds the entries that the codes lack, tests the filter, and compares the rows' own vectors.
  *
- * The distances of the matches then show whether enough candidates were ranked (codes/question.ts). If not, the search
- * sends more. This one rule covers filters, outdated entries and questions for which the codes say little.
+ * The distances of the matches then show whether enough candidates were ranked (codes/query-vector.ts). If not, the
+ * search sends more. This one rule covers filters, outdated entries and query vectors for which the codes say little.
  */
 import type pg from 'pg';
 import type { Node } from '#core/nodes/index.pg.ts';
@@ -23,7 +23,7 @@ import {
   type Position,
 } from '../codes/log.pg.ts';
 import type { Loaded, Log, SearchMemory } from '../codes/memory.pg.ts';
-import { costOf, cutoffFor, questionOf, type Near, type Question } from '../codes/question.ts';
+import { costOf, cutoffFor, queryVectorOf, type Near, type QueryVector } from '../codes/query-vector.ts';
 import { hashesOf, type Candidates } from '../codes/store.ts';
 import type { Bind } from '#core/rows/index.ts';
 import type { CodePlan, Explanation } from './plan.ts';
@@ -74,7 +74,7 @@ export class CodeSearch {
   readonly #search: Search;
   readonly #options: CodeSearchOptions;
   readonly #near: Near;
-  readonly #question: Question;
+  readonly #query: QueryVector;
   #usesMemory = true;
   #ms = 0;
   #ranked = 0;
@@ -83,7 +83,7 @@ export class CodeSearch {
     this.#search = search;
     this.#options = options;
     this.#near = decode(search.near!, options.collection.definition.vectorType === 'bit');
-    this.#question = questionOf(this.#near, options.log.codebook);
+    this.#query = queryVectorOf(this.#near, options.log.codebook);
   }
 
   get explained(): Pick<Explanation, 'ms' | 'codes' | 'candidates'> {
@@ -135,7 +135,7 @@ export class CodeSearch {
     const { metric } = this.#options.collection.definition;
     const most = Math.min(plan.candidatesMax, candidatesMax);
     const depth = Math.ceil(k / plan.share);
-    const perMatch = this.#question.kind === 'whole' ? 2 : scannedPerMatch(recall);
+    const perMatch = this.#query.kind === 'whole' ? 2 : scannedPerMatch(recall);
     const count = Math.min(most, Math.max(judgedMin, perMatch * (depth + 4)));
     let scan = await this.#scan({ count, best: Math.min(count, Math.max(judgedMin, 3 * depth)), among });
     let end = firstGuess(scan, { k, depth, recall });
@@ -190,8 +190,8 @@ export class CodeSearch {
     const { loaded, codebook } = log;
     if (loaded !== null && this.#usesMemory) {
       const enough = best === null ? null : { best, gainMax: 0.7 * best * (1 - this.#search.request.recall) };
-      const asked = (of: Codebook): Question =>
-        of === codebook ? this.#question : questionOf(this.#near, of);
+      const asked = (of: Codebook): QueryVector =>
+        of === codebook ? this.#query : queryVectorOf(this.#near, of);
       const found = await loaded.store.nearest(
         loaded.source,
         asked,
@@ -204,7 +204,7 @@ export class CodeSearch {
     this.#usesMemory = false;
     const beganMs = monotonicMs();
     // A second scan of the log would cost much more than some further entries.
-    const found = await scanLog(client, codebook, this.#question, {
+    const found = await scanLog(client, codebook, this.#query, {
       count: Math.min(candidatesMax, 4 * count),
     });
     this.#ms += monotonicMs() - beganMs;
@@ -239,7 +239,7 @@ export class CodeSearch {
         ranksIf: `v.verdict in ('current', 'behind')`,
         keys: `${bind(textArray([...keys, ...(loaded?.source.longKeys ?? [])]))}::text[] || array(
           select e.key collate "default" from ${unseen} e where v.verdict = 'behind'
-            and (${boundEstimateSql(codebook, this.#question, bind)} <= ${bind(cutoff)}::float8
+            and (${boundEstimateSql(codebook, this.#query, bind)} <= ${bind(cutoff)}::float8
               or ${kept ? 'e.code is null' : 'false'}))`,
       };
     };
