@@ -260,7 +260,7 @@ export class SearchMemory implements Disposable {
     log.loaded = loaded;
     if (loaded === null) return;
     log.codebook = { ...log.codebook, noise: loaded.position.noise };
-    loaded.source.shelf.codebook = log.codebook;
+    loaded.source.segment.codebook = log.codebook;
   }
 
   #rewriteIfDue(owner: Searched): void {
@@ -375,7 +375,7 @@ async function readRanges(node: Node, goal: Loaded, all: readonly Range[]): Prom
   for (let ranges = all; ranges.length > 0;) {
     const asked = { head, ranges };
     const page = await node.run(deadlineIn(statementMs), (client) =>
-      readPage(client, source.shelf.codebook, asked),
+      readPage(client, source.segment.codebook, asked),
     );
     if (page === null) return null;
     await store.add(source, page.entries);

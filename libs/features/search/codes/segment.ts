@@ -56,7 +56,7 @@ export function keyTextsOf({ bytes }: Arena, records: Uint32Array): string[] {
   return gathered.toString().split('\0', records.length);
 }
 
-export class Shelf implements Disposable {
+export class Segment implements Disposable {
   codebook: Codebook;
   /** The node has replaced this codebook, perhaps because it fitted badly. So new sources do not share its records. */
   isRetired = false;

@@ -19,12 +19,12 @@ const codebookOf = (id: string, dimension: number): Codebook => ({
   vectors: { column: 'embedding', vectorType: 'vector', metric: 'l1', dimension },
 });
 
-function pack({ shelf }: Source, entries: readonly number[], nameOf = keyOf): Buffer {
+function pack({ segment }: Source, entries: readonly number[], nameOf = keyOf): Buffer {
   return Buffer.concat(
     entries.flatMap((entry) => {
       const head = Buffer.alloc(28);
       const key = Buffer.from(nameOf(entry));
-      const code = Buffer.alloc(4 * shelf.codebook.vectors.dimension);
+      const code = Buffer.alloc(4 * segment.codebook.vectors.dimension);
       head.writeUInt32BE(entry, 4);
       head.writeUInt32BE(key.length, 24);
       for (const [at, value] of pointOf(entry).entries()) code.writeFloatBE(value, 4 * at);
@@ -39,7 +39,7 @@ interface Asked extends Partial<ScanGoal> {
 }
 
 async function nearest(store: CodeStore, source: Source, { near, among, count = 20, enough = null }: Asked) {
-  const vector = new Float32Array(source.shelf.codebook.vectors.dimension);
+  const vector = new Float32Array(source.segment.codebook.vectors.dimension);
   vector.set(pointOf(near));
   const keys = among ? await hashesOf(Buffer.from(among.map((key) => `${key}\0`).join(''))) : null;
   return store.nearest(source, (codebook) => queryVectorOf(vector, codebook), { count, enough }, keys);

@@ -3,7 +3,7 @@
  *
  * One reading of one node's log is a source, and has a bit. A record has the bits of all sources that had an entry with
  * its key and its digest, which identifies the vector. So replicas share one record, although each node has its own
- * codebook: the record stands on the shelf of the codebook that brought it first.
+ * codebook: the record is in the segment of the codebook that brought it first.
  *
  * Invariant: a source keeps all its records until it is closed. Outdated entries leave when a new source, which has
  * read the log again, replaces the old one.
@@ -14,7 +14,7 @@ import { pageBytes, type Arena } from './arena.ts';
 import { encodeQuery, field, hasBits, recordBytes } from './kernels.ts';
 import type { QueryVector } from './query-vector.ts';
 import type { ScanGoal } from './scanner.ts';
-import { keyOf, keyTextsOf, Shelf } from './shelf.ts';
+import { keyOf, keyTextsOf, Segment } from './segment.ts';
 
 /** Searches wait for the end of a time slice, so it is short. */
 const sliceMs = 2;
@@ -23,7 +23,7 @@ const tableParts = 64;
 
 export interface Source {
   readonly bit: number;
-  readonly shelf: Shelf;
+  readonly segment: Segment;
   /** Keys that do not fit on a page. They are candidates of every search. */
   readonly longKeys: Set<string>;
 }
@@ -44,7 +44,7 @@ export interface Candidates {
 interface Located {
   readonly source: Source;
   readonly moves: number;
-  readonly records: ReadonlyMap<Shelf, Uint32Array>;
+  readonly records: ReadonlyMap<Segment, Uint32Array>;
 }
 
 /** The offsets in an entry as log.pg.ts reads it. The key follows, and then the code. Numbers are big-endian. */
@@ -74,7 +74,7 @@ export async function hashesOf(keys: Buffer): Promise<Uint32Array> {
 export class CodeStore implements Disposable {
   readonly #arena: Arena;
   /** By the id of the codebook. */
-  readonly #shelves = new Map<string, Shelf>();
+  readonly #segments = new Map<string, Segment>();
   readonly #sources = new Set<Source>();
   /** The bits of closed sources that records may still have. */
   #closedBits = 0;
@@ -92,32 +92,32 @@ export class CodeStore implements Disposable {
   }
 
   get bytes(): number {
-    return this.#shelves.values().reduce((sum, { bytes }) => sum + bytes, this.#tableBytes);
+    return this.#segments.values().reduce((sum, { bytes }) => sum + bytes, this.#tableBytes);
   }
 
   get records(): number {
-    return this.#shelves.values().reduce((sum, { count }) => sum + count, 0);
+    return this.#segments.values().reduce((sum, { count }) => sum + count, 0);
   }
 
   get needsRewrite(): boolean {
-    return this.#closedBits !== 0 || this.#shelves.values().some(({ needsCells }) => needsCells);
+    return this.#closedBits !== 0 || this.#segments.values().some(({ needsCells }) => needsCells);
   }
 
   /** Returns null if all bits are taken. */
   open(codebook: Codebook): Source | null {
     const taken = this.#sources.values().reduce((bits, { bit }) => bits | bit, this.#closedBits);
     if (taken === -1) return null;
-    const shelf = this.#shelves.get(codebook.id) ?? new Shelf(this.#arena, codebook);
-    shelf.isRetired = false;
-    this.#shelves.set(codebook.id, shelf);
-    const source = { bit: ~taken & (taken + 1), shelf, longKeys: new Set<string>() };
+    const segment = this.#segments.get(codebook.id) ?? new Segment(this.#arena, codebook);
+    segment.isRetired = false;
+    this.#segments.set(codebook.id, segment);
+    const source = { bit: ~taken & (taken + 1), segment, longKeys: new Set<string>() };
     this.#sources.add(source);
     return source;
   }
 
   retire({ id }: Codebook): void {
-    const shelf = this.#shelves.get(id);
-    if (shelf !== undefined) shelf.isRetired = true;
+    const segment = this.#segments.get(id);
+    if (segment !== undefined) segment.isRetired = true;
   }
 
   close(source: Source): void {
@@ -130,9 +130,9 @@ export class CodeStore implements Disposable {
   }
 
   *#addAll(source: Source, entries: Buffer): Generator<void> {
-    const { bit, shelf, longKeys } = source;
-    const size = codeBytes(shelf.codebook);
-    const record = Buffer.alloc(recordBytes(shelf.layout));
+    const { bit, segment, longKeys } = source;
+    const size = codeBytes(segment.codebook);
+    const record = Buffer.alloc(recordBytes(segment.layout));
     for (let at = 0; at < entries.length && this.#sources.has(source); yield) {
       const entry = at;
       const codeAt = entry + packed.key + entries.readUInt32BE(entry + packed.keyBytes);
@@ -150,8 +150,8 @@ export class CodeStore implements Disposable {
       record.writeUInt32LE(hash, field.keyHash);
       entries.copy(record, field.digest, entry + packed.digest, entry + packed.digest + 8);
       entries.copy(record, field.code, codeAt, at);
-      if (!hasBits(shelf.layout)) record.subarray(field.code).swap32();
-      this.#link(shelf.add(record, key));
+      if (!hasBits(segment.layout)) record.subarray(field.code).swap32();
+      this.#link(segment.add(record, key));
     }
   }
 
@@ -161,7 +161,7 @@ export class CodeStore implements Disposable {
       const isSame =
         this.#word(record, field.digest) === entries.readUInt32LE(digestAt) &&
         this.#word(record, field.digest + 4) === entries.readUInt32LE(digestAt + 4);
-      if (!isSame || this.#shelfOf(record).isRetired) continue;
+      if (!isSame || this.#segmentOf(record).isRetired) continue;
       this.#arena.words[(record + field.sources) >>> 2]! |= bit;
       return true;
     }
@@ -176,12 +176,12 @@ export class CodeStore implements Disposable {
       this.#unlink(record);
       return (this.#arena.words[(record + field.sources) >>> 2]! &= ~closed) !== 0;
     };
-    for (const [id, shelf] of this.#shelves) {
-      if (closed !== 0 || shelf.needsCells)
-        await this.#inSlices(shelf.rewrite({ keeps, moved: (record) => this.#link(record) }));
-      if (shelf.count > 0 || this.#sources.values().some((source) => source.shelf === shelf)) continue;
-      shelf[Symbol.dispose]();
-      this.#shelves.delete(id);
+    for (const [id, segment] of this.#segments) {
+      if (closed !== 0 || segment.needsCells)
+        await this.#inSlices(segment.rewrite({ keeps, moved: (record) => this.#link(record) }));
+      if (segment.count > 0 || this.#sources.values().some((source) => source.segment === segment)) continue;
+      segment[Symbol.dispose]();
+      this.#segments.delete(id);
     }
     this.#closedBits &= ~closed;
   }
@@ -200,27 +200,27 @@ export class CodeStore implements Disposable {
     using _ = arena.read();
     const listed = among === null ? null : await this.#locate(source, among);
     if (!this.#sources.has(source)) return null;
-    const shelves = [...this.#shelves.values()]
+    const segments = [...this.#segments.values()]
       .filter(({ count }) => count > 0)
       .sort((a, b) => b.count - a.count);
-    const queries = shelves.map(({ codebook }) => queryFor(codebook));
-    const parts = shelves.map((shelf, at) => {
-      const { layout, codebook } = shelf;
+    const queries = segments.map(({ codebook }) => queryFor(codebook));
+    const parts = segments.map((segment, at) => {
+      const { layout, codebook } = segment;
       const query = encodeQuery(queries[at]!, layout, codebook.vectors.dimension);
-      if (listed === null) return { layout, query, ...shelf.plan(query) };
-      return { layout, query, records: listed.get(shelf) ?? new Uint32Array() };
+      if (listed === null) return { layout, query, ...segment.plan(query) };
+      return { layout, query, records: listed.get(segment) ?? new Uint32Array() };
     });
     const { addresses, estimates, isPartial } = await arena.scan({ ...goal, parts, sources: source.bit });
     if (!this.#sources.has(source)) return null;
 
     const spreads = queries.map((query) => (query.kind === 'signs' ? query.spread : 0));
     const keys = keyTextsOf(arena, addresses);
-    // A record that was moved during the scan is on no shelf.
+    // A record that was moved during the scan is in no segment.
     const spreadOf = (record: number): number =>
-      spreads[shelves.findIndex((shelf) => shelf.has(record))] ?? Math.max(...spreads);
+      spreads[segments.findIndex((segment) => segment.has(record))] ?? Math.max(...spreads);
     const deviations: number[] = [];
     for (const record of addresses) {
-      const spread = shelves.length === 1 ? spreads[0]! : spreadOf(record);
+      const spread = segments.length === 1 ? spreads[0]! : spreadOf(record);
       deviations.push(spread * arena.floats[(record + field.scale) >>> 2]!);
     }
     const judgedUpTo = isPartial ? estimates[goal.enough!.best - 1]! : Infinity;
@@ -241,7 +241,7 @@ export class CodeStore implements Disposable {
     const moves = this.#moves;
     const known = this.#located.get(hashes);
     if (known?.source === source && known.moves === moves) return known.records;
-    const found = new Map<Shelf, number[]>();
+    const found = new Map<Segment, number[]>();
     const slice = new TimeSlice(sliceMs);
     for (let at = 0; at < hashes.length; at += 1) {
       if (at % 1024 === 0) {
@@ -251,20 +251,20 @@ export class CodeStore implements Disposable {
       const hash = hashes[at]!;
       for (let record = this.#firstOf(hash); record !== 0; record = this.#word(record, field.next)) {
         if (this.#word(record, field.keyHash) !== hash) continue;
-        const shelf = this.#shelfOf(record);
-        if (!found.has(shelf)) found.set(shelf, []);
-        found.get(shelf)!.push(record);
+        const segment = this.#segmentOf(record);
+        if (!found.has(segment)) found.set(segment, []);
+        found.get(segment)!.push(record);
       }
     }
     // The processor reads ascending addresses faster.
-    const records = new Map(found.entries().map(([shelf, own]) => [shelf, new Uint32Array(own).sort()]));
+    const records = new Map(found.entries().map(([segment, own]) => [segment, new Uint32Array(own).sort()]));
     this.#located.set(hashes, { source, moves, records });
     return records;
   }
 
-  #shelfOf(record: number): Shelf {
-    for (const shelf of this.#shelves.values()) if (shelf.has(record)) return shelf;
-    throw new Error(`the record of the key ${keyOf(this.#arena, record).toString()} is on no shelf`);
+  #segmentOf(record: number): Segment {
+    for (const segment of this.#segments.values()) if (segment.has(record)) return segment;
+    throw new Error(`the record of the key ${keyOf(this.#arena, record).toString()} is in no segment`);
   }
 
   #word(record: number, offset: number): number {
@@ -343,8 +343,8 @@ export class CodeStore implements Disposable {
   [Symbol.dispose](): void {
     this.#disposed.abort();
     this.#sources.clear();
-    for (const shelf of this.#shelves.values()) shelf[Symbol.dispose]();
-    this.#shelves.clear();
+    for (const segment of this.#segments.values()) segment[Symbol.dispose]();
+    this.#segments.clear();
     this.#arena.charge(-this.#tableBytes);
     this.#tableBytes = 0;
   }
