@@ -68,7 +68,7 @@ export class Segment implements Disposable {
   /** The pages of each cell. Without centroids there is one cell. */
   #cells: Page[][] = [[]];
   /** Pages whose records wait to be copied into cells. Every scan reads them. */
-  #loose: Page[] = [];
+  #unassigned: Page[] = [];
   #count = 0;
   /** How many more records may be added before the cells are made anew. */
   #addsLeft = 0;
@@ -124,7 +124,7 @@ export class Segment implements Disposable {
 
   /** Lists the pages in the order in which a scan for this query vector should read them. */
   plan(query: Uint8Array): Pages {
-    const order = this.#loose.length > this.#addresses.size / 2 ? null : this.#centroids?.order(query);
+    const order = this.#unassigned.length > this.#addresses.size / 2 ? null : this.#centroids?.order(query);
     const runs = new Uint32Array(2 * this.#addresses.size);
     const stages: number[] = [];
     let end = 0;
@@ -136,7 +136,7 @@ export class Segment implements Disposable {
         listed += count;
       }
     };
-    list(this.#loose);
+    list(this.#unassigned);
     const inCells = this.#count - listed;
     listed = 0;
     let cells = 0;
@@ -155,11 +155,11 @@ export class Segment implements Disposable {
   *rewrite(rewriting: Rewriting): Generator<void> {
     if (this.needsCells) {
       yield* this.#makeCells();
-      return yield* this.#copyLoose(null, rewriting);
+      return yield* this.#copyUnassigned(null, rewriting);
     }
     for (const [cell, pages] of this.#cells.entries()) {
-      this.#loose = pages.splice(0);
-      yield* this.#copyLoose(cell, rewriting);
+      this.#unassigned = pages.splice(0);
+      yield* this.#copyUnassigned(cell, rewriting);
     }
   }
 
@@ -176,15 +176,15 @@ export class Segment implements Disposable {
     unfinished.move();
     this.#centroids?.[Symbol.dispose]();
     this.#centroids = centroids;
-    this.#loose = this.#cells.flat();
+    this.#unassigned = this.#cells.flat();
     this.#cells = Array.from({ length: centroids.count }, () => []);
     this.#addsLeft = this.#count;
   }
 
-  *#copyLoose(cell: number | null, rewriting: Rewriting): Generator<void> {
+  *#copyUnassigned(cell: number | null, rewriting: Rewriting): Generator<void> {
     const arena = this.#arena;
-    while (this.#loose.length > 0) {
-      const { address, count } = this.#loose.pop()!;
+    while (this.#unassigned.length > 0) {
+      const { address, count } = this.#unassigned.pop()!;
       for (let record = address; record < address + count * this.#size; record += this.#size)
         if (rewriting.keeps(record))
           rewriting.moved(

@@ -1,18 +1,18 @@
 /**
- * Measures for how long nothing has happened that could bring the row for which a loose change waits (parking.pg.ts).
+ * Measures for how long nothing has happened that could bring the row for which a single change waits (parking.pg.ts).
  * The time restarts when another parked change is applied or waits for a lock, and it does not run while an edge lags.
  *
  * With hot rows, some change may always be parked. So the waiting changes are judged in groups. A group consists of all
- * changes that are parked when it begins, and it ends when none of them is loose any more. Invariant: only changes that
- * arrive within `withinMs` of its beginning restart the time of a group. So later writes cannot keep it waiting.
+ * changes that are parked when it begins, and it ends when none of them is single any more. Invariant: only changes
+ * that arrive within `withinMs` of its beginning restart the time of a group. So later writes cannot keep it waiting.
  */
 import { monotonicMs } from '../../platform/runtime.ts';
 
 /** The state of the node at the start of a round. Parked changes and transactions have growing numbers. */
 interface RoundFacts {
   readonly isLagging: boolean;
-  /** The number of the oldest loose change, or Infinity. */
-  readonly firstLoose: number;
+  /** The number of the oldest single change, or Infinity. */
+  readonly firstSingle: number;
   /** The number of the newest parked change. */
   readonly last: number;
 }
@@ -50,10 +50,10 @@ export class IdleTime {
     return this.#restarts;
   }
 
-  beginRound({ isLagging, firstLoose, last }: RoundFacts): void {
+  beginRound({ isLagging, firstSingle, last }: RoundFacts): void {
     const group = this.#group;
     if (isLagging) this.#group = null;
-    else if (group === null || firstLoose > group.lastMember) {
+    else if (group === null || firstSingle > group.lastMember) {
       if (group === null || group.isOvertaken) this.#restart();
       this.#group = { beganMs: monotonicMs(), lastMember: last, lastAwaited: Infinity, isOvertaken: false };
     } else if (group.lastAwaited === Infinity && monotonicMs() - group.beganMs >= this.#withinMs)

@@ -3,7 +3,7 @@
  * that waited for another row. When a change of a paused collection can be applied again, the pause ends. Parked
  * changes are stored on the node itself, so their origin need not be reachable.
  *
- * Each round first tries the transactions that are parked whole (transaction-drain.pg.ts), then the loose changes,
+ * Each round first tries the transactions that are parked whole (transaction-drain.pg.ts), then the single changes,
  * which are parked without their transaction. Then it fetches the values that the remaining changes and the dead
  * letters have left out (whole-states.pg.ts).
  *
@@ -202,7 +202,7 @@ class ParkedDrain {
   private async beginRound(flows: readonly Flow[]): Promise<void> {
     const { rows } = await this.session!.run<{ isLagging: boolean; last: number }>('late', factsSql, []);
     this.flows = flows;
-    this.idle.beginRound({ ...rows[0]!, firstLoose: flows[0]!.firstLoose ?? Infinity });
+    this.idle.beginRound({ ...rows[0]!, firstSingle: flows[0]!.firstSingle ?? Infinity });
   }
 
   /**
@@ -329,7 +329,7 @@ class ParkedDrain {
     const all = await readParked(this.session!, flow, '0', oneTransactionLimit);
     if (all.length > page.length && (await this.apply(all)) === null) return true;
     const others = this.flows.filter(
-      (other) => other !== flow && other.collection === flow.collection && other.firstLoose !== null,
+      (other) => other !== flow && other.collection === flow.collection && other.firstSingle !== null,
     );
     const share = (max: number): number => Math.ceil(max / others.length);
     const more: ParkedChange[] = [];

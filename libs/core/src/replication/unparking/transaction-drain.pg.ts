@@ -3,7 +3,7 @@
  * never waits for a transaction of another origin, which may be waiting for this one.
  *
  * A transaction is split into rows only if it could otherwise wait for ever. The rows that cannot be applied then stay
- * parked on their own, as loose changes. parked-drain.pg.ts retries those, or turns them into dead letters.
+ * parked on their own, as single changes. parked-drain.pg.ts retries those, or turns them into dead letters.
  */
 import type { DataChange } from '../../model/changes/change.ts';
 import { countRowByRow, type RowByRowReason } from '../../platform/observability/row-by-row.ts';
@@ -16,7 +16,7 @@ import {
   type Applying,
 } from '../apply/parking/failed-transaction.pg.ts';
 import {
-  loosen,
+  parkSingly,
   parkedTransaction,
   readBehind,
   readFirstOf,
@@ -46,7 +46,7 @@ export interface TransactionDrainOptions extends ParkedDrainOptions {
   readonly roundMs: number;
   /** How long a transaction stays whole if a constraint refuses it, or no node has one of its rows. */
   readonly wholeMs: number;
-  /** Called when a transaction that will be applied later is still parked. Loose changes may wait for its rows. */
+  /** Called when a transaction that will be applied later is still parked. Single changes may wait for its rows. */
   readonly onPending: (transaction: ParkedTransaction) => void;
 }
 
@@ -59,7 +59,7 @@ interface Round {
 
 /** The timeout is short, because a transaction holds the locks of its other rows while it waits for one row. */
 const lockTimeoutMs = 300;
-/** After this many pages, the round ends, so that other origins and loose changes are tried too. */
+/** After this many pages, the round ends, so that other origins and single changes are tried too. */
 const pagesOfRound = 10;
 
 export class TransactionDrain {
@@ -176,7 +176,7 @@ export class TransactionDrain {
     if (lost.length === 0 && !transaction.rows.some((row) => applier.isFetched(row))) return false;
     const lacking = new Set<DataChange>(needed.map(({ change }) => change));
     const others = transaction.rows.filter(({ change }) => !lacking.has(change));
-    await loosen(round.session, lost);
+    await parkSingly(round.session, lost);
     const isDivided = await this.#divide(round, parkedTransaction(transaction.order, others), 'fetched');
     return isDivided && others.length + lost.length === transaction.rows.length;
   }
@@ -209,15 +209,15 @@ export class TransactionDrain {
   }
 
   /**
-   * Applies as many rows of a transaction as possible. Rows that the node refuses stay parked as loose changes, outside
-   * the transaction. Returns true if the transaction has no rows left.
+   * Applies as many rows of a transaction as possible. Rows that the node refuses stay parked as single changes,
+   * outside the transaction. Returns true if the transaction has no rows left.
    */
   async #divide(round: Round, transaction: ParkedTransaction, reason: RowByRowReason): Promise<boolean> {
     const left = await applyRowByRow(transaction.rows, this.#applying(round, same));
     const offends = ({ kind }: Obstacle): boolean =>
       kind === 'poison' || kind === 'wait-for-other' || (kind === 'operator' && round.flows[0]!.ended);
     const offending = left.flatMap(({ row, obstacle }) => (offends(obstacle) ? [row] : []));
-    await loosen(round.session, offending);
+    await parkSingly(round.session, offending);
     // Leave fetched rows out of this metric, because the applier has counted them already.
     const unfetched = transaction.rows.filter((row) => !this.#options.applier.isFetched(row)).length;
     countRowByRow(this.#options.target.name, reason, Math.max(0, unfetched - left.length + offending.length));
@@ -280,7 +280,7 @@ export class TransactionDrain {
     // The origin's current row was refused, and may need a write that is parked behind these changes. So take the
     // changes out of their transactions: then nothing waits behind them.
     const refused = new Set(left.filter((row) => row.isStateRefused && columnsOf(row) !== null));
-    await loosen(round.session, [...refused]);
+    await parkSingly(round.session, [...refused]);
     countRowByRow(this.#options.target.name, 'constraint', refused.size);
     return parkedTransaction(transaction.order, [
       ...others,

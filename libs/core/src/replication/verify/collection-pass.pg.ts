@@ -347,8 +347,8 @@ export class CollectionPass implements AsyncDisposable {
       after = upTo;
     }
     // The pages above come from the version table, so they lack keys that have conflict records but no version.
-    const loose = await Promise.all(replicas.map((node) => node.looseRecords(place, limit)));
-    const keys = new Map(loose.flat().map((key) => [keyText(key), key]));
+    const unversioned = await Promise.all(replicas.map((node) => node.unversionedRecords(place, limit)));
+    const keys = new Map(unversioned.flat().map((key) => [keyText(key), key]));
     if (keys.size > 0) yield [...keys.values()];
   }
 

@@ -193,7 +193,7 @@ export const unversionedSql = (table: TargetTable): string =>
    limit $1`;
 
 /** $1: shard, $2: buckets, $3: maximum number. Returns keys that have open conflict records but no version. */
-export const looseRecordsSql = (table: TargetTable): string =>
+export const unversionedRecordsSql = (table: TargetTable): string =>
   `select distinct on (c.key) c.key_texts as key from ${openRecords(table)} and c.shard = $1
     and ${bucketSql('c.key')} = any($2::int[])
     and not exists (select from ${versionTable(table)} v where ${hasJsonKeySql(inVersions(table), 'v', 'c.key_texts')})

@@ -14,7 +14,7 @@ import {
   digestsSql,
   firstKeySql,
   keysSql,
-  looseRecordsSql,
+  unversionedRecordsSql,
   unversionedSql,
   viewsSql,
 } from './digest-sql.ts';
@@ -204,11 +204,11 @@ export class VerifyNode {
   }
 
   /** Keys that have open conflict records but no version. */
-  async looseRecords(
+  async unversionedRecords(
     place: { readonly shard: number; readonly buckets: readonly number[] },
     limit: number,
   ): Promise<KeyTexts[]> {
-    const { rows } = await this.client.query<{ key: KeyTexts }>(looseRecordsSql(this.table), [
+    const { rows } = await this.client.query<{ key: KeyTexts }>(unversionedRecordsSql(this.table), [
       place.shard,
       place.buckets,
       limit,

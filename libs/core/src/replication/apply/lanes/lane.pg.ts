@@ -75,7 +75,7 @@ interface Head {
   waits: Waits<SourceTransaction>;
   hasTies: boolean;
   /** Changes that are applied row by row and wait for other rows. Each is parked alone, without its transaction. */
-  readonly loose: ApplyItem[];
+  readonly singles: ApplyItem[];
   readonly pauses: Map<string, Obstacle>;
   /** Set when the run first waits for the base version of a delta. */
   baseWait: { readonly untilMs: number; pauses: number } | null;
@@ -170,7 +170,7 @@ export class Lane {
       signal,
       waits: new Waits(),
       hasTies: false,
-      loose: [],
+      singles: [],
       pauses: new Map(),
       baseWait: null,
       appliedInMs: null,
@@ -344,7 +344,7 @@ export class Lane {
   async #failed(head: Head, transactions: readonly SourceTransaction[], obstacle: Obstacle): Promise<void> {
     const transaction = transactions[0]!;
     if (obstacle.kind === 'wait-for-other' && !transaction.isWhole)
-      return void head.loose.push(...transactions.flatMap(itemsOf));
+      return void head.singles.push(...transactions.flatMap(itemsOf));
     if (obstacle.kind === 'poison' || obstacle.kind === 'too-slow')
       return this.#divide(head, transaction, obstacle);
     const awaitsBase = obstacle.kind === 'needs-row' && obstacle.needed.some(({ baseUnseen }) => baseUnseen);
@@ -433,9 +433,9 @@ export class Lane {
     await this.#applyPassing(head, waiting);
   }
 
-  async #park({ waits, loose, pauses, signal }: Head): Promise<void> {
+  async #park({ waits, singles, pauses, signal }: Head): Promise<void> {
     const { origin, edge, logger, onSetAside } = this.#options;
-    const changes = [...changesOf([...waits.held.keys()]), ...loose.map(({ change }) => change)];
+    const changes = [...changesOf([...waits.held.keys()]), ...singles.map(({ change }) => change)];
     if (changes.length === 0) return;
     edge.mayHaveParked = true;
     for (const [collection, { sqlstate, message: reason }] of pauses)
@@ -448,7 +448,7 @@ export class Lane {
       for (const [collection, obstacle] of pauses)
         await pauseCollection(session, collection, origin, obstacle);
       await parkHeld(session, origin, waits.held);
-      if (loose.length > 0) await park(session, origin, loose);
+      if (singles.length > 0) await park(session, origin, singles);
     };
     await this.#connection.store(collectionsOf(changes), storing, signal);
   }

@@ -72,9 +72,9 @@ export async function storeBehind(session: ApplySession, { held }: Waits<ParkedT
 }
 
 /** Detaches parked changes from their transaction. They stay parked, but no longer block later changes. */
-export const loosen = (session: ApplySession, rows: readonly ParkedChange[]): Promise<unknown> =>
+export const parkSingly = (session: ApplySession, rows: readonly ParkedChange[]): Promise<unknown> =>
   session.run(
-    'loosen',
+    'parkSingly',
     'update pgquorum.parked set transaction = 0, behind = 0 where id = any($1::bigint[])',
     [int8Array(rows.map(({ id }) => BigInt(id)))],
   );

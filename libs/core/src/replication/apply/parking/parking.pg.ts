@@ -3,8 +3,8 @@
  * long lock or another row. Dead letters wait for an operator.
  *
  * Most changes are parked with their transaction (parked-transactions.pg.ts). The others are parked alone and are
- * called loose: copied states, and rows that a constraint refuses. No change waits behind a loose change. Merging is
- * commutative, so a loose change may be applied after later changes of its key.
+ * called single: copied states, and rows that a constraint refuses. No change waits behind a single change. Merging is
+ * commutative, so a single change may be applied after later changes of its key.
  */
 import type pg from 'pg';
 import { keyText, type DataChange, type GapChange, type KeyTexts } from '../../../model/changes/change.ts';
@@ -162,7 +162,7 @@ export interface Flow {
   /** Whether some of the changes are parked with their transactions. */
   readonly hasTransactions: boolean;
   /** The id of the oldest change that is parked without its transaction. `readFlows` sorts by it. */
-  readonly firstLoose: number | null;
+  readonly firstSingle: number | null;
   /**
    * The id of the newest change that is parked without its transaction. A round of retries stops at this id; otherwise
    * newly parked changes might keep the round from ever ending.
@@ -171,10 +171,10 @@ export interface Flow {
 }
 
 /**
- * SQL: the first or the last id of the loose changes of the flow `f`. Only one index has this sort order, so Postgres
+ * SQL: the first or the last id of the single changes of the flow `f`. Only one index has this sort order, so Postgres
  * must use it. For `min` and `max`, Postgres may choose a smaller index and read all changes of the flow.
  */
-const looseIdSql = (side: '>=' | '<=', order: 'asc' | 'desc'): string =>
+const singleIdSql = (side: '>=' | '<=', order: 'asc' | 'desc'): string =>
   `(select case when (p.collection, p.origin, p.transaction) = (f.collection, f.origin, 0) then p.id end
     from pgquorum.parked p where (p.collection, p.origin, p.transaction) ${side} (f.collection, f.origin, 0)
     order by p.collection ${order}, p.origin ${order}, p.transaction ${order}, p.id ${order} limit 1)`;
@@ -192,8 +192,8 @@ const flowsSql = `with recursive parked as (
     coalesce((select (p.collection, p.origin) = (f.collection, f.origin) from pgquorum.parked p
       where (p.collection, p.origin, p.transaction) > (f.collection, f.origin, 0)
       order by p.collection, p.origin, p.transaction limit 1), false) as "hasTransactions",
-    coalesce(${looseIdSql('<=', 'desc')}, 0)::text as "upTo", ${looseIdSql('>=', 'asc')}::float8 as "firstLoose"
-  from flow f order by "firstLoose"`;
+    coalesce(${singleIdSql('<=', 'desc')}, 0)::text as "upTo", ${singleIdSql('>=', 'asc')}::float8 as "firstSingle"
+  from flow f order by "firstSingle"`;
 
 export const readFlows = async (session: ApplySession): Promise<Flow[]> =>
   (await session.run<Flow & pg.QueryResultRow>('flows', flowsSql, [])).rows;
