@@ -5,7 +5,7 @@
  * that stays is applied in its place. Two decisions about one clash must never delete one row each. So each decision is
  * made under a lease, and from the newest versions of both rows. The nodes that wrote these versions must answer,
  * because any earlier decision would have been committed on one of these nodes. If one of them is lost and no
- * node has applied its row, the node of the other row commits the decision (stranded-row.pg.ts).
+ * node has applied its row, the node of the other row commits the decision (unapplied-row.pg.ts).
  */
 import type pg from 'pg';
 import { requireConfirmedOn } from '../../changelog/index.pg.ts';
@@ -51,7 +51,7 @@ import {
   textsOfRow,
 } from '../../replication/index.pg.ts';
 import { LosingRow, needsReplicaRole, notResolvable, type Loss, type LossCounts } from './losing-row.pg.ts';
-import { byHand, readStranded, removeStranded } from './stranded-row.pg.ts';
+import { byHand, readUnapplied, removeUnapplied } from './unapplied-row.pg.ts';
 
 export interface ClashList {
   readonly items: readonly Clash[];
@@ -92,7 +92,7 @@ interface Side extends Reached {
   readonly version: Version;
   readonly row: RowTexts;
   /** Set if the node has this version only as a parked change or dead letter. */
-  readonly stranded?: WriteChange;
+  readonly unapplied?: WriteChange;
 }
 
 const connection = { application: 'pgquorum clashes', patience: 'brief', answerWithinMs: 10_000 } as const;
@@ -145,7 +145,7 @@ export class Clashes {
     const staying = sides.find(({ key }) => decision.keep === null || keyText(key) === decision.keep);
     if (staying === undefined) throw invalid(`keep: must be ${clash.keys.join(' or ')}`);
     const losing = sides.find((side) => side !== staying)!;
-    const deciding = [losing, staying].find(({ stranded }) => stranded === undefined);
+    const deciding = [losing, staying].find(({ unapplied }) => unapplied === undefined);
     if (deciding === undefined)
       throw notResolvable(`no node has applied row ${keyText(losing.key)}; ${byHand}`);
     const { collection } = clash;
@@ -164,9 +164,9 @@ export class Clashes {
     };
     const state = await readState(staying, collection);
     const counts = await commitOn(deciding.node, held, (session) =>
-      losing.stranded === undefined
+      losing.unapplied === undefined
         ? replace(session, loss, state)
-        : removeStranded(session, loss, losing.stranded),
+        : removeUnapplied(session, loss, losing.unapplied),
     );
     if (counts === null)
       throw notFound(id, `: no unique index of node ${deciding.node.name} keeps the rows apart now`);
@@ -197,7 +197,7 @@ export class Clashes {
       const [applied] = found.toSorted(
         (a, b) => compareVersions(b.version, a.version) || isOrigin(b) - isOrigin(a),
       );
-      const side = (await this.#strandedSide(reached, { collection, key }, applied)) ?? applied;
+      const side = (await this.#unappliedSide(reached, { collection, key }, applied)) ?? applied;
       if (side === undefined)
         throw notResolvable(
           `no node that answers has all values of row ${keyText(key)}; if its node was removed, ${byHand}`,
@@ -221,22 +221,22 @@ export class Clashes {
   }
 
   /** The newest write of a lost node that is set aside on some node, if it is newer than `applied`. */
-  async #strandedSide(
+  async #unappliedSide(
     reached: readonly Reached[],
     { collection, key }: Pick<WriteChange, 'collection' | 'key'>,
     applied: Side | undefined,
   ): Promise<Side | undefined> {
     let newest: Side | undefined;
     for (const { node, client } of reached) {
-      const stranded = await readStranded(client, collection, key);
-      if (stranded === undefined) continue;
-      const { version } = stranded;
+      const unapplied = await readUnapplied(client, collection, key);
+      if (unapplied === undefined) continue;
+      const { version } = unapplied;
       const known = newest ?? applied;
       if (known !== undefined && compareVersions(version, known.version) <= 0) continue;
       if (this.#nodes().some(({ number }) => number === version.dot.origin)) continue;
       const session = await openSession(node);
       try {
-        newest = { node, client, key, version, row: await textsOfRow(session, stranded.row!), stranded };
+        newest = { node, client, key, version, row: await textsOfRow(session, unapplied.row!), unapplied };
       } finally {
         await session.close();
       }
@@ -305,9 +305,9 @@ async function readSide({ node, client }: Reached, collection: string, key: KeyT
   });
 }
 
-async function readState({ node, client, key, stranded }: Side, collection: string): Promise<DataChange[]> {
+async function readState({ node, client, key, unapplied }: Side, collection: string): Promise<DataChange[]> {
   await requireConfirmedOn(client, node, AbortSignal.abort());
-  if (stranded !== undefined) return [stranded];
+  if (unapplied !== undefined) return [unapplied];
   const state: DataChange[] = [];
   for await (const { changes } of (await NodeSource.open(client, collection)).of([key]))
     state.push(...changes);

@@ -1,6 +1,6 @@
 /**
- * A row of a clash is stranded if its node is lost, and the other nodes have it only as a parked change or dead letter.
- * clashes.pg.ts then resolves the clash on the node that wrote the other row.
+ * A row of a clash is unapplied if its node is lost, and the other nodes have it only as a parked change or dead
+ * letter. clashes.pg.ts then resolves the clash on the node that wrote the other row.
  */
 import type pg from 'pg';
 import { readCollection } from '../../tables/catalog.pg.ts';
@@ -31,7 +31,7 @@ import {
 import { LosingRow, notResolvable, type Loss, type LossCounts } from './losing-row.pg.ts';
 
 /** The newest write of the key that the node has set aside with all its values. */
-export async function readStranded(
+export async function readUnapplied(
   client: pg.Client,
   collection: string,
   key: KeyTexts,
@@ -57,13 +57,13 @@ const firingSql = `select from pg_trigger g
     and g.tgenabled::text in ('A', case when $2 then 'R' else 'O' end)`;
 
 /**
- * Applies a stranded row and deletes it, in the transaction of the caller. The row that stays leaves the table
+ * Applies an unapplied row and deletes it, in the transaction of the caller. The row that stays leaves the table
  * meanwhile, and returns with the same values and version. Returns null if the rows do not clash on this node.
  */
-export async function removeStranded(
+export async function removeUnapplied(
   session: ApplySession,
   loss: Loss,
-  stranded: WriteChange,
+  unapplied: WriteChange,
 ): Promise<LossCounts | null> {
   const { client } = session;
   const table = (await readCollection(client, loss.collection))?.table;
@@ -71,7 +71,7 @@ export async function removeStranded(
   const target = quoteTable(tableNameOf(table));
   // A writer that waited only for the lock of the row would find it deleted.
   await client.query(`lock table ${target} in exclusive mode`);
-  if ((await findBlockingRow(session, stranded, loss.staying)) === null) return null;
+  if ((await findBlockingRow(session, unapplied, loss.staying)) === null) return null;
   if ((await client.query(firingSql, [target, session.replicaRole])).rows.length > 0)
     throw notResolvable(
       `the node of row ${keyText(loss.losing)} is lost, and pgquorum cannot switch off the triggers or foreign keys ` +
@@ -84,7 +84,7 @@ export async function removeStranded(
   const takeOutSql = `${deleteRowSql(table)} returning ${rowTextsSql(columns, 't')} as row`;
   const stayingRow = (await client.query<{ row: RowTexts }>(takeOutSql, key)).rows[0]!.row;
   try {
-    await applyTransaction(session, { kind: 'nested', changes: [stranded] });
+    await applyTransaction(session, { kind: 'nested', changes: [unapplied] });
   } catch (cause) {
     if (classifyFailure(cause).kind !== 'wait-for-other') throw cause;
     throw notResolvable(`row ${keyText(loss.losing)} also waits for a third row; ${byHand}`);

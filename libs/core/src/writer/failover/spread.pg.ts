@@ -44,7 +44,7 @@ export class Spread {
     }
     const state = this.#state;
     const work = async (signal: AbortSignal): Promise<void> => {
-      this.#isDue ||= await hasStrandedChange({ ...context, signal }, failed);
+      this.#isDue ||= await hasUndeliveredChange({ ...context, signal }, failed);
       if (this.#isDue) await spreadWrites({ ...context, signal });
       this.#isDue = false;
       state.isDone = true;
@@ -56,7 +56,7 @@ export class Spread {
 }
 
 /** Whether this node has a schema change of a failed node, and a node that is up lacks it. */
-async function hasStrandedChange(context: PositionContext, failed: readonly string[]): Promise<boolean> {
+async function hasUndeliveredChange(context: PositionContext, failed: readonly string[]): Promise<boolean> {
   const { node, connections, isUp } = context;
   const peers = countedPeers(context).filter(({ name }) => isUp(name));
   const numbers = await awaitAll(peers.map(({ address }) => connections.on(address).then(readSchemaNumber)));
