@@ -131,7 +131,7 @@ function AttachFields({ form: { field }, name }: { form: Form<typeof blank>; nam
       <details>
         <summary>Columns and exceptions</summary>
         <div class="stack">
-          <div class="columns thirds">
+          <div class="columns three">
             <Field label="Column of vectors" mono placeholder="the first one" {...field('embedding')} />
             <Field label="Column of metadata" mono placeholder="the jsonb column" {...field('metadata')} />
             <Field label="Column of the last change" mono placeholder="none" {...field('updatedAt')} />

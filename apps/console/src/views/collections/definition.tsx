@@ -138,7 +138,7 @@ function IndexFields({
       ? optionsOf({ none: 'Each node chooses', binary: quantizationLabels.binary })
       : [...(before ? [] : byDefault), ...optionsOf(quantizationLabels)];
   return (
-    <div class="columns thirds">
+    <div class="columns three">
       <Select label="Vector index" hint={indexHints[index]} options={types} {...field('index')} />
       {hasGraph && <Field label="m" type="number" placeholder="16" {...field('m')} />}
       {hasGraph && (
@@ -175,7 +175,7 @@ const FilterFields = ({ field }: Form<Settings>) => (
 );
 
 const MergeFields = ({ values, field }: Form<Settings>) => (
-  <div class="columns thirds">
+  <div class="columns three">
     <Field
       label="Counters"
       mono
@@ -197,7 +197,7 @@ const MergeFields = ({ values, field }: Form<Settings>) => (
 );
 
 const CoordinatorField = ({ field }: Form<Settings>) => (
-  <div class="columns thirds">
+  <div class="columns three">
     <Select label="Coordinator" options={optionsOf(coordinatorLabels)} {...field('coordinator')} />
   </div>
 );
@@ -219,14 +219,14 @@ function SettingsFields({
   return (
     <>
       {before?.dimension !== 0 && <IndexFields values={values} field={field} before={before} />}
-      <div class="columns thirds">
+      <div class="columns three">
         <Select<string> label="Text search" options={texts} {...field('textIn')} />
         {values.textIn !== '' && (
           <Field label={`Name of the ${values.textIn}`} mono required {...field('text')} />
         )}
         {values.textIn !== '' && <Field label="Language" required {...field('language')} />}
       </div>
-      <div class="columns thirds">
+      <div class="columns three">
         <Select
           label="Consistency"
           options={[...(before?.consistency ? [] : byDefault), 'one', 'quorum', 'all']}
@@ -284,7 +284,7 @@ const MoreFields = ({
   <details>
     <summary>Indexes, shards and conflicts</summary>
     <div class="stack">
-      <div class="columns thirds">
+      <div class="columns three">
         <Field label="Shards" type="number" placeholder="Default" {...field('shards')} />
         <Field label="Replicas of each shard" type="number" placeholder="Default" {...field('replicas')} />
         <Field label="Field of the tenant" mono placeholder="none" {...field('tenantField')} />
@@ -337,7 +337,7 @@ export function CreateDialog({ onClose }: { readonly onClose: () => void }) {
         hint="Lower-case letters, digits and underscores."
         {...field('name')}
       />
-      <div class="columns thirds">
+      <div class="columns three">
         <Select label="Rows bring" options={optionsOf(sourceLabels)} {...field('source')} />
         {source === 'own' && (
           <Field

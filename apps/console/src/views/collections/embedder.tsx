@@ -87,7 +87,7 @@ export function EmbedderFields({
     ...(usual ? [] : (endpoints ?? []).map(({ name }) => name)),
   ];
   return (
-    <div class="columns thirds">
+    <div class="columns three">
       {asks.length > 1 && <Select label="Text to embed" options={places} {...field('textIn')} />}
       {asks.length > 0 && (
         <Field label={`The ${values.textIn} with the text`} mono required {...field('text')} />

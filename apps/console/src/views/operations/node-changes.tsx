@@ -112,7 +112,7 @@ export function Resize({ members, onClose }: { members: readonly Member[]; onClo
       submit={{ label: 'Resize', run, disabled: joining.length + leaving.length === 0 }}
     >
       {joining.map((_, at) => (
-        <div key={at} class="columns thirds">
+        <div key={at} class="columns three">
           <Field label={`Name ${at + 1}`} required {...field(at, 'name')} />
           <Field label={`Zone ${at + 1}`} placeholder="default" {...field(at, 'zone')} />
           <Field label={`Postgres URL ${at + 1}`} type="password" required {...field(at, 'url')} />
@@ -133,7 +133,7 @@ export function Resize({ members, onClose }: { members: readonly Member[]; onClo
         )}
       </div>
       {joining.length === 0 && (
-        <div class="columns thirds">
+        <div class="columns three">
           {names.map((name) => (
             <Checkbox
               key={name}

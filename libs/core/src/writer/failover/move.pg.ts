@@ -65,15 +65,15 @@ export async function moveWriterTo(context: PositionContext, move: WriterMove): 
   const { node, connections } = context;
   const { target, groups } = move;
   const there = await connections.on(target.address);
-  await drainTo(context, target, { thirds: [], withinMs: catchUpMs.open });
-  const thirds = await bringThirds(context, move);
+  await drainTo(context, target, { otherOrigins: [], withinMs: catchUpMs.open });
+  const otherOrigins = await bringOtherOrigins(context, move);
   await awaitAll([
     // The successor does this again when it opens, and then has little left to do.
     there.query(advanceSequencesSql),
     there.query(handedSql, [move.generation, groups.map(revisionText)]),
   ]);
   await cutover({
-    drain: (withinMs) => drainTo(context, target, { thirds, withinMs }),
+    drain: (withinMs) => drainTo(context, target, { otherOrigins, withinMs }),
     catchUpMs: catchUpMs.open,
     drainMs: catchUpMs.closed,
     fence: async (drainAndCommit: (closedAtMs: number) => Promise<void>) => {
@@ -99,23 +99,23 @@ async function closeWriter(
 }
 
 /** Brings the target what this node has from other origins. Returns the origins whose edges to the target work. */
-async function bringThirds(context: PositionContext, { target, groups }: WriterMove): Promise<ClusterNode[]> {
+async function bringOtherOrigins(context: PositionContext, { target, groups }: WriterMove): Promise<ClusterNode[]> {
   const { node, signal } = context;
-  const thirds = countedPeers(context).filter(({ name }) => name !== target.name);
+  const otherOrigins = countedPeers(context).filter(({ name }) => name !== target.name);
   let flowing: ClusterNode[] = [];
   if (wholeTables(context.topology).length === 0) return flowing;
   {
     using peers = new PeerReports(() => context, { rankOf: ({ isWhole }) => Number(isWhole) });
     const isFlowing = ({ name }: ClusterNode): boolean => {
-      const third = peers.first.get(name);
+      const origin = peers.first.get(name);
       const there = peers.latest.get(target.name);
-      if (third?.isWhole !== true || there == null || !context.isUp(name)) return false;
-      return lacksOf(there, logEndsOf([third])).every(({ kind }) => kind === 'set aside');
+      if (origin?.isWhole !== true || there == null || !context.isUp(name)) return false;
+      return lacksOf(there, logEndsOf([origin])).every(({ kind }) => kind === 'set aside');
     };
     const areKnown = (): boolean => {
       peers.throwIfFailed();
-      flowing = thirds.filter(isFlowing);
-      return thirds.every((third) => flowing.includes(third) || !context.isUp(third.name));
+      flowing = otherOrigins.filter(isFlowing);
+      return otherOrigins.every((origin) => flowing.includes(origin) || !context.isUp(origin.name));
     };
     await until(areKnown, { everyMs: 20, withinMs: withTravel(context, thirdNodesMs), signal });
   }
@@ -124,7 +124,7 @@ async function bringThirds(context: PositionContext, { target, groups }: WriterM
   await mergeInto(context, {
     target,
     sources: [node],
-    only: flowing.length < thirds.length ? undefined : leased,
+    only: flowing.length < otherOrigins.length ? undefined : leased,
   });
   return flowing;
 }
@@ -136,16 +136,16 @@ const withTravel = ({ nodes }: PositionContext, ms: number): number =>
     ms,
   );
 
-/** Waits until the target has on disk what this node has now of its own log, and of the logs of `thirds`. */
+/** Waits until the target has on disk what this node has now of its own log, and of the logs of `otherOrigins`. */
 async function drainTo(
   context: PositionContext,
   target: ClusterNode,
-  { thirds, withinMs }: { readonly thirds: readonly ClusterNode[]; readonly withinMs: number },
+  { otherOrigins, withinMs }: { readonly otherOrigins: readonly ClusterNode[]; readonly withinMs: number },
 ): Promise<void> {
   const { node, topology, connections, logger, signal } = context;
   if (!peersOf(topology, node.name).includes(target.name)) return;
   const own = await ownPositions(context);
-  const origins = [node, ...thirds].filter(({ name }) => own.origins[name]?.position != null);
+  const origins = [node, ...otherOrigins].filter(({ name }) => own.origins[name]?.position != null);
   const positions = positionsIn(own);
   const wanted: Positions = Object.fromEntries(origins.map(({ name }) => [name, positions[name]!]));
   const survey = { terms: writerSettingOf(topology).terms, nodes: countedNodes(topology), reports: [own] };
