@@ -36,7 +36,7 @@ import {
   warningsOf,
   type PlannedCollection,
 } from './dump.pg.ts';
-import { awaitBase, BaseBehind, carryOver, findBase, inheritedBy } from './increment.pg.ts';
+import { awaitBase, BaseBehind, reuseDumps, findBase, inheritedBy } from './increment.pg.ts';
 import { openSnapshot, type NodeSnapshot } from './snapshot.pg.ts';
 import { exportAtOnce, findSplit, hasTransactions } from './transactions.pg.ts';
 import { Sessions } from '#core/postgres/sessions.pg.ts';
@@ -179,19 +179,19 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
     });
     const allEverywhere = hasArchive || (snapshots.length > 1 && (await hasTransactions(snapshots)));
     const increment = base && { id, base, nodes: choice.nodes, snapshots };
-    const carried = increment === null ? [] : await carryOver(increment);
-    const planned = await planDumps(snapshots, { allEverywhere, except: carried.map(({ name }) => name) });
+    const reused = increment === null ? [] : await reuseDumps(increment);
+    const planned = await planDumps(snapshots, { allEverywhere, except: reused.map(({ name }) => name) });
     const { aliases } = await readTopology(snapshots[0]!.sessions[0]);
     const dumper = new Dumper(target, { id, hasArchive }, { failure, signal });
     const dumped = await writeDumps(planned, dumper, job);
-    const all = [...carried, ...dumped].toSorted((a, b) => (a.name < b.name ? -1 : 1));
+    const all = [...reused, ...dumped].toSorted((a, b) => (a.name < b.name ? -1 : 1));
     let inherited: Pick<Manifest, 'earlier' | 'files'> = { files: [] };
-    if (increment !== null && carried.length > 0) {
+    if (increment !== null && reused.length > 0) {
       // Release the locks on the tables first, so that no migration waits for the archive.
       await awaitAll(snapshots.map(async (snapshot) => snapshot[Symbol.asyncDispose]()));
       const withinMs = baseWithinMs + (settings.archiveIntervalMs ?? 0);
       await awaitBase(increment, { target, withinMs, signal });
-      inherited = inheritedBy(carried, increment.base);
+      inherited = inheritedBy(reused, increment.base);
     }
     const manifest: Manifest = {
       format: 1,
@@ -214,7 +214,7 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
         ...choice.warnings,
         ...planned.flatMap((plan, at) => warningsOf(plan, dumped[at]!)),
         ...(base?.warnings ?? []).filter((text) =>
-          carried.some((collection) => isWarningOf(collection, text)),
+          reused.some((collection) => isWarningOf(collection, text)),
         ),
         ...(hasArchive ? [] : splitWarnings(split)),
       ],

@@ -68,7 +68,7 @@ export interface Increment {
 }
 
 /** Returns the collections that need no new dump, as the new manifest lists them. */
-export async function carryOver({ id, base, nodes, snapshots }: Increment): Promise<BackupCollection[]> {
+export async function reuseDumps({ id, base, nodes, snapshots }: Increment): Promise<BackupCollection[]> {
   const shapes: { before: Fingerprints; now: Fingerprints }[] = [];
   for (const [at, node] of nodes.entries()) {
     const inBase = base.nodes.find(({ name }) => name === node.name);
@@ -77,7 +77,7 @@ export async function carryOver({ id, base, nodes, snapshots }: Increment): Prom
     if (!before || !now || before.publication !== now.publication) return [];
     shapes.push({ before, now });
   }
-  const carried: BackupCollection[] = [];
+  const reused: BackupCollection[] = [];
   for (const collection of snapshots[0]!.collections) {
     const { name, epoch, definition } = collection;
     const old = base.collections.find((other) => other.name === name && other.epoch === epoch);
@@ -94,19 +94,19 @@ export async function carryOver({ id, base, nodes, snapshots }: Increment): Prom
     // The fingerprints do not cover indexes, constraints, triggers and types.
     if (dumps.some((dump, at) => dump.definitions !== definitionsOf(snapshots[at]!, collection))) continue;
     const described = await describeCollection(snapshots[0]!, collection);
-    carried.push({ ...described, rows: old.rows, dumpedIn: old.dumpedIn ?? base.id, dumps });
+    reused.push({ ...described, rows: old.rows, dumpedIn: old.dumpedIn ?? base.id, dumps });
   }
-  return carried;
+  return reused;
 }
 
 /** The parts of the manifest that an incremental backup inherits from its base. */
 export function inheritedBy(
-  carried: readonly BackupCollection[],
+  reused: readonly BackupCollection[],
   base: Manifest,
 ): Pick<Manifest, 'earlier' | 'files'> {
   const chain = [...(base.earlier ?? []), { id: base.id, startedAt: base.startedAt, nodes: base.nodes }];
-  const first = chain.findIndex(({ id }) => carried.some(({ dumpedIn }) => dumpedIn === id));
-  const dumps = carried.flatMap((collection) => collection.dumps);
+  const first = chain.findIndex(({ id }) => reused.some(({ dumpedIn }) => dumpedIn === id));
+  const dumps = reused.flatMap((collection) => collection.dumps);
   return { earlier: chain.slice(first), files: filesOf(base, dumps) };
 }
 

@@ -21,7 +21,7 @@ export interface VerifyBackupJob {
     readonly target: string;
     readonly backup: string;
     readonly restore: boolean;
-    /** Skips what an incremental backup has carried over from earlier ones. */
+    /** Skips what an incremental backup has reused from earlier ones. */
     readonly isBaseVerified?: boolean | undefined;
   };
   readonly unit: 'bytes';

@@ -8,7 +8,7 @@ const written = (data: CopyData, start = 0): Buffer => {
 };
 
 /** Joins the payloads of CopyData messages, as the server does. */
-function carried(messages: Buffer): { content: Buffer; sizes: number[] } {
+function payloadOf(messages: Buffer): { content: Buffer; sizes: number[] } {
   const parts: Buffer[] = [];
   for (let at = 0; at < messages.length;) {
     expect(messages.toString('latin1', at, at + 1)).toBe('d');
@@ -50,22 +50,22 @@ test('binary rows come back as they were, nulls and empty values too', () => {
   const data = binaryRows(
     rows.map((row) => row.map((value) => (value === null ? null : Buffer.from(value)))),
   );
-  expect(rowsOf(carried(written(data)).content)).toEqual(rows);
-  expect(rowsOf(carried(written(data, 77)).content)).toEqual(rows);
-  expect(rowsOf(carried(written(binaryRows([]))).content)).toEqual([]);
+  expect(rowsOf(payloadOf(written(data)).content)).toEqual(rows);
+  expect(rowsOf(payloadOf(written(data, 77)).content)).toEqual(rows);
+  expect(rowsOf(payloadOf(written(binaryRows([]))).content)).toEqual([]);
 });
 
 test('many rows go in messages of a bounded size, a larger row in one of its own size', () => {
   const rows = Array.from({ length: 300 }, (_, at) => [String(at), 'x'.repeat(at === 7 ? 200_000 : 3000)]);
   const messages = written(binaryRows(rows.map((row) => row.map((value) => Buffer.from(value)))));
-  const { content, sizes } = carried(messages);
+  const { content, sizes } = payloadOf(messages);
   expect(rowsOf(content)).toEqual(rows);
   expect(sizes.length).toBeGreaterThan(20);
   expect(sizes.filter((size) => size > 40_000)).toHaveLength(1);
 });
 
 test('text rows escape what would end a field or a line', () => {
-  const { content } = carried(
+  const { content } = payloadOf(
     written(
       textRows([
         ['a\tb', null, 'c\\d'],
