@@ -10,7 +10,15 @@ import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
 import { Following } from './following.ts';
-import { beginning, heldAfter, keysOf, openReader, openAppender, read, type Log } from './kafka-log-fixture.ts';
+import {
+  beginning,
+  heldAfter,
+  keysOf,
+  openReader,
+  openAppender,
+  read,
+  type Log,
+} from './kafka-log-fixture.ts';
 import { Origin, writeOf } from './origin.ts';
 
 const availability = await kafkaAvailable();

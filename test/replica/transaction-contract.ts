@@ -9,11 +9,7 @@ import type { DecidedPart } from '#core/two-phase/part-progress.ts';
 import { encodeState } from '#core/two-phase/write-set.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { abortReasonOf, failureOf } from '#features/transactions/manager/errors.ts';
-import type {
-  Marker,
-  NodeTransaction,
-  TransactionReplicas,
-} from '#features/transactions/manager/port.ts';
+import type { Marker, NodeTransaction, TransactionReplicas } from '#features/transactions/manager/port.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';

@@ -64,7 +64,11 @@ export async function runGuarded(
  * Runs the watchdog until the command has exited, and then kills what is left of the command. Returns whether the
  * limit had expired. If the watchdog fails, the command is killed too.
  */
-async function watch(command: CommandProcesses, limit: TimeLimit, exited: Promise<unknown>): Promise<boolean> {
+async function watch(
+  command: CommandProcesses,
+  limit: TimeLimit,
+  exited: Promise<unknown>,
+): Promise<boolean> {
   const deadline = (): string => String(machineMs() + limit.remainingMs);
   const program = join(projectRoot, 'dist/libs/host/cli/watchdog.js');
   // The watchdog gets an empty environment, so it does not inherit LEASE_RUN_ID. This process may itself be part of an

@@ -264,8 +264,7 @@ export class LeaseStore implements AsyncDisposable {
     });
     await orAfter(timers, decidedWithinMs, bid.placed.promise, signal);
     acquiring.wasInLine ||= bid.isPlaced;
-    const isOwn = (): boolean =>
-      bid.seen?.session === session.presence.id && bid.seen.ticket === bid.ticket;
+    const isOwn = (): boolean => bid.seen?.session === session.presence.id && bid.seen.ticket === bid.ticket;
     const wait = (ms: number) => orAfter(timers, ms, bid.granted.promise, signal);
     let granted = await wait(bid.isPlaced ? untilMs - timers.now() : 0);
     if (granted === undefined && isOwn()) granted = await wait(decidedWithinMs);

@@ -152,7 +152,11 @@ export async function adoptEntries(client: Client, me: string, entries: ShardMap
       await transactionWith(client, briefWait, async () => {
         const here = await lockEntry(client, entry);
         if (here === null || here.entry.epoch >= entry.epoch) return;
-        await putEntry(client, entry, shardRoleAfter(me, { role: here.role, epoch: here.entry.epoch }, entry));
+        await putEntry(
+          client,
+          entry,
+          shardRoleAfter(me, { role: here.role, epoch: here.entry.epoch }, entry),
+        );
         taken.push(entry);
       });
     } catch (cause) {

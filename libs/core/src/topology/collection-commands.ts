@@ -4,7 +4,13 @@
  * can try the change on the nodes before it proposes (ddl/create/change.pg.ts). Pure.
  */
 import type { CollectionTable, CollectionDefinition } from '../tables/definition.ts';
-import { replicasAndFormer, allReplicasOf, withFormer, type ShardEntry, type ShardMap } from '../model/shards/entry.ts';
+import {
+  replicasAndFormer,
+  allReplicasOf,
+  withFormer,
+  type ShardEntry,
+  type ShardMap,
+} from '../model/shards/entry.ts';
 import { PgquorumError, unreachable } from '../platform/errors/error.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import { checkNoAlias, checkUnaliased } from './aliases.ts';

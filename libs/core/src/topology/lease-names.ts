@@ -54,7 +54,7 @@ export const leaseInfo = ({ resource, holder, epoch, since, ttlMs, waiting }: Le
   epoch: String(epoch),
   since,
   ttlMs,
-  waiting: waiting.map((claim) => claim.holder),
+  waiting: waiting.map((bid) => bid.holder),
 });
 
 /** A write carries a fence to prove that its sender holds a lease. */

@@ -40,16 +40,11 @@ const after = (...commands: LeaseCommand[]): LeaseState =>
 
 describe('sessions', () => {
   test('the end of a session does not end a later one with the same id', () => {
-    const state = after(
-      stepsOf('a', 1, bid('ada')),
-      end('a', 1),
-      stepsOf('a', 1, bid('ada')),
-      end('a', 1),
-    );
+    const state = after(stepsOf('a', 1, bid('ada')), end('a', 1), stepsOf('a', 1, bid('ada')), end('a', 1));
     expect(state.leases.get('job')).toMatchObject({ holder: 'ada', epoch: 3 });
   });
 
-  test('only so many claims wait', () => {
+  test('only so many bids wait', () => {
     const bids = Array.from({ length: waitingMax + 2 }, (_, ticket) => bid('ada', { ticket }));
     const { waiting } = after(stepsOf('a', 1, ...bids)).leases.get('job')!;
     expect(waiting.map(({ ticket }) => ticket)).toEqual(
@@ -178,7 +173,7 @@ describe('any log', () => {
       }
     }
 
-    of(resource: string): Model['claims'] {
+    of(resource: string): Model['bids'] {
       return this.bids.filter((held) => held.resource === resource);
     }
 

@@ -61,7 +61,9 @@ export function sharesOf(topology: Topology, { collections }: DecidedPart): Map<
       const map = collectionNamed(topology, collection).live?.map;
       if (map === undefined) return [];
       if (map.length === 0) return [{ collection, shards, epochs: null }];
-      const entries = map.filter((entry) => shards.includes(entry.shard) && allReplicasOf(entry).includes(name));
+      const entries = map.filter(
+        (entry) => shards.includes(entry.shard) && allReplicasOf(entry).includes(name),
+      );
       if (entries.length === 0) return [];
       return [
         {

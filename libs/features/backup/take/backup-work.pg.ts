@@ -28,14 +28,7 @@ import { openTarget, type TargetSettings } from '../targets/open.ts';
 import type { BackupTarget } from '../targets/target.ts';
 import type { BackupJob } from './backup-job.ts';
 import { chooseNodes } from './choose-nodes.pg.ts';
-import {
-  Dumper,
-  isWarningOf,
-  planDumps,
-  rowsToRead,
-  warningsOf,
-  type PlannedCollection,
-} from './dump.pg.ts';
+import { Dumper, isWarningOf, planDumps, rowsToRead, warningsOf, type PlannedCollection } from './dump.pg.ts';
 import { awaitBase, BaseBehind, reuseDumps, findBase, inheritedBy } from './increment.pg.ts';
 import { openSnapshot, type NodeSnapshot } from './snapshot.pg.ts';
 import { exportAtOnce, findSplit, hasTransactions } from './transactions.pg.ts';

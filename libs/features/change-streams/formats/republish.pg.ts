@@ -24,7 +24,9 @@ export interface RepublishOptions {
   readonly format: string;
   /** Opens the reader of the first topic. The reader knows the id of the topic from the first batch on. */
   readonly openReader: (logId: string | null) => ChangeLogReader & { readonly logId: string | null };
-  readonly openAppender: (tableOf: (collection: string) => KnownTable | undefined) => Promise<ChangeLogAppender>;
+  readonly openAppender: (
+    tableOf: (collection: string) => KnownTable | undefined,
+  ) => Promise<ChangeLogAppender>;
   /** Called when publishing has started, or when this process is a standby. */
   readonly onHealthy?: () => void;
   readonly onPublished?: (changes: number) => void;

@@ -72,14 +72,7 @@ export interface Kernel {
    */
   scan(query: number, at: number, count: number, sources: number, limit: number, out: number): number;
   /** Like `scan`, for the records whose addresses are at `list`. There must be at least one. */
-  scanListed(
-    query: number,
-    list: number,
-    count: number,
-    sources: number,
-    limit: number,
-    out: number,
-  ): number;
+  scanListed(query: number, list: number, count: number, sources: number, limit: number, out: number): number;
   /** Returns the address of the record whose code is nearest to that of `record`. Writes the distance to `out`. */
   nearest(record: number, at: number, count: number, out: number): number;
 }
@@ -100,9 +93,7 @@ function bitsWat({ bytes }: Layout, operation: 'xor' | 'and' | 'or', plane = 0):
 function numbersWat({ bytes }: Layout, summand: (both: string) => string): string {
   const four = (at: number): string =>
     summand(
-      ['$at', '$query']
-        .map((of) => `(v128.load offset=${field.code + 16 * at} (local.get ${of}))`)
-        .join(' '),
+      ['$at', '$query'].map((of) => `(v128.load offset=${field.code + 16 * at} (local.get ${of}))`).join(' '),
     );
   return `(block (result f32) ${sumOf(bytes / 16, 'f32x4.add', four)} (local.set $four)
     ${sumOf(4, 'f32.add', (lane) => `(f32x4.extract_lane ${lane} (local.get $four))`)})`;

@@ -91,9 +91,7 @@ function planesOf(centred: Float64Array, step: number): Buffer[] {
     for (let plane = 0; plane < queryBits; plane += 1)
       packed[plane * bytes + (at >> 3)]! |= ((level >> (queryBits - 1 - plane)) & 1) << (7 - (at & 7));
   }
-  return Array.from({ length: queryBits }, (_, plane) =>
-    packed.subarray(plane * bytes, (plane + 1) * bytes),
-  );
+  return Array.from({ length: queryBits }, (_, plane) => packed.subarray(plane * bytes, (plane + 1) * bytes));
 }
 
 /**

@@ -17,7 +17,10 @@ export interface Identity {
   readonly revoked?: AbortSignal;
 }
 
-export const callerOf = ({ principal, rights }: Identity): Requester => ({ principal, tenant: rights.tenant });
+export const callerOf = ({ principal, rights }: Identity): Requester => ({
+  principal,
+  tenant: rights.tenant,
+});
 
 /** Returns a signal that aborts with `signal`, and also when the caller's JWT expires. */
 export function untilExpired({ expiresAtMs }: Identity, signal: AbortSignal): AbortSignal {

@@ -23,7 +23,16 @@ import { VectorOperations } from './vectors.ts';
     ),
     provide(
       VectorOperations,
-      [SETTINGS, CollectionDirectory, WriteExecutor, ChangeCalls, Reader, GatewayMetrics, ReadRates, TEXT_EMBEDDER],
+      [
+        SETTINGS,
+        CollectionDirectory,
+        WriteExecutor,
+        ChangeCalls,
+        Reader,
+        GatewayMetrics,
+        ReadRates,
+        TEXT_EMBEDDER,
+      ],
       (settings, directory, executor, changes, reader, metrics, reads, embedders) =>
         new VectorOperations({ settings, directory, executor, changes, reader, metrics, reads, embedders }),
     ),

@@ -5,7 +5,7 @@ import protobuf from 'protobufjs';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { commits, places, writeChanges as change } from '#testing/changes.ts';
-import { ChangeEncoder } from './change-encoder.ts';
+import { FastChangeEncoder } from './change-encoder.ts';
 import { ChangeMessages, type Commit } from './message.ts';
 import { ProtoEncoders } from './proto-encoder.ts';
 import { changeProtoFile } from './codec.ts';
@@ -21,9 +21,9 @@ const written = (write: (into: BackwardBytes) => void, capacity: number): string
   return into.view().toString('hex');
 };
 
-describe('the writer of common changes', () => {
+describe('the encoder of common changes', () => {
   test("writes what the schema's writer writes, byte for byte, whatever it has written before", () => {
-    const encoder = new ChangeEncoder(schema, encoders, messages);
+    const encoder = new FastChangeEncoder(schema, encoders, messages);
     const list = fc.array(
       fc.record({
         change,
@@ -49,7 +49,7 @@ describe('the writer of common changes', () => {
   });
 
   test('writes the rows of a table by what stands in each', () => {
-    const encoder = new ChangeEncoder(schema, encoders, messages);
+    const encoder = new FastChangeEncoder(schema, encoders, messages);
     const table = { collection: 'docs', columns: [{ name: 'v', type: 'vector', isKey: false }] };
     const [sample] = fc.sample(change, 1);
     const commit = { origin: 1 as NodeNumber, commitTimeMs: 1, commitLsn: 1n };
@@ -72,7 +72,7 @@ describe('the writer of common changes', () => {
 
   test('leaves whole states to it', () => {
     const [sample] = fc.sample(change, 1);
-    expect(ChangeEncoder.canWrite(sample!)).toBe(true);
-    expect(ChangeEncoder.canWrite({ ...sample!, seen: { 1: 2 } })).toBe(false);
+    expect(FastChangeEncoder.canWrite(sample!)).toBe(true);
+    expect(FastChangeEncoder.canWrite({ ...sample!, seen: { 1: 2 } })).toBe(false);
   });
 });

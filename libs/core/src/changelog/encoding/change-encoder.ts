@@ -45,7 +45,7 @@ interface Head {
   readonly bytes: Buffer;
 }
 
-export class ChangeEncoder {
+export class FastChangeEncoder {
   readonly #messages: ChangeMessages;
   readonly #writeChange: WriteMessage;
   readonly #writeColumn: WriteMessage;

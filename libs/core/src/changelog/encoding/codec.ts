@@ -19,7 +19,7 @@ import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import { lsnText } from '../lsn.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { ChangeReader } from './change-reader.ts';
-import { ChangeEncoder } from './change-encoder.ts';
+import { FastChangeEncoder } from './change-encoder.ts';
 import {
   ChangeMessages,
   type ChangeMessage,
@@ -65,7 +65,7 @@ export class ChangeCodec implements ChangeEncoder {
   readonly #plain: Type;
   readonly #write: WriteMessage;
   readonly #messages: ChangeMessages;
-  readonly #encoder: ChangeEncoder;
+  readonly #encoder: FastChangeEncoder;
   readonly #reader: ChangeReader;
   readonly #headers = new ChangeHeaders(PROTOBUF);
 
@@ -76,7 +76,7 @@ export class ChangeCodec implements ChangeEncoder {
     this.#write = encoders.of(schema.lookupType('pgquorum.v1.Change'));
     this.#messages = new ChangeMessages(schema);
     this.#reader = new ChangeReader(this.#type.root, encoders, this.#messages);
-    this.#encoder = new ChangeEncoder(schema, encoders, this.#messages);
+    this.#encoder = new FastChangeEncoder(schema, encoders, this.#messages);
   }
 
   encode(change: Change, commit: Commit, originName: string, place?: TransactionPlace): EncodedChange {
@@ -98,7 +98,7 @@ export class ChangeCodec implements ChangeEncoder {
       ...this.#headers.of(change, commit, envelope),
       writeValue: (into) => {
         const original = change.kind === 'write' ? change.original : undefined;
-        if (change.kind === 'write' && original === undefined && ChangeEncoder.canWrite(change))
+        if (change.kind === 'write' && original === undefined && FastChangeEncoder.canWrite(change))
           return this.#encoder.write(change, commit, envelope, into);
         const message = this.#messages.message(change, commit, envelope);
         if (original !== undefined) message.original = this.encode(original, commit, originName).value;

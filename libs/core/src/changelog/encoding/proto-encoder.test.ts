@@ -67,7 +67,7 @@ function single({ type, resolvedType }: Field, depth: number): fc.Arbitrary<unkn
   return depth > 4 ? fc.constant({}) : messages(resolvedType, depth + 1);
 }
 
-describe('the writer of protobuf messages', () => {
+describe('the encoder of protobuf messages', () => {
   test('writes what protobufjs writes, byte for byte, also when its memory has to grow', () => {
     fc.assert(
       fc.property(messages(change), fc.constantFrom(1, 16, 4096), (message, capacity) => {

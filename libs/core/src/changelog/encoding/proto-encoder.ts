@@ -181,7 +181,7 @@ function basic(type: string): ValueEncoder {
   if (found === undefined)
     throw new PgquorumError(
       'invariant_broken',
-      `the schema of the change log uses the type ${type}, which the writer does not support`,
+      `the schema of the change log uses the type ${type}, which the encoder does not support`,
     );
   return found;
 }

@@ -114,7 +114,12 @@ class Feed {
   private failure: unknown = null;
   private flushTimer: NodeJS.Immediate | null = null;
 
-  constructor(options: FeedOptions, reader: ChangeLogReader, appender: ChangeLogAppender, sent: SentPositions) {
+  constructor(
+    options: FeedOptions,
+    reader: ChangeLogReader,
+    appender: ChangeLogAppender,
+    sent: SentPositions,
+  ) {
     this.options = options;
     this.reader = reader;
     this.appender = appender;

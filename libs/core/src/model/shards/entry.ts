@@ -64,7 +64,10 @@ export const allReplicasOf = ({ replicas, next }: Pick<ShardEntry, 'replicas' | 
 ];
 
 /** Like `allReplicasOf`, but also with the nodes that held the shard earlier and still replicate it (`former`). */
-export const replicasAndFormer = (entry: ShardEntry): string[] => [...allReplicasOf(entry), ...(entry.former ?? [])];
+export const replicasAndFormer = (entry: ShardEntry): string[] => [
+  ...allReplicasOf(entry),
+  ...(entry.former ?? []),
+];
 
 /** Sets the former replicas. Nodes that hold the shard now are left out. */
 export function withFormer({ former: _, ...entry }: ShardEntry, names: readonly string[]): ShardEntry {

@@ -22,7 +22,12 @@ import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/e
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
-import { staleMapTries, expectedKeys, expectAllReplicas, replicaLists } from '../replica/expected-topology.ts';
+import {
+  staleMapTries,
+  expectedKeys,
+  expectAllReplicas,
+  replicaLists,
+} from '../replica/expected-topology.ts';
 import type { DurableRows, Digests, Digest } from '../replica/port.ts';
 import { notYetVisible, type Token } from '../replica/token.ts';
 import { keyOf, type KeyItem } from '../replica/writes.ts';

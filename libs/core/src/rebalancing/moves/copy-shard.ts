@@ -100,7 +100,9 @@ async function usableSource(options: ShardCopyOptions, begun: CopyPlace | null):
   const { shards, entry, target, signal } = options;
   const { collection, shard } = entry;
   const topology = await shards.topology();
-  const origins = shards.nodes.filter(({ name }) => name !== target && replicasAndFormer(entry).includes(name));
+  const origins = shards.nodes.filter(
+    ({ name }) => name !== target && replicasAndFormer(entry).includes(name),
+  );
   await using reached = await shards.reach([target, ...origins.map(({ name }) => name)]);
   const liveOne = (name: string): ShardReplica | undefined =>
     reached.live.find((replica) => replica.name === name);

@@ -35,7 +35,8 @@ export async function reconcileFormer(
   const leftovers = new Map((await own.leftovers()).map((left) => [shardText(left), left]));
   const entries = [...shardMaps(topology).values()].flat();
   const strays = entries.filter(
-    (entry) => leftovers.get(shardText(entry))?.epoch === entry.epoch && !replicasAndFormer(entry).includes(name),
+    (entry) =>
+      leftovers.get(shardText(entry))?.epoch === entry.epoch && !replicasAndFormer(entry).includes(name),
   );
   if (strays.length > 0) await cluster.decide({ kind: 'hold-shards', name, shards: strays.map(placeOf) });
 

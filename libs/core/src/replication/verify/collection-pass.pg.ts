@@ -374,7 +374,18 @@ export class CollectionPass implements AsyncDisposable {
     }
     if (open.length > 0 && this.#lagging) this.#undecided.add(shard);
     const even = !this.#uneven.has(shard);
-    const options = { cluster, collection, repair, replicas, guests, horizon, even, limiters, logger, signal };
+    const options = {
+      cluster,
+      collection,
+      repair,
+      replicas,
+      guests,
+      horizon,
+      even,
+      limiters,
+      logger,
+      signal,
+    };
     const repaired = await repairKeys(options, found);
     const left = this.#left.get(shard) ?? { inVersions: 0, inRows: 0 };
     this.#left.set(shard, left);

@@ -69,7 +69,10 @@ export async function readViews(
     keys.map((key) => [
       keyText(key),
       new Map(
-        replicas.map((node, at): [string, KeyView] => [node.name, found[at]!.get(keyText(key)) ?? absentView]),
+        replicas.map((node, at): [string, KeyView] => [
+          node.name,
+          found[at]!.get(keyText(key)) ?? absentView,
+        ]),
       ),
     ]),
   );

@@ -99,7 +99,10 @@ async function closeWriter(
 }
 
 /** Brings the target what this node has from other origins. Returns the origins whose edges to the target work. */
-async function bringOtherOrigins(context: PositionContext, { target, groups }: WriterMove): Promise<ClusterNode[]> {
+async function bringOtherOrigins(
+  context: PositionContext,
+  { target, groups }: WriterMove,
+): Promise<ClusterNode[]> {
   const { node, signal } = context;
   const otherOrigins = countedPeers(context).filter(({ name }) => name !== target.name);
   let flowing: ClusterNode[] = [];

@@ -241,7 +241,8 @@ export function withWriterTerm(
   { name, number, position, epoch }: Origin & { readonly position: number; readonly epoch: number },
 ): WriterSetting {
   const before = setting.terms[name];
-  const term: WriterTerm = before?.number === number ? before : { number, from: position, to: position, epoch };
+  const term: WriterTerm =
+    before?.number === number ? before : { number, from: position, to: position, epoch };
   const gap = term.epoch === null && term.to < position ? [[term.to, position] as const] : [];
   const gaps = [...(term.gaps ?? []), ...gap].slice(-gapsMax);
   return { ...setting, terms: { ...setting.terms, [name]: { ...term, gaps, epoch } } };
