@@ -9,7 +9,7 @@ import { monotonicMs } from '#core/platform/runtime.ts';
 import { classify } from '#core/postgres/classify.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { requestError } from '#core/postgres/request-error.ts';
-import { expectAllReplicas } from '#core/quorum/replica/expected-topology.ts';
+import { expectAssigned } from '#core/quorum/replica/expected-topology.ts';
 import type { Replicas, Replica } from '#core/quorum/replica/port.ts';
 import type { Token } from '#core/quorum/replica/token.ts';
 import {
@@ -47,7 +47,7 @@ export function replicaContract(subject: () => Subject): void {
       collection,
       items,
       deadline: soon(),
-      expected: expectAllReplicas(collection, items, subject().replicas.nodes),
+      expected: expectAssigned(collection, items, subject().replicas.nodes),
     };
   };
   const groupOf = <T extends KeyItem>(

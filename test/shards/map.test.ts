@@ -15,7 +15,7 @@ import { CollectionPass } from '#core/replication/verify/collection-pass.pg.ts';
 import { emptyReport } from '#core/replication/verify/report.ts';
 import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
-import { shardedCluster, createSharded, allReplicasOf, untilPlaced, type ShardedCluster } from './sharded.ts';
+import { shardedCluster, createSharded, assignedTo, untilPlaced, type ShardedCluster } from './sharded.ts';
 import { moveOnce } from './moving.ts';
 
 let cluster: ShardedCluster;
@@ -104,7 +104,7 @@ test('each row is on the replicas of its shard and nowhere else, and is read and
     expect(coordinator).toBe(map[shardOf(id, testDefinition)]!.replicas[0]);
   await untilPlaced(cluster, 'parts');
   const { gateway } = cluster;
-  expect((await allReplicasOf(cluster, 'parts')).size).toBe(60);
+  expect((await assignedTo(cluster, 'parts')).size).toBe(60);
   const read = await gateway.send('POST', '/v1/collections/parts/vectors/get', {
     body: { ids: items.map(({ id }) => id) },
   });

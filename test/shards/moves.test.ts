@@ -25,7 +25,7 @@ import { GrpcClient } from '../support/grpc-client.ts';
 import {
   createSharded,
   dropCollections,
-  allReplicasOf,
+  assignedTo,
   shardedCluster,
   untilPlaced,
   type ShardedCluster,
@@ -144,7 +144,7 @@ test('nothing that was acknowledged is lost while shards move, and each row ends
   await untilPlaced(cluster, 'busy');
   // For each key, only its last write may remain, or one that was concurrent to it.
   const map = await cluster.map('busy');
-  const places = await allReplicasOf(cluster, 'busy');
+  const places = await assignedTo(cluster, 'busy');
   for (const id of acknowledged.keys()) {
     expect([id, places.get(id)?.rows.length]).toEqual([id, 2]);
     const { replicas } = map[shardOf(id, { ...testDefinition, shards: 2 })]!;
@@ -198,7 +198,7 @@ test.each(cutAt)('a move that ends while it is %s goes on from there', async (at
   await cluster.clients[1]!.query(`update ${name} set embedding = '[3,2,1]'`);
   await move(args);
   await untilPlaced(cluster, name);
-  const places = [...(await allReplicasOf(cluster, name)).values()];
+  const places = [...(await assignedTo(cluster, name)).values()];
   expect(places).toHaveLength(50);
   const target = cluster.clients[cluster.nodes.findIndex((node) => node.name === args.to)]!;
   const reservedSql = 'select distinct key from pgquorum.patch_reservation where collection = $1';

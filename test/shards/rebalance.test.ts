@@ -19,7 +19,7 @@ import { GrpcClient } from '../support/grpc-client.ts';
 import {
   createSharded,
   dropCollections,
-  allReplicasOf,
+  assignedTo,
   shardedCluster,
   untilPlaced,
   type ShardedCluster,
@@ -88,7 +88,7 @@ test('a dry run changes nothing, the job does what it has shown, and an older pl
     result: { moved: 2, skipped: 0 },
   });
   await untilPlaced(cluster, 'docs');
-  expect((await allReplicasOf(cluster, 'docs')).size).toBe(30);
+  expect((await assignedTo(cluster, 'docs')).size).toBe(30);
   const map = await cluster.map('docs');
   for (const { shard, from } of plan.steps) expect(map[shard]!.replicas).not.toContain(from);
   expect(await planned('count')).toMatchObject({ summary: 'nothing to do', steps: [] });

@@ -33,7 +33,7 @@ interface Holders {
 }
 
 /** Maps each key to the names of the nodes that have its row, and of those that have its version. */
-export async function allReplicasOf(cluster: Cluster, name: string): Promise<Map<string, Holders>> {
+export async function assignedTo(cluster: Cluster, name: string): Promise<Map<string, Holders>> {
   const found = await cluster.everywhere<{ id: string; shard: number | null; hasRow: boolean }>(
     `select id, v.shard, t.id is not null as "hasRow" from ${name} t full join pgquorum.version_${name} v using (id)`,
   );
@@ -56,7 +56,7 @@ export async function untilPlaced(cluster: Cluster, name: string): Promise<void>
     async () => {
       const sql = 'select replicas from pgquorum.shard_map where collection = $1 order by shard';
       const map = await cluster.query<{ replicas: string[] }>(cluster.places[0]!, sql, [name]);
-      for (const [key, { shard, rows, versions }] of await allReplicasOf(cluster, name)) {
+      for (const [key, { shard, rows, versions }] of await assignedTo(cluster, name)) {
         const replicas = map[shard]?.replicas.toSorted().join() ?? '';
         if (versions.join() !== replicas || (rows.length > 0 && rows.join() !== replicas))
           throw new Error(JSON.stringify({ key, replicas, rows, versions }));

@@ -106,7 +106,7 @@ export class MemoryCluster {
   }
 
   /** The nodes that hold a shard. */
-  allReplicasOf({ collection, shard }: Pick<WriteChange, 'collection' | 'shard'>): MemoryStore[] {
+  assignedTo({ collection, shard }: Pick<WriteChange, 'collection' | 'shard'>): MemoryStore[] {
     const replicas = this.collections.get(collection)!.map?.[shard]!.replicas;
     return this.stores.filter(({ name }) => replicas?.includes(name) ?? true);
   }
@@ -139,7 +139,7 @@ export class MemoryCluster {
           !this.stalled.has(edge) &&
           !this.down.has(origin.name) &&
           !this.down.has(target.name);
-        const holds = (change: WriteChange): boolean => this.allReplicasOf(change).includes(target);
+        const holds = (change: WriteChange): boolean => this.assignedTo(change).includes(target);
         while (isOpen && random() < share && target.applyNext(origin, holds));
         isDone &&= (target.tables.applied.get(origin.number) ?? 0) === origin.log.length;
       }

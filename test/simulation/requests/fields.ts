@@ -100,12 +100,12 @@ export class Fields implements Workload {
     }
   }
 
-  #allReplicasOf(key: Key): MemoryStore[] {
-    return this.#history.cluster.allReplicasOf({ collection: 'fields', ...itemOf(this.#collection, key) });
+  #assignedTo(key: Key): MemoryStore[] {
+    return this.#history.cluster.assignedTo({ collection: 'fields', ...itemOf(this.#collection, key) });
   }
 
   #updateOnNode(name: string): void {
-    const store = this.#history.oneOf(this.#allReplicasOf('mixed'));
+    const store = this.#history.oneOf(this.#assignedTo('mixed'));
     const old = store.key('fields', 'mixed').winner?.row;
     if (!old || this.#history.cluster.down.has(store.name)) return;
     const item = itemOf(this.#collection, 'mixed');
@@ -121,7 +121,7 @@ export class Fields implements Workload {
     const isSettled = () => cluster.control.nodes.every(({ prepared }) => prepared.length === 0);
     await until(() => isSettled() && cluster.replicate(), { everyMs: 500 });
     for (const key of keys) this.#history.checkConverged(this.#collection, key);
-    const { row, version } = this.#allReplicasOf('patched')[0]!.key('fields', 'patched').winner!;
+    const { row, version } = this.#assignedTo('patched')[0]!.key('fields', 'patched').winner!;
     for (const name of this.#acknowledged.patched)
       if (!fieldsOf(row).includes(name)) violations.push(`patches survive: the row lacks ${name}`);
     const { crdt } = this.#collection.definition.conflicts;
@@ -136,7 +136,7 @@ export class Fields implements Workload {
 
   /** The fields of `mixed` that are in the row or in a record, or that an upsert or a delete has seen. */
   #explainedFields(): string[] {
-    const holders = this.#allReplicasOf('mixed');
+    const holders = this.#assignedTo('mixed');
     const states = holders.map((store) => store.key('fields', 'mixed'));
     const writes = holders
       .flatMap(({ log }) => log.flatMap((entry) => ('kind' in entry ? [] : entry)))

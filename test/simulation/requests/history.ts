@@ -205,7 +205,7 @@ export class History {
   /** Checks that the writes of the token are on enough disks. Call this when they have just been acknowledged. */
   checkDurable(collection: CollectionRow, level: Consistency, { writes }: Token): void {
     for (const { id, dot } of writes) {
-      const holders = this.cluster.allReplicasOf({ collection: collection.name, ...itemOf(collection, id) });
+      const holders = this.cluster.assignedTo({ collection: collection.name, ...itemOf(collection, id) });
       const having = holders.filter((store) =>
         covers(store.key(collection.name, id, 'disk').seen, dot),
       ).length;
@@ -218,7 +218,7 @@ export class History {
 
   checkConverged(collection: CollectionRow, key: string): void {
     const states = this.cluster
-      .allReplicasOf({ collection: collection.name, ...itemOf(collection, key) })
+      .assignedTo({ collection: collection.name, ...itemOf(collection, key) })
       .map((store) => {
         const { winner, losers } = store.key(collection.name, key);
         return [winner, ...losers]

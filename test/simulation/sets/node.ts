@@ -5,7 +5,7 @@
 import { covers } from '#core/topology/edges.ts';
 import { noTopology, type Topology } from '#core/topology/topology.ts';
 import type { EdgeKind } from '#core/model/names.ts';
-import { allReplicasOf, shardRoleAfter, shardText, type ShardEntry } from '#core/model/shards/entry.ts';
+import { assignedTo, shardRoleAfter, shardText, type ShardEntry } from '#core/model/shards/entry.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Barrier } from '#core/replication/drain/drain.ts';
 import { prepareEdge, type EdgeEnds, type HeldShards } from '#core/replication/resync/prepare-edge.ts';
@@ -216,7 +216,7 @@ export class SetNode {
   async clean(entry: ShardEntry, call: Call): Promise<void> {
     const { tables } = this;
     let covered = [...this.rowsOf(entry)];
-    for (const name of covered.length === 0 ? [] : allReplicasOf(entry))
+    for (const name of covered.length === 0 ? [] : assignedTo(entry))
       covered = await call(name, (holder) => {
         const { role, epoch } = holder.stateOf(entry) ?? {};
         const holds = epoch === entry.epoch && (role === 'replica' || role === 'joining');

@@ -76,7 +76,7 @@ export class Replicator {
     if (state.kind !== this.#state.kind) world.note(state.kind, `${this.node.name} ${sight.lease?.epoch}`);
     if (state !== this.#state) this.#task = new Task(world.nowMs);
     this.#state = state;
-    if (state.kind === 'claiming' && this.#bid.kind === 'none') {
+    if (state.kind === 'bidding' && this.#bid.kind === 'none') {
       this.#bid = { kind: 'asked' };
       this.#step({ kind: 'claim', holder: this.node.name, ticket: (this.#ticket += 1), waits: true, ttlMs });
     } else if (!hasBid(state)) this.#giveUp();

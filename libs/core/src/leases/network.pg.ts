@@ -167,7 +167,7 @@ const readPage = {
 
 /**
  * Takes the advisory lock of each other lease session whose lock is free, and returns those sessions. A lock also
- * counts as free if its holder is a role that may not hold leases: any role can take an advisory lock, and must not
+ * counts as free if its owner is a role that may not hold leases: any role can take an advisory lock, and must not
  * keep a dead session alive that way.
  */
 const seizeSql = `select ${sessionJsonSql} as session from pgquorum.lease_session s

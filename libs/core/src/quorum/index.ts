@@ -5,7 +5,7 @@ export type { Sibling } from './reads/siblings.ts';
 export { resultOf, type ReadResult, type StoredVector } from './reads/stored-vector.ts';
 
 export {
-  expectAllReplicas,
+  expectAssigned,
   expectInTransaction,
   replicaLists,
   type ExpectedTopology,

@@ -3,8 +3,8 @@
  *
  * 1. The keys are found on as many replicas as the level needs. So every write that was acknowledged at QUORUM is seen
  *    on at least one replica, however far the others lag.
- * 2. The keys go through the normal write path (writer.ts). The coordinator first fetches their latest writes from a
- *    majority. Then it locks the rows, tests the filter again, and changes those that still pass. Patches are fenced
+ * 2. The keys go through the normal write path (WriteExecutor). The coordinator first fetches their latest writes from
+ *    a majority. Then it locks the rows, tests the filter again, and changes those that still pass. Patches are fenced
  *    like patches by id (../writes/patch-reservations.ts).
  *
  * A batch that is repeated under the same idempotency key writes nothing again, and has the same count.

@@ -24,7 +24,7 @@ import {
   readExpecting,
   type ReplicaRouter,
 } from '../quorum/index.pg.ts';
-import { expectAllReplicas, notYetVisible, replicaLists, type Routed, type Token } from '../quorum/index.ts';
+import { expectAssigned, notYetVisible, replicaLists, type Routed, type Token } from '../quorum/index.ts';
 import {
   countRows,
   countValues,
@@ -176,7 +176,7 @@ export class RowScanner {
     const { collection, deadline, filter, token = null, level = 'one' } = scan;
     const shards = items.map(({ shard }) => shard);
     const named = token?.writes.filter(({ id }) => shards.includes(shardOf(id, collection.table))) ?? [];
-    const expected = level === 'one' ? null : expectAllReplicas(collection, items, this.#router.nodes);
+    const expected = level === 'one' ? null : expectAssigned(collection, items, this.#router.nodes);
     const [reached, found] = await node.read(
       { collection: collection.name, access: 'read' },
       deadline,

@@ -5,8 +5,8 @@
  */
 import type { CollectionTable, CollectionDefinition } from '../tables/definition.ts';
 import {
-  replicasAndFormer,
-  allReplicasOf,
+  everAssigned,
+  assignedTo,
   withFormer,
   type ShardEntry,
   type ShardMap,
@@ -185,14 +185,14 @@ export function changedShard(topology: Topology, command: ShardCommand, index: n
       'stale_shard_map',
       `another process changed shard ${command.shard} of ${command.collection} at the same time`,
     );
-  const held = allReplicasOf(before);
+  const held = assignedTo(before);
   refuseLeaving(
     topology,
-    allReplicasOf(wanted).filter((name) => !held.includes(name)),
+    assignedTo(wanted).filter((name) => !held.includes(name)),
   );
   const live = collection.live!;
   const isPresent = (name: string): boolean => nodeNamed(topology, name) !== undefined;
-  const entry = withFormer({ ...wanted, epoch: index }, replicasAndFormer(before).filter(isPresent));
+  const entry = withFormer({ ...wanted, epoch: index }, everAssigned(before).filter(isPresent));
   return { ...collection, live: { ...live, map: live.map.with(command.shard, entry) } };
 }
 

@@ -88,7 +88,7 @@ test('a node that has rows again gets its edges back, as new ones', () => {
   expect(edgeBetween(held, 'n1', 'n4')).toEqual({ kind: 'full', since: held.index });
 });
 
-test('a removed node is no holder, and has no edges', () => {
+test('a removed node is no replica, and has no edges', () => {
   const topology = afterCommands(moved(sharded, 'n4 n2 n3'), removal('n1', true));
   expect(entryIn(topology).former).toBeUndefined();
   expect([topology.edges.has('n1'), peers(topology, 'n4')]).toEqual([false, 'n2 n3 n5 n6']);

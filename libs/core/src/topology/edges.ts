@@ -11,7 +11,7 @@
  */
 import type { EdgeKind } from '../model/names.ts';
 import { sameJson } from '../model/same-json.ts';
-import { replicasAndFormer } from '../model/shards/entry.ts';
+import { everAssigned } from '../model/shards/entry.ts';
 import { schemaChangesOf } from './schema-changes.ts';
 import {
   presentNodes,
@@ -75,7 +75,7 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
     schemaChangesOf(topology) !== null ||
     (collections.length === 0 && names.length <= smallCluster);
   if (joinsAll) join(names, sharded.length > 0 ? 'thin' : 'full');
-  const groups = sharded.flatMap(({ map }) => map.map(replicasAndFormer));
+  const groups = sharded.flatMap(({ map }) => map.map(everAssigned));
   for (const group of new Map(groups.map((replicas) => [replicas.join(), replicas])).values())
     join(group, 'full');
   return needed;
@@ -93,7 +93,7 @@ export function replicaSetsOf(topology: Topology, name: string): string[][] {
   const collections = [...topology.collections.values()].flatMap(({ live }) => live ?? []);
   const sets = collections.flatMap(({ map }) =>
     map
-      .filter((entry) => replicasAndFormer(entry).includes(name))
+      .filter((entry) => everAssigned(entry).includes(name))
       .flatMap(({ replicas, next }) => (next === null ? [replicas] : [replicas, next])),
   );
   if (collections.some(({ map }) => map.length === 0) || schemaChangesOf(topology) !== null)

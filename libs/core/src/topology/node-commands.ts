@@ -5,7 +5,7 @@
  * first (model/consistency.ts). A majority of the old set and a majority of the new one then always overlap.
  */
 import { PgquorumError, unreachable } from '../platform/errors/error.ts';
-import { allReplicasOf } from '../model/shards/entry.ts';
+import { assignedTo } from '../model/shards/entry.ts';
 import {
   isLost,
   lastNodeChange,
@@ -217,7 +217,7 @@ function checkRemovable(topology: Topology, node: TopologyNode, lost: boolean): 
   if (lost) return;
   if (node.change === null) refuseBusy(others);
   for (const [collection, map] of shardMaps(topology))
-    if (map.some((entry) => allReplicasOf(entry).includes(node.name)))
+    if (map.some((entry) => assignedTo(entry).includes(node.name)))
       throw new PgquorumError(
         'stale_shard_map',
         `shards of ${collection} were assigned to node ${node.name} during its removal`,

@@ -36,7 +36,7 @@ test('a marker counts more than any decision, and a newer decision more than an 
   expect(endingOf([decided(false, 2), { ...nothing, hasMarker: true }])).toBe('commit');
 });
 
-test('the holders of a part are its replicas now, those after a move, or all nodes with data', () => {
+test('the nodes of a part are its replicas now, those after a move, or all nodes with data', () => {
   const nodes = (map: unknown[] | null) => [...sharesOf(topology({ map }), part).keys()];
   expect(nodes([['n2'], ['n3']])).toEqual(['n2', 'n3']);
   expect(nodes([])).toEqual(['n1', 'n2', 'n3']);

@@ -6,7 +6,7 @@
  * Otherwise each replica must redo the part from the write set in the Raft log, because a node does not forward changes
  * that it has applied.
  */
-import { allReplicasOf } from '../model/shards/entry.ts';
+import { assignedTo } from '../model/shards/entry.ts';
 import { collectionNamed, livenessOf, nodeNamed, presentNodes, type Topology } from '../topology/index.ts';
 
 /** The knowledge of one node about a transaction. */
@@ -61,9 +61,7 @@ export function sharesOf(topology: Topology, { collections }: DecidedPart): Map<
       const map = collectionNamed(topology, collection).live?.map;
       if (map === undefined) return [];
       if (map.length === 0) return [{ collection, shards, epochs: null }];
-      const entries = map.filter(
-        (entry) => shards.includes(entry.shard) && allReplicasOf(entry).includes(name),
-      );
+      const entries = map.filter((entry) => shards.includes(entry.shard) && assignedTo(entry).includes(name));
       if (entries.length === 0) return [];
       return [
         {

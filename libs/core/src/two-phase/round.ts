@@ -1,6 +1,5 @@
 /**
- * One round of recovery: ends the prepared transactions that their transaction managers have abandoned, and redoes lost
- * parts.
+ * One round of recovery: ends the prepared transactions that their managers have abandoned, and redoes lost parts.
  *
  * Every step may be repeated, and any number of processes may run rounds at once. A round needs only the databases, and
  * for an abort a majority of the Raft group. A round also ends prepared transactions on a restarted node whose database
@@ -54,13 +53,10 @@ export interface Page {
 }
 
 /**
- * A transaction manager has this long, plus its round trips, from its prepare to the decision. Then recovery proposes
- * an abort.
+ * A manager has this long, plus its round trips, from its prepare to the decision. Then recovery proposes an abort.
  */
 const undecidedMs = 5000;
-/**
- * After the decision, a transaction manager has this long for the second phase. Then recovery ends the prepared parts.
- */
+/** After the decision, a manager has this long for the second phase. Then recovery ends the prepared parts. */
 const decidedMs = 1000;
 const reason = 'its coordinator has not asked for the commit in time';
 

@@ -248,7 +248,7 @@ class KeptArchive {
   }
 
   /**
-   * Lets the archiver archive up to the current WAL position, unless a table has changed so that it no longer fits the
+   * Lets the archiver read up to the current WAL position, unless a table has changed so that it no longer fits the
    * dump.
    */
   async #compare(now: Checked & { readonly fingerprints: Fingerprints }): Promise<void> {

@@ -2,8 +2,7 @@
  * The arithmetic of a search by codes (docs/internals/vector-index.md). Pure.
  *
  * A row's cost is its distance from the query vector; for the metric l2 it is half the square of the distance. A code
- * gives an estimate of the cost. The functions index_question and index_cutoff do the same arithmetic for searches in
- * SQL.
+ * gives an estimate of the cost. The functions index_question and index_cutoff do the same arithmetic in SQL.
  */
 import type { Metric } from '#core/tables/definition.ts';
 import { queryBits, type Codebook } from '#core/tables/vector-index.ts';
@@ -33,9 +32,7 @@ export interface SignsQuery {
   readonly weight: number;
   /** The standard deviation of an estimate, for each unit of the entry's scale. */
   readonly spread: number;
-  /**
-   * The signs times `signStep` stand for the whole query vector in a first test. `signError` is the length of the rest.
-   */
+  /** The signs times `signStep` stand for the whole query in a first test. `signError` is the length of the rest. */
   readonly signStep: number;
   readonly signError: number;
 }

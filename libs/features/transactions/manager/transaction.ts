@@ -342,7 +342,7 @@ export class Transaction {
     }
   }
 
-  #allReplicasOf(collection: CollectionRow, shards: readonly ShardNumber[]): Map<ShardNumber, Holder> {
+  #assignedTo(collection: CollectionRow, shards: readonly ShardNumber[]): Map<ShardNumber, Holder> {
     return new Map(
       shards.flatMap((shard) => {
         const holder = this.#holders.get(placeOf({ collection, shard }));
@@ -366,7 +366,7 @@ export class Transaction {
         const { node } = participant;
         await this.#findHolders(items, deadline);
         const shards = items.map(({ shard }) => shard);
-        const holders = this.#allReplicasOf(collection, shards);
+        const holders = this.#assignedTo(collection, shards);
         const other = [...holders.values()].find((holder) => holder.node !== node)?.node;
         if (other !== undefined)
           throw aborted(
@@ -452,7 +452,7 @@ export class Transaction {
           return unreachable(operation);
       }
     };
-    const leased = participant.useLeases(collection, this.#allReplicasOf(collection, shards));
+    const leased = participant.useLeases(collection, this.#assignedTo(collection, shards));
     const timed = participant.shareTimestamp(this.participants);
     const raised = participant.raiseTimestamp(this.participants);
     return (await awaitAll([entered, leased, timed, raised, work()]))[4];

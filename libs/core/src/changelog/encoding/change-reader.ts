@@ -4,7 +4,7 @@
  *
  * Invariant: it returns either null or exactly what the generic protobufjs reader returns (change-reader.test.ts). It
  * accepts only known fields, in ascending order, each at most once. Any other message may be damaged or come from a
- * newer encoder, and is left to the generic reader, which reads all messages and reports errors.
+ * newer version, and is left to the generic reader, which reads all messages and reports errors.
  */
 import type { Root, Type } from 'protobufjs';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';

@@ -55,7 +55,7 @@ export const header = {
   writerEpoch: 'writer-epoch',
 } as const;
 
-/** Encodes changes as messages. The encoder of a topic needs nothing else from a format. */
+/** Encodes changes as messages. The appender of a topic needs nothing else from a format. */
 export interface ChangeEncoder {
   record(change: Change, commit: Commit, originName: string, place?: TransactionPlace): RecordContent;
 }

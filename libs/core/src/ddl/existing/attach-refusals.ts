@@ -415,11 +415,9 @@ function sequenceRefusals(nodes: readonly NodeTable[], { allow }: AttachRequest)
  * Warns of vector indexes on an empty table, because they slow down copying the rows of other nodes into it. If attach
  * creates the table itself, it builds these indexes after the copy.
  */
-function slowIndexes(
-  withTable: readonly { readonly node: string; readonly table: ExistingTable }[],
-): string[] {
-  if (!withTable.some(({ table }) => table.hasRows)) return [];
-  return withTable.flatMap(({ node, table }) => {
+function slowIndexes(nodes: readonly { readonly node: string; readonly table: ExistingTable }[]): string[] {
+  if (!nodes.some(({ table }) => table.hasRows)) return [];
+  return nodes.flatMap(({ node, table }) => {
     const names = table.indexes.filter(isVectorIndex).map(({ name }) => quoteName(name));
     return table.hasRows || names.length === 0
       ? []

@@ -59,19 +59,16 @@ export const shardText = ({
 }): string => `${collection} ${shard}`;
 
 /** All nodes that hold the shard now or will hold it after the move. */
-export const allReplicasOf = ({ replicas, next }: Pick<ShardEntry, 'replicas' | 'next'>): string[] => [
+export const assignedTo = ({ replicas, next }: Pick<ShardEntry, 'replicas' | 'next'>): string[] => [
   ...new Set([...replicas, ...(next ?? [])]),
 ];
 
-/** Like `allReplicasOf`, but also with the nodes that held the shard earlier and still replicate it (`former`). */
-export const replicasAndFormer = (entry: ShardEntry): string[] => [
-  ...allReplicasOf(entry),
-  ...(entry.former ?? []),
-];
+/** Like `assignedTo`, but also with the nodes that held the shard earlier and still replicate it (`former`). */
+export const everAssigned = (entry: ShardEntry): string[] => [...assignedTo(entry), ...(entry.former ?? [])];
 
 /** Sets the former replicas. Nodes that hold the shard now are left out. */
 export function withFormer({ former: _, ...entry }: ShardEntry, names: readonly string[]): ShardEntry {
-  const former = [...new Set(names)].filter((name) => !allReplicasOf(entry).includes(name));
+  const former = [...new Set(names)].filter((name) => !assignedTo(entry).includes(name));
   return former.length === 0 ? entry : { ...entry, former };
 }
 

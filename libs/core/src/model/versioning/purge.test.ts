@@ -334,7 +334,7 @@ describe('a horizon is raised', () => {
     });
   });
 
-  test('not while one holder is behind or can not be asked, nor before the grace period is over', () => {
+  test('not while one replica is behind or can not be asked, nor before the grace period is over', () => {
     const waits = { rounds: second, raiseTo: null };
     expect(nextRound(second, replicas({ 1: 5, 2: 7 }, [8, 9]), time)).toEqual(waits);
     expect(nextRound(second, replicas({ 1: 9, 2: 9 }, [8, undefined]), time)).toEqual(waits);
@@ -352,7 +352,7 @@ describe('a horizon is raised', () => {
     ]);
   });
 
-  test('from the beginning when the holders change', () => {
+  test('from the beginning when the replicas change', () => {
     const { rounds, raiseTo } = nextRound(second, replicas({ 1: 9, 2: 9, 3: 9 }, [8, 9, 9]), time);
     expect({ done: rounds!.done, raiseTo }).toEqual({ done: null, raiseTo: null });
   });

@@ -22,12 +22,7 @@ import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/e
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
-import {
-  staleMapTries,
-  expectedKeys,
-  expectAllReplicas,
-  replicaLists,
-} from '../replica/expected-topology.ts';
+import { staleMapTries, expectedKeys, expectAssigned, replicaLists } from '../replica/expected-topology.ts';
 import type { DurableRows, Digests, Digest } from '../replica/port.ts';
 import { notYetVisible, type Token } from '../replica/token.ts';
 import { keyOf, type KeyItem } from '../replica/writes.ts';
@@ -324,7 +319,7 @@ export class LevelReader {
         keys: more.map(({ id }) => keyOf(collection, id)),
         durable: new Set(),
         deadline,
-        expected: expectAllReplicas(collection, more, this.#router.nodes),
+        expected: expectAssigned(collection, more, this.#router.nodes),
       });
       asked = home;
       if (states.size > 0)

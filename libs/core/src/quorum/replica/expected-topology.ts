@@ -40,7 +40,7 @@ export function replicaLists({ map }: CollectionRow, shard: ShardNumber, nodes: 
 }
 
 /** The expectation for a node that sends or receives states of these shards. */
-export const expectAllReplicas = (
+export const expectAssigned = (
   collection: CollectionRow,
   items: Sharded,
   nodes: RoutedNodes,
@@ -52,7 +52,7 @@ export const expectedKeys = <T extends { readonly shard: ShardNumber }>(
   { collection, deadline }: { readonly collection: CollectionRow; readonly deadline: Deadline },
   items: readonly T[],
   nodes: RoutedNodes,
-) => ({ collection, items, deadline, expected: expectAllReplicas(collection, items, nodes) });
+) => ({ collection, items, deadline, expected: expectAssigned(collection, items, nodes) });
 
 /**
  * The expectation for the coordinator of a write. At ONE, the list of nodes is not checked for a collection without a

@@ -13,7 +13,7 @@ import { everyReplica, isMet, type ReplicaLists } from '../../model/consistency.
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind } from '../../postgres/classify.ts';
-import { expectAllReplicas, expectedKeys, replicaLists } from '../replica/expected-topology.ts';
+import { expectAssigned, expectedKeys, replicaLists } from '../replica/expected-topology.ts';
 import type { VersionKeys } from '../replica/port.ts';
 import { keyOf, type KeyItem, type Unchanged } from '../replica/writes.ts';
 import { RowsNeeded } from '../../replication/index.ts';
@@ -102,7 +102,7 @@ export async function catchUp(
     keys: items.map(({ id }) => keyOf(collection, id)),
     durable: new Set<string>(),
     deadline,
-    expected: expectAllReplicas(collection, items, nodes),
+    expected: expectAssigned(collection, items, nodes),
   };
   const copied = new Map<string, Clock>();
   let refusal: unknown;

@@ -13,7 +13,7 @@ import { hasCode } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { within } from '../../postgres/deadline.ts';
-import { expectAllReplicas, replicaLists } from '../replica/expected-topology.ts';
+import { expectAssigned, replicaLists } from '../replica/expected-topology.ts';
 import type { Arrived } from '../replica/port.ts';
 import { keyOf, type Unchanged } from '../replica/writes.ts';
 import { classifyFailure, RowsNeeded } from '../../replication/index.ts';
@@ -113,7 +113,7 @@ export class StateTransfer {
         keys: keys.map(({ id }) => keyOf(collection, id)),
         durable: new Set(hasCommitted ? keys.flatMap(({ dots }) => dots.map(dotText)) : []),
         deadline,
-        expected: hasCommitted ? null : expectAllReplicas(collection, keys, this.#router.nodes),
+        expected: hasCommitted ? null : expectAssigned(collection, keys, this.#router.nodes),
         unchanged,
         request: keys[0]?.request,
       });

@@ -4,7 +4,7 @@
  */
 import { shardConnection } from '../../tables/shard-map.pg.ts';
 import type { JobRequest } from '../../jobs/job.ts';
-import { allReplicasOf } from '../../model/shards/entry.ts';
+import { assignedTo } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
@@ -123,7 +123,7 @@ export class RebalanceSurvey {
       this.#jobsOf(rebalanceJob).length === 0 && stored(this.topology, 'rebalance-job')?.ended === false;
     return map.flatMap((entry) => {
       const { collection, shard, replicas, next } = entry;
-      if (!allReplicasOf(entry).every((name) => states.has(name))) return [];
+      if (!assignedTo(entry).every((name) => states.has(name))) return [];
       const isMoving =
         next !== null && !isAbandoned && !replicas.some((name) => states.get(name) === 'failed');
       return {

@@ -10,7 +10,7 @@
  * transactions keep their guarantees during a move.
  */
 import { cutover } from '../../nodes/index.ts';
-import { type ShardEntry, allReplicasOf } from '../../model/shards/entry.ts';
+import { type ShardEntry, assignedTo } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
@@ -65,7 +65,7 @@ async function tryChange<R extends ShardReplica>(
   const { from, to, needed = [], newReplica, signal } = options;
   const { collection, shard, epoch } = from;
   const { replicas, next } = to;
-  await using reached = await cluster.reach([...allReplicasOf(from), ...allReplicasOf(to)]);
+  await using reached = await cluster.reach([...assignedTo(from), ...assignedTo(to)]);
   const { live } = reached;
   const missing = needed.filter((name) => !live.some((replica) => replica.name === name));
   if (missing.length > 0)
@@ -130,8 +130,8 @@ async function isFree(
  * the new ones.
  */
 export async function requireAdopted(cluster: ShardCluster, entry: ShardEntry): Promise<void> {
-  const assigned = cluster.nodes.filter(({ name }) => allReplicasOf(entry).includes(name));
-  await using reached = await cluster.reach(allReplicasOf(entry));
+  const assigned = cluster.nodes.filter(({ name }) => assignedTo(entry).includes(name));
+  await using reached = await cluster.reach(assignedTo(entry));
   const having = await awaitAll(
     reached.live.map(async (replica) =>
       ((await replica.stateOf(entry))?.epoch ?? 0) >= entry.epoch ? [replica.name] : [],

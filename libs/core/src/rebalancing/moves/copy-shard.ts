@@ -14,7 +14,7 @@
  * run. The verification finds such changes, because it merges what any replica has.
  */
 import type { KeyTexts } from '../../model/changes/change.ts';
-import { replicasAndFormer, type ShardEntry } from '../../model/shards/entry.ts';
+import { everAssigned, type ShardEntry } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { downNodes } from '../../topology/index.ts';
@@ -100,9 +100,7 @@ async function usableSource(options: ShardCopyOptions, begun: CopyPlace | null):
   const { shards, entry, target, signal } = options;
   const { collection, shard } = entry;
   const topology = await shards.topology();
-  const origins = shards.nodes.filter(
-    ({ name }) => name !== target && replicasAndFormer(entry).includes(name),
-  );
+  const origins = shards.nodes.filter(({ name }) => name !== target && everAssigned(entry).includes(name));
   await using reached = await shards.reach([target, ...origins.map(({ name }) => name)]);
   const liveOne = (name: string): ShardReplica | undefined =>
     reached.live.find((replica) => replica.name === name);

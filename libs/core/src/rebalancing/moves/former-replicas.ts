@@ -9,7 +9,7 @@
  * replica again.
  */
 import { shardMaps, type Topology } from '../../topology/index.ts';
-import { replicasAndFormer, allReplicasOf, shardText, type ShardEntry } from '../../model/shards/entry.ts';
+import { everAssigned, assignedTo, shardText, type ShardEntry } from '../../model/shards/entry.ts';
 import { drain } from '../../replication/index.ts';
 import type { ShardCluster, ShardReplica } from './port.ts';
 
@@ -35,8 +35,7 @@ export async function reconcileFormer(
   const leftovers = new Map((await own.leftovers()).map((left) => [shardText(left), left]));
   const entries = [...shardMaps(topology).values()].flat();
   const strays = entries.filter(
-    (entry) =>
-      leftovers.get(shardText(entry))?.epoch === entry.epoch && !replicasAndFormer(entry).includes(name),
+    (entry) => leftovers.get(shardText(entry))?.epoch === entry.epoch && !everAssigned(entry).includes(name),
   );
   if (strays.length > 0) await cluster.decide({ kind: 'hold-shards', name, shards: strays.map(placeOf) });
 
@@ -44,11 +43,11 @@ export async function reconcileFormer(
     (entry) => entry.former?.includes(name) === true && !leftovers.has(shardText(entry)),
   );
   if (cleaned.length === 0) return;
-  await using reached = await cluster.reach(cleaned.flatMap(allReplicasOf));
+  await using reached = await cluster.reach(cleaned.flatMap(assignedTo));
   const lags = await drain([own], reached.live, { withinMs: drainMs, signal });
   const hasLog = (other: string): boolean =>
     reached.live.some((replica) => replica.name === other) && !lags.some(({ target }) => target === other);
-  const shards = cleaned.filter((entry) => allReplicasOf(entry).every(hasLog)).map(placeOf);
+  const shards = cleaned.filter((entry) => assignedTo(entry).every(hasLog)).map(placeOf);
   if (shards.length > 0) await cluster.decide({ kind: 'release-shards', name, shards });
 }
 

@@ -34,7 +34,7 @@ import { becomeReplica } from '../../postgres/rights.pg.ts';
 import { classifySqlState, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { includes, type Clock } from '../../model/clocks/clock.ts';
-import { allReplicasOf, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
+import { assignedTo, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
 import { readHorizon } from './horizon.pg.ts';
 
 export interface CleanOptions {
@@ -153,7 +153,7 @@ export async function readPage(
 async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Promise<LocalState[] | null> {
   const { table, entry } = options;
   let covered = [...page];
-  for (const name of allReplicasOf(entry)) {
+  for (const name of assignedTo(entry)) {
     const replica = await options.replica(name);
     if (replica === null) return null;
     const { rows } = await replica.query<{ role: ShardRole; epoch: string }>(

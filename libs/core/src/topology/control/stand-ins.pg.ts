@@ -82,13 +82,13 @@ export class StandIns {
     const leaders = this.#nodes.filter(({ name }) => this.#members.get(name)?.raft.isLeader === true);
     await Promise.all([...this.#members.values()].map((member) => member.stop()));
     this.#members.clear();
-    await Promise.all(leaders.map((node) => this.#withdrawClaim(node)));
+    await Promise.all(leaders.map((node) => this.#clearLeader(node)));
   }
 
   /** Otherwise the next member of the node would seem to lead, from taking the lock until its first report. */
-  async #withdrawClaim(node: NodeAddress): Promise<void> {
+  async #clearLeader(node: NodeAddress): Promise<void> {
     const withdrawn = this.#connections.ifOpen(node)?.query('update pgquorum.topology set leader = null');
-    // A failure must not fail the decision. The first report of the next member corrects the claim too.
+    // A failure must not fail the decision. The first report of the next member corrects the row too.
     if (withdrawn !== undefined)
       await within(deadlineIn(withdrawnWithinMs), withdrawn).catch(() => undefined);
   }

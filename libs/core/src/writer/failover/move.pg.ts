@@ -66,7 +66,7 @@ export async function moveWriterTo(context: PositionContext, move: WriterMove): 
   const { target, groups } = move;
   const there = await connections.on(target.address);
   await drainTo(context, target, { otherOrigins: [], withinMs: catchUpMs.open });
-  const otherOrigins = await bringOtherOrigins(context, move);
+  const otherOrigins = await bringOthers(context, move);
   await awaitAll([
     // The successor does this again when it opens, and then has little left to do.
     there.query(advanceSequencesSql),
@@ -99,10 +99,7 @@ async function closeWriter(
 }
 
 /** Brings the target what this node has from other origins. Returns the origins whose edges to the target work. */
-async function bringOtherOrigins(
-  context: PositionContext,
-  { target, groups }: WriterMove,
-): Promise<ClusterNode[]> {
+async function bringOthers(context: PositionContext, { target, groups }: WriterMove): Promise<ClusterNode[]> {
   const { node, signal } = context;
   const otherOrigins = countedPeers(context).filter(({ name }) => name !== target.name);
   let flowing: ClusterNode[] = [];

@@ -40,7 +40,7 @@ export type WriterState =
   /** It wants the lease, but gives the better nodes a head start. */
   | { readonly kind: 'queued'; readonly sinceMs: number }
   /** It waits for the lease. An earlier process for this node may still hold the lease with the epoch `after`. */
-  | { readonly kind: 'claiming'; readonly sinceMs: number; readonly after: number }
+  | { readonly kind: 'bidding'; readonly sinceMs: number; readonly after: number }
   /** It gets the commits of the earlier writers (failover.ts). */
   | ({ readonly kind: 'catching up' } & Holding)
   /** It gives the lease away without a hand-over, so the next holder begins a writer generation. */
@@ -87,7 +87,7 @@ export interface Sight {
 
 export const standby: WriterState = { kind: 'standby' };
 export const isHolding = (state: WriterState): state is HoldingState => 'epoch' in state;
-export const hasBid = (state: WriterState): boolean => state.kind === 'claiming' || isHolding(state);
+export const hasBid = (state: WriterState): boolean => state.kind === 'bidding' || isHolding(state);
 
 /**
  * A node waits `perRank` for each better node before it asks for the lease. After its start, it leaves a free lease to
@@ -144,7 +144,7 @@ export function nextState(state: WriterState, sight: Sight): WriterState {
 
 function withoutLease(state: Exclude<WriterState, Holding>, sight: Sight): WriterState {
   const { node, lease, bid, nowMs, ttlMs } = sight;
-  if (state.kind === 'claiming') {
+  if (state.kind === 'bidding') {
     if (bid.kind === 'none') return standby;
     if (lease?.holder === node && lease.epoch > state.after)
       return { kind: 'catching up', epoch: lease.epoch, sinceMs: nowMs };
@@ -153,9 +153,8 @@ function withoutLease(state: Exclude<WriterState, Holding>, sight: Sight): Write
   }
   if (!wantsLease(sight)) return standby;
   if (state.kind === 'standby') return { kind: 'queued', sinceMs: nowMs };
-  if (state.kind === 'claiming' || bid.kind !== 'none' || nowMs < turnAtMs(state.sinceMs, sight))
-    return state;
-  return { kind: 'claiming', sinceMs: state.sinceMs, after: lease?.epoch ?? 0 };
+  if (state.kind === 'bidding' || bid.kind !== 'none' || nowMs < turnAtMs(state.sinceMs, sight)) return state;
+  return { kind: 'bidding', sinceMs: state.sinceMs, after: lease?.epoch ?? 0 };
 }
 
 /** False as soon as the lease may have ended, also if the node does not know that. */

@@ -117,7 +117,7 @@ export class ClusterWriter {
     if (state !== this.#state) this.#wake();
     this.#state = state;
     if (!hasBid(state)) this.#bid?.giveUp.abort();
-    if (state.kind === 'claiming' && this.#bid === undefined) void this.#acquire(state.after > 0);
+    if (state.kind === 'bidding' && this.#bid === undefined) void this.#acquire(state.after > 0);
     if (isHolding(state)) await this.#hold(state, (this.#held ??= this.#beginHolding()));
     else if (this.#endHolding()) await this.#client.query(closeWriterSql);
     const proposal = proposalOf(state, sight);

@@ -29,7 +29,7 @@ import { quoteText } from '../../../postgres/identifier.ts';
 import { awaitAll } from '../../../postgres/await-all.ts';
 import { answerTimeoutMs } from '../../../postgres/timeouts.ts';
 import { expediteEveryMs, expediteSql } from '../../../replication/index.pg.ts';
-import { expectAllReplicas, type ExpectedTopology } from '../expected-topology.ts';
+import { expectAssigned, type ExpectedTopology } from '../expected-topology.ts';
 import type { LogLatency } from '../log-latency.ts';
 import type { AwaitedKey, AwaitedWrites, Arrived, Patient, Winner } from '../port.ts';
 import { topologyCheck } from './topology-check.pg.ts';
@@ -208,7 +208,7 @@ export class ArrivalWatcher {
     const keys = asked.flatMap((waiting) => waiting.keys);
     poller.askedAtMs.push(monotonicMs());
     try {
-      const expected = expectAllReplicas(collection, keys, this.#nodes);
+      const expected = expectAssigned(collection, keys, this.#nodes);
       const [, arrived] = await awaitAll([
         this.#expedite(client, keys),
         waitForWrites(client, collection.table, keys, { expected, ...this.#limitsOf(asked) }),

@@ -28,7 +28,7 @@ import { monotonicMs } from '../../../platform/runtime.ts';
 import { timeOver, type Deadline } from '../../../postgres/deadline.ts';
 import { waitFlushed } from '../../../postgres/flush.pg.ts';
 import { hasCondition } from '../../../postgres/sqlstate.ts';
-import { expectAllReplicas } from '../expected-topology.ts';
+import { expectAssigned } from '../expected-topology.ts';
 import { LogLatency } from '../log-latency.ts';
 import type { StatesWanted, Arrived, AwaitedKey, AwaitedWrites, Patient } from '../port.ts';
 import { ApplySessions } from './apply-sessions.pg.ts';
@@ -112,7 +112,7 @@ export class ReplicaStates {
   ): Promise<Arrived> {
     const use = { collection: collection.name, access: 'write' } as const;
     await node.locks.checkKnown(use, deadline);
-    const expected = expectAllReplicas(collection, states, this.#options.nodes);
+    const expected = expectAssigned(collection, states, this.#options.nodes);
     const { delivery, latencies } = this.#linkTo(node);
     const beganMs = monotonicMs();
     let arrived: Arrived = new Map();

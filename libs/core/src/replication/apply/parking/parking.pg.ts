@@ -3,7 +3,7 @@
  * long lock or another row. Dead letters wait for an operator.
  *
  * Most changes are parked with their transaction (parked-transactions.pg.ts). The others are parked alone and are
- * called single: copied states, and rows that a constraint refuses. No change waits behind a single change. Merging is
+ * called single: copied states, and rows that a constraint refuses. No change waits behind such a change. Merging is
  * commutative, so a single change may be applied after later changes of its key.
  */
 import type pg from 'pg';
