@@ -285,7 +285,7 @@ const width: Rule = {
 
 /** Words that must not be used. CONTRIBUTING.md lists the standard terms to use instead. */
 const privateWords =
-  /\b(beaten|founders?|founding|(short|long) way|continuous verification|carr(y|ies|ied) out)\b/i;
+  /\b(beaten|founders?|founding|(short|long) way|continuous verification|carr(y|ies|ied) out|stranded|shel(f|ves)|loose changes?)\b/i;
 
 const words: Rule = {
   name: "things have the field's names",
