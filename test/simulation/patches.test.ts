@@ -27,7 +27,7 @@ async function stage() {
   const patch = (field: string, via = gateway, change: object = { [field]: true }) => {
     const keyed = { principal: 'client', idempotencyKey: field, verb: 'patch', body: '', isRetry: false };
     const metadata = JSON.stringify(change);
-    return via.writer.patch(
+    return via.executor.patch(
       { ...context(), keyed },
       { ...item, embedding: undefined, metadata, operations: null, ifMatch: null },
     );
@@ -37,8 +37,8 @@ async function stage() {
     return Object.keys(row.metadata!.parse() as object);
   };
   const rewrite = (via: typeof gateway, metadata: object) =>
-    via.writer.upsert(context(), [{ ok: true, item: { ...item, metadata: JSON.stringify(metadata) } }]);
-  await gateway.writer.upsert({ ...context(), level: 'all' }, [{ ok: true, item }]);
+    via.executor.upsert(context(), [{ ok: true, item: { ...item, metadata: JSON.stringify(metadata) } }]);
+  await gateway.executor.upsert({ ...context(), level: 'all' }, [{ ok: true, item }]);
   const { coordinator: primary } = await patch('first');
   return { cluster, gateway, primary, patch, rewrite, fields };
 }

@@ -61,10 +61,10 @@ function stage(definition: Parameters<MemoryCluster['create']>[1] = {}) {
         .filter((change) => change.kind === 'write' && change.version.request === request.id).length,
     upsert: async (isRetry: boolean) => {
       const row = { ...item, embedding: null, metadata: '{}' };
-      return (await gateway.writer.upsert(contextOf(isRetry), [{ ok: true, item: row }])).results[0]!;
+      return (await gateway.executor.upsert(contextOf(isRetry), [{ ok: true, item: row }])).results[0]!;
     },
     swap: (ifMatch: string) =>
-      gateway.writer.patch(contextOf(true), {
+      gateway.executor.patch(contextOf(true), {
         ...item,
         embedding: undefined,
         metadata: '{}',
@@ -183,7 +183,7 @@ test(
     const items = [item.id, 'absent', 'unrecorded'].map(
       (id) => ({ ok: true, item: { ...item, id } }) as const,
     );
-    const { results } = await gateway.writer.write(context, items, {
+    const { results } = await gateway.executor.write(context, items, {
       ...deleting,
       commit: ({ progress }) => {
         progress.commitSent = true;
@@ -235,6 +235,6 @@ test('the embedding of an earlier write does not undo a delete, although their t
     copy(n1, n2);
     const source = versionOn(n1);
     const embedding = derivedAfter(source, { ...source.dot, counter: source.dot.counter + 1 });
-    await gateway.writer.write(contextOf(false), [{ ok: true, item }], deleting);
+    await gateway.executor.write(contextOf(false), [{ ok: true, item }], deleting);
     expect(compareVersions(versionOn(n3), embedding)).toBeGreaterThan(0);
   }));

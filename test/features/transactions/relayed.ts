@@ -45,7 +45,12 @@ export async function openRelayed(
     { logger: false, abortOnError: false },
   );
   const coordinator = app.get(TransactionManager);
-  const relay = new Relay({ coordinator, nodes, tickMs, onError: (err) => logger.error({ err }, 'relay') });
+  const relay = new Relay({
+    manager: coordinator,
+    nodes,
+    tickMs,
+    onError: (err) => logger.error({ err }, 'relay'),
+  });
   return {
     relay,
     coordinator,

@@ -7,7 +7,7 @@
  * - A **count** takes no lock, and adds one to two counters. It is sent as a whole, or step by step.
  */
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
-import { parseTransactionId, type Coordinator } from '#features/transactions/manager/manager.ts';
+import { parseTransactionId, type TransactionManager } from '#features/transactions/manager/manager.ts';
 import type { OperationResult } from '#features/transactions/manager/operations.ts';
 import type { CommitAnswer } from '#features/transactions/manager/outcome.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
@@ -24,7 +24,7 @@ const call = { principal: 'client', consistency: 'quorum', timeoutMs: 8000 } as 
 
 type Execute = (operation: object) => Promise<OperationResult>;
 /** Sends one attempt of a transaction. */
-type Send = (coordinator: Coordinator, idempotencyKey: string | undefined) => Promise<CommitAnswer>;
+type Send = (coordinator: TransactionManager, idempotencyKey: string | undefined) => Promise<CommitAnswer>;
 
 export class Bank implements Workload {
   readonly #history: History;
@@ -168,7 +168,7 @@ export class Bank implements Workload {
       const { id } = coordinator.begin({ ...call, timeoutMs: undefined });
       await work((operation) => coordinator.execute(id, operation, call));
       await sleep(history.prng.below(history.prng.chance(20) ? 2000 : 100));
-      const commit = (at: Coordinator) =>
+      const commit = (at: TransactionManager) =>
         at.commit(id, { ...call, idempotencyKey }).catch((cause: unknown) => {
           if (hasCode(cause, 'transaction_aborted')) this.#aborted.add(parseTransactionId(id).uuid);
           throw cause;

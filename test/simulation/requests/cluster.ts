@@ -27,7 +27,7 @@ import type { Replicas } from '#core/quorum/replica/port.ts';
 import { newestOf, type NodeTopology } from '#core/topology/topology.ts';
 import type { DecisionReplicas, TransactionEvent } from '#core/two-phase/port.ts';
 import { runRecovery } from '#core/two-phase/recovery.ts';
-import { Coordinator } from '#features/transactions/manager/manager.ts';
+import { TransactionManager } from '#features/transactions/manager/manager.ts';
 import type { MemoryNode } from '#features/transactions/manager/memory-node.testing.ts';
 import { memoryDecisions, memoryTransactions } from '#features/transactions/manager/memory.testing.ts';
 import type { TransactionReplicas } from '#features/transactions/manager/port.ts';
@@ -330,7 +330,7 @@ export class Gateway implements RoutedNodes<SeenNode> {
     }),
   };
   readonly transactions: TransactionReplicas<SeenNode>;
-  readonly coordinator: Coordinator;
+  readonly coordinator: TransactionManager;
   readonly haveTransactions = true;
   readonly executor: WriteExecutor;
   readonly reader: Reader;
@@ -359,7 +359,7 @@ export class Gateway implements RoutedNodes<SeenNode> {
       close: () => Promise.resolve(),
     });
     const leases = { read: () => cluster.control.readLeases(name) };
-    this.coordinator = new Coordinator({ settings, router, replicator, replicas, leases });
+    this.coordinator = new TransactionManager({ settings, router, replicator, replicas, leases });
   }
 
   get topology(): NodeTopology {
