@@ -20,6 +20,9 @@ const changesUnusedMs = 24 * 3_600_000;
 /** After a move to Kafka, only gateways with the old settings still use that WAL. */
 const changesUnusedAfterMoveMs = 300_000;
 
+const unusedMsOf = ({ isMoved }: Replication): number =>
+  isMoved ? changesUnusedAfterMoveMs : changesUnusedMs;
+
 export const replicatorPart: MakeReplicatorPart = (settings, registry) => {
   if (settings.kafkaBrokers === undefined && settings.changeFormat !== 'protobuf')
     throw new PgquorumError(
@@ -60,11 +63,7 @@ const limitKeptWal =
     await every(schedule, async () => {
       const keptBytes = r.settings.changesKeptBytes;
       // A machine may start with a wrong clock, so nothing expires before the other clocks are known.
-      const unusedMs = r.view.nodes.clock.isKnown
-        ? r.isMoved
-          ? changesUnusedAfterMoveMs
-          : changesUnusedMs
-        : null;
+      const unusedMs = r.view.nodes.clock.isKnown ? unusedMsOf(r) : null;
       if (!(await checks.isAny(isAnchorOverSql({ keptBytes, unusedMs })))) return;
       const outcome = await withConnection(
         address,

@@ -26,7 +26,7 @@ import { plainSearchesSql } from './indexer/plain-searches.pg.ts';
 
 type Index = IndexState & { readonly collection: string };
 
-export interface Details {
+interface Details {
   /** The asynchronous vector indexes that lack their codes, or have a build or a problem. */
   readonly vectorIndexes?: readonly (IndexState & { readonly collection: string })[];
   readonly plainSearches?: readonly PlainSearches[];
