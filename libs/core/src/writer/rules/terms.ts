@@ -64,7 +64,7 @@ export interface WriterSetting {
   /** By the name of the node. */
   readonly terms: Readonly<Record<string, Term>>;
   readonly failover: FailoverMode;
-  /** Both lists have the oldest first. SQL reads them too (migrations/000022_failover.sql). */
+  /** Both lists have the oldest first. SQL reads them too (migrations/000030_failover.sql). */
   readonly cuts: readonly Cut[];
   readonly schemaCuts: readonly SchemaCut[];
 }

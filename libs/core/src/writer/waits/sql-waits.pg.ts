@@ -1,6 +1,6 @@
 /**
  * The loop `sql-waits` of a replicator. It answers the calls of pgquorum.await_replicas on its node
- * (migrations/000018_sql_waits.sql).
+ * (migrations/000026_sql_waits.sql).
  *
  * Each calling session draws a ticket from a sequence. The loop reads the last ticket, waits for the replicas
  * (replica-waits.pg.ts), and stores the ticket as the answer. It uses the connection of its lock, so no answer outlives
