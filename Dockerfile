@@ -36,6 +36,7 @@ COPY --from=modules /app/node_modules node_modules
 COPY --from=modules /app/sbom.json ./
 COPY migrations migrations
 COPY libs/core/proto libs/core/proto
+COPY libs/core/src/ddl/changes/script libs/core/src/ddl/changes/script
 COPY --from=build /app/dist dist
 # Commands read and write pgquorum.yaml in this folder.
 WORKDIR /var/lib/pgquorum

@@ -667,7 +667,7 @@ export const mistakes = [
   {
     guarantee: 'Replicated DDL',
     name: 'every-node-takes-ddl',
-    file: `${core}/ddl/changes/asking.ts`,
+    file: `${core}/ddl/changes/script/asking.sql`,
     text: 'if pgquorum_ddl.keep_role() then return; end if;',
     replacement: 'if pgquorum_ddl.keep_role() is not null then return; end if;',
     testFile: 'test/schemas/replay.test.ts',

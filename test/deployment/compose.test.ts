@@ -171,7 +171,9 @@ describe('the Dockerfile', () => {
 
   test('takes along every file beside the code that is read at run time', () => {
     const copied = words('COPY').map((args) => args.at(-1)?.replace(/\/$/, ''));
-    expect(copied).toEqual(expect.arrayContaining(['migrations', 'libs/core/proto']));
+    expect(copied).toEqual(
+      expect.arrayContaining(['migrations', 'libs/core/proto', 'libs/core/src/ddl/changes/script']),
+    );
     const assets = readdirSync(join(projectRoot, 'apps'), { recursive: true, withFileTypes: true }).filter(
       // The files of the console are built into dist.
       (entry) => entry.isFile() && !entry.name.endsWith('.ts') && !entry.parentPath.includes('apps/console'),

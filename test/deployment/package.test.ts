@@ -100,6 +100,10 @@ test('it has the files for deployments, and the documents that its code and its 
   expect([...new Set(named), 'deploy/helm/Chart.yaml'].filter((path) => !paths.includes(path))).toEqual([]);
 });
 
+test('it prints the script for schema changes, which it reads from its .sql files', async () => {
+  expect(await pgquorum('schema-changes', 'script', '--role', 'app')).toContain('create event trigger');
+});
+
 test('the client works without any other package, and loads nothing else of this one', async () => {
   const alone = join(folder, 'alone');
   for (const path of ['package.json', 'dist/libs/client'])

@@ -15,6 +15,7 @@ interface Banned {
 const product = /^(libs|apps)\/.*(?<!\.test)\.tsx?$/;
 /** The product, without the console and the packages that run in the programs of users. */
 const server = /^(libs\/(core|features|host|local-cluster)|apps\/(?!console)).*(?<!\.test|\.testing)\.ts$/;
+const productWithSql = /^(libs|apps)\/.*(?<!\.test)\.(tsx?|sql)$/;
 const anyScript = /\.(tsx?|mjs)$/;
 const inProduct = (text: string): ProjectFile => ({ path: 'libs/core/src/replication/apply/x.pg.ts', text });
 
@@ -145,11 +146,9 @@ const banned: readonly Banned[] = [
     pattern: /\bpg_attribute\b/,
     instead: 'describeTable, describeTableSql or columnsFrom of postgres/columns.pg.ts',
     where: product,
-    // script and asking: the event triggers run as a superuser, who must be able to review their script in one place.
     // snapshot and shape: a backup watches the catalog rows themselves for changes, also those of dropped columns.
     // quantized: it reads the column of an index, in a statement that is sent with each search and must stay short.
-    except:
-      /\/(postgres\/columns\.pg|changes\/(script|asking)|take\/snapshot\.pg|archive\/shape\.pg|queries\/quantized)\.ts$/,
+    except: /\/(postgres\/columns\.pg|take\/snapshot\.pg|archive\/shape\.pg|queries\/quantized)\.ts$/,
     broken: inProduct('select a.attname from pg_attribute a'),
   },
   {
@@ -192,21 +191,21 @@ const banned: readonly Banned[] = [
     what: 'now() and current_timestamp in SQL',
     pattern: /(?<![.\w])now\(\)|\bcurrent_timestamp\b/i,
     instead: "clock_timestamp(): now() is the transaction's start",
-    where: /^(libs|apps)\/.*\.ts$|^migrations\//,
+    where: /^(libs|apps)\/.*\.(ts|sql)$|^migrations\//,
     broken: { path: 'migrations/000009_x.sql', text: 'select now();' },
   },
   {
     what: 'hashtext',
     pattern: /\bhashtext\(/,
     instead: 'hashtextextended: advisory keys of 32 bits collide',
-    where: /^(libs|apps)\/.*\.ts$|^migrations\//,
+    where: /^(libs|apps)\/.*\.(ts|sql)$|^migrations\//,
     broken: inProduct('select pg_advisory_lock(hashtext($1))'),
   },
   {
     what: 'keys of advisory locks of its own',
     pattern: /\bhashtextextended\('pgquorum|advisory_(xact_)?lock(_shared)?\(\d/,
     instead: 'those of postgres/locks.ts, which says in which order they are taken',
-    where: product,
+    where: productWithSql,
     except: /postgres\/locks\.ts$/,
     broken: inProduct(`select pg_advisory_lock(hashtextextended('pgquorum x', 0))`),
   },
@@ -223,7 +222,7 @@ const banned: readonly Banned[] = [
     what: 'synchronous_commit = off',
     pattern: /synchronous_commit(\s*=|',)\s*'?off/i,
     instead: 'nothing: what we acknowledge or read on must not vanish',
-    where: product,
+    where: productWithSql,
     // A change that an edge applies stays in its log until it is on disk. See replication/apply/lanes/early-commits.ts.
     // Decisions about transactions stay in the Raft log in the same way. Clocks and traffic are only measurements.
     // A borrowed session writes clocks and nonces. A node keeps its earlier nonces, so a peer may lose the last one.
@@ -235,7 +234,7 @@ const banned: readonly Banned[] = [
     what: 'listen and notify in triggers',
     pattern: /pg_notify|\bnotify\s+\w/i,
     instead: 'nothing: PREPARE TRANSACTION refuses a transaction that used it',
-    where: /^libs\/core\/src\/tables\/|^migrations\//,
+    where: /^libs\/core\/src\/(tables|ddl\/changes\/script)\/|^migrations\//,
     // No trigger calls the functions of this migration. They run after the commit.
     except: /_sql_waits\.sql$/,
     broken: { path: 'migrations/000009_x.sql', text: `perform pg_notify('a', 'b');` },

@@ -3,8 +3,9 @@
  * These lists may only become shorter.
  */
 import { existsSync, readFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
+import { schemaChangeScript } from '#core/ddl/changes/script.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { features } from '#features/index.ts';
 import { doorsOf, doorViolations, unusedOffers } from './doors.ts';
@@ -163,6 +164,34 @@ describe('modes', () => {
   });
 });
 
+const codeOfSql = (text: string): string =>
+  text.replaceAll(/--.*$|'[^']*'/gm, (found) => (found.startsWith('--') ? '' : "''"));
+const upperCaseSql = /\b(SELECT|INSERT|UPDATE|DELETE|CREATE|ALTER|FROM|WHERE|TABLE)\b/;
+
+describe('the script for schema changes', () => {
+  const parts = files.filter(({ path }) => path.startsWith('libs/core/src/ddl/changes/script/'));
+
+  test('includes each of its files, and has a value for each variable', () => {
+    const included = parts.flatMap(({ text }) => [...text.matchAll(/^\\ir (.*)$/gm)].map(([, name]) => name));
+    expect(new Set(['main.sql', ...included])).toEqual(new Set(parts.map(({ path }) => basename(path))));
+    const script = schemaChangeScript({ ownRole: 'a', migrationRole: 'b', givesDatabase: true });
+    expect(script.match(/^\s*\\.*|:['"]?[A-Z_]{2,}/gm)).toBeNull();
+  });
+
+  test('has no variable in a comment, which a line break in the name of a role would end', () => {
+    expect(parts.flatMap(({ text }) => text.match(/-- .*:['"]?[A-Z_]{2,}/g) ?? [])).toEqual([]);
+  });
+
+  test('names the schema of what it creates, and is in lower case', () => {
+    const unqualified =
+      /create (or replace |unlogged )?(table|function|sequence) (?!(if not exists )?pgquorum_ddl\.)/;
+    for (const { path, text } of parts) {
+      const code = codeOfSql(text);
+      expect([path, code.match(upperCaseSql) ?? code.match(unqualified)]).toEqual([path, null]);
+    }
+  });
+});
+
 describe('migrations', () => {
   const migrations = files.filter(({ path }) => path.startsWith('migrations/'));
 
@@ -176,11 +205,8 @@ describe('migrations', () => {
 
   test('name the schema and every constraint, comment every table, and are in lower case', () => {
     for (const { path, text } of migrations) {
-      const code = text.replaceAll(/--.*$|'[^']*'/gm, (found) => (found.startsWith('--') ? '' : "''"));
-      expect([path, code.match(/\b(SELECT|INSERT|UPDATE|DELETE|CREATE|ALTER|FROM|WHERE|TABLE)\b/)]).toEqual([
-        path,
-        null,
-      ]);
+      const code = codeOfSql(text);
+      expect([path, code.match(upperCaseSql)]).toEqual([path, null]);
       for (const [, table] of code.matchAll(/create table (?:if not exists )?(\S+)/g)) {
         expect(table).toMatch(/^pgquorum\./);
         expect(text).toContain(`comment on table ${table} is`);

@@ -1,6 +1,6 @@
 /**
- * The loop `schema` of a replicator. It serves the statements that wait on its node (asking.ts): it fetches the role of
- * the schema node, and holds the permit for as long as a transaction wants it.
+ * The loop `schema` of a replicator. It serves the statements that wait on its node (script/asking.sql): it makes this
+ * node the schema node, and holds the permit for as long as a transaction wants it.
  *
  * No promise depends on this loop. A statement checks for itself that it has the role and the permit, and locks both.
  * The statement also decides how long to wait: the loop gives up when nobody asks any more.

@@ -1,5 +1,5 @@
 /**
- * Finds the folder with the files that are read at run time: migrations, .proto files, the console. It works both
+ * Finds the folder with the files that are read at run time: .sql and .proto files, the console. It works both
  * from the source and from dist.
  */
 import { existsSync, readFileSync } from 'node:fs';
