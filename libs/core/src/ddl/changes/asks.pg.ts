@@ -17,7 +17,7 @@ import { problemText } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { holdersSql, SchemaCluster, type Waiting } from './cluster.pg.ts';
 import { quiesceForStatements } from './quiesce.pg.ts';
-import { moveRole } from './role.pg.ts';
+import { moveRole } from './schema-node.pg.ts';
 
 type Need = 'role' | 'permit';
 

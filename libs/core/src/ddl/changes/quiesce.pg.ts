@@ -32,7 +32,7 @@ import { logsOf, reachedOn, readSchemaNumber, schemaNumberSql } from '../../repl
 import { drain, drainsOfMerges, type Lag } from '../../replication/index.ts';
 import { commitBriefly, placeWaitTriggers } from './place.pg.ts';
 import { getsLocks, holdersSql, refused, SchemaCluster } from './cluster.pg.ts';
-import { defaultSchemaNode, ensureRole } from './role.pg.ts';
+import { defaultSchemaNode, ensureRole } from './schema-node.pg.ts';
 import { renewTriggers } from '../../tables/renew-triggers.pg.ts';
 
 export interface QuiesceOptions {

@@ -11,7 +11,7 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { readSchemaNumber, shareSigningKeys } from '../../replication/index.pg.ts';
 import { refused, SchemaCluster } from './cluster.pg.ts';
 import { hasScript, lacksScript, whyNoSchemaChanges } from './place.pg.ts';
-import { defaultSchemaNode, ensureRole, moveRole } from './role.pg.ts';
+import { defaultSchemaNode, ensureRole, moveRole } from './schema-node.pg.ts';
 
 export interface SchemaChangesView {
   readonly schemas: readonly string[];
