@@ -119,7 +119,7 @@ async function reconcileOnce(
     await endAbandonedQuiesce({ name: node.name, node: node.address, client }, sessions, topology);
   }
   const isDone = await reconcileNode(client, topology, { peers, logger, retryAt });
-  // Placing the role has waited for the last schema change of this node.
+  // placeSchemaNode has waited for the last schema change of this node.
   if (await closeIfLate()) return false;
   if (isDone)
     await client.query('update pgquorum.topology set reconciled = $1 where reconciled < $1', [

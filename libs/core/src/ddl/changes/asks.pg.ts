@@ -2,8 +2,8 @@
  * The loop `schema` of a replicator. It serves the statements that wait on its node (script/asking.sql): it makes this
  * node the schema node, and holds the permit for as long as a transaction wants it.
  *
- * No promise depends on this loop. A statement checks for itself that it has the role and the permit, and locks both.
- * The statement also decides how long to wait: the loop gives up when nobody asks any more.
+ * No promise depends on this loop. A statement checks for itself that it is on the schema node and has the permit, and
+ * locks both. The statement also decides how long to wait: the loop gives up when nobody asks any more.
  */
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
@@ -17,8 +17,9 @@ import { problemText } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { holdersSql, SchemaCluster, type Waiting } from './cluster.pg.ts';
 import { quiesceForStatements } from './quiesce.pg.ts';
-import { moveRole } from './schema-node.pg.ts';
+import { moveSchemaNode } from './schema-node.pg.ts';
 
+/** `role`: to become the schema node. The script and a label of the metrics have this name for it. */
 type Need = 'role' | 'permit';
 
 export interface AsksOptions {
@@ -52,7 +53,7 @@ export async function serveSchemaAsks(options: AsksOptions, schedule: Schedule):
         where pg_try_advisory_lock(${locks.schemaAsks})`);
       if (rowCount === 1) await serve(client, options, schedule.signal);
     });
-    return watchEveryMs; // a statement that has got the role may ask for the permit next
+    return watchEveryMs; // a statement whose node has become the schema node may ask for the permit next
   });
 }
 
@@ -93,7 +94,7 @@ async function serve(client: pg.Client, options: AsksOptions, stop: AbortSignal)
     await waiting.onObstacle!(`the answer of node ${peers.join(' or ')} is outstanding`);
     const addresses = options.nodes.map(({ address }) => address);
     await using cluster = await SchemaCluster.open(addresses, { waiting, answerWithinMs });
-    if (need === 'role') await moveRole(cluster, { node: node.name }).then(() => answer(null));
+    if (need === 'role') await moveSchemaNode(cluster, { node: node.name }).then(() => answer(null));
     else await quiesceForStatements(cluster, node.name, () => answer(null).then(() => watching));
   };
   try {

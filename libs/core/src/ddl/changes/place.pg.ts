@@ -73,12 +73,12 @@ export const commitBriefly = (client: pg.Client, statements: string): Promise<un
 
 /** Throws `lock_not_available` while a schema change or a long write is in the way. */
 export async function placeSchemaChanges(client: pg.Client, topology: Topology, node: string): Promise<void> {
-  await placeRole(client, topology, node);
+  await placeSchemaNode(client, topology, node);
   if (schemaChangesRevision(topology) > 0) await placeWaitTriggers(client);
 }
 
 /** Like `placeSchemaChanges`, but locks no table of the application. */
-export async function placeRole(client: pg.Client, topology: Topology, node: string): Promise<void> {
+export async function placeSchemaNode(client: pg.Client, topology: Topology, node: string): Promise<void> {
   const revision = schemaChangesRevision(topology);
   if (revision === 0 || nodeNamed(topology, node)?.role === 'witness') return;
   const wanted = schemaChangesOf(topology);

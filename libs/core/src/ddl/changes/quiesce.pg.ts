@@ -1,5 +1,5 @@
 /**
- * Closes all nodes but the schema node to writes, waits until their writes have arrived everywhere, and then permits
+ * Closes all nodes but the schema node to writes, waits until their writes have arrived everywhere, and then allows
  * the schema changes that remove or restrict something. `pgquorum migrate` does so around a command, and a replicator
  * for the statements that ask for it (asks.pg.ts).
  *
@@ -32,7 +32,7 @@ import { logsOf, reachedOn, readSchemaNumber, schemaNumberSql } from '../../repl
 import { drain, drainsOfMerges, type Lag } from '../../replication/index.ts';
 import { commitBriefly, placeWaitTriggers } from './place.pg.ts';
 import { getsLocks, holdersSql, refused, SchemaCluster } from './cluster.pg.ts';
-import { defaultSchemaNode, ensureRole } from './schema-node.pg.ts';
+import { defaultSchemaNode, ensureSchemaNode } from './schema-node.pg.ts';
 import { renewTriggers } from '../../tables/renew-triggers.pg.ts';
 
 export interface QuiesceOptions {
@@ -94,7 +94,7 @@ export async function whileQuiesced<T>(
     throw invalid(`merge: must be all, or only:${node}, because the migration runs on that node`);
   for (const name of without)
     if (!cluster.names.includes(name)) throw new PgquorumError('node_not_found', `node ${name}`);
-  await ensureRole(cluster, { node });
+  await ensureSchemaNode(cluster, { node });
   const run: Run = { ...(await takingPart(cluster, node, without)), isAsked: false, merge };
   await cluster.place([run.origin, ...run.peers]);
   const keylessOn = (origin: NodeSession) => readKeyless(origin, schemaChangesOf(cluster.topology)!.schemas);
@@ -112,8 +112,8 @@ export async function whileQuiesced<T>(
 }
 
 /**
- * Holds the permit on `node` during `work`. A transaction there keeps the role, and may have locked any table or
- * sequence of the application. So this touches none of them on that node.
+ * Holds the permit on `node` during `work`. A transaction there keeps it the schema node, and may have locked any table
+ * or sequence of the application. So this touches none of them on that node.
  */
 export async function quiesceForStatements(
   cluster: SchemaCluster,
@@ -122,7 +122,7 @@ export async function quiesceForStatements(
 ): Promise<void> {
   const run: Run = { ...(await takingPart(cluster, node, [])), isAsked: true };
   await cluster.place(run.peers);
-  // Close nobody while a long transaction is in the way. One that waits for the role will fail when its node closes.
+  // Close nobody while a long transaction is in the way. One that asks for the schema node fails when its node closes.
   const writersSql = `${holdersSql('pgquorum.open_gate', 'RowShareLock')}
     except ${holdersSql('pgquorum_ddl.wants_role', 'ShareLock')}`;
   await awaitAll(run.peers.map((peer) => cluster.outwait(peer, writersSql, longWriter(peer))));
@@ -299,13 +299,13 @@ async function takingPart(
   return { cluster, id: randomId(), origin, peers: live.filter((session) => session !== origin) };
 }
 
-/** The role stays until the permit is committed. A move that comes later finds the permit. */
-const takePermitSql = `with role as (select pgquorum_ddl.keep_role() as is_kept), taken as (
+/** The node stays the schema node until the permit is committed. A move that comes later finds the permit. */
+const takePermitSql = `with here as (select pgquorum_ddl.keep_role() as is_kept), taken as (
     insert into pgquorum.quiesce (id, state, is_asked, holder, expires_at, last_change)
-    select $1, 'closing', $2, pg_backend_pid(), ${expirySql}, ${schemaNumberSql} from role where is_kept
+    select $1, 'closing', $2, pg_backend_pid(), ${expirySql}, ${schemaNumberSql} from here where is_kept
     on conflict do nothing returning id)
-  select is_kept as "hasRole", exists (table taken) as "isTaken",
-    exists (select from pgquorum.quiesce q where not q.is_asked) as "isCommand" from role`;
+  select is_kept as "isSchemaNode", exists (table taken) as "isTaken",
+    exists (select from pgquorum.quiesce q where not q.is_asked) as "isCommand" from here`;
 
 /**
  * Runs `work` with the permit. A separate session renews the permit, so that waits in other sessions cannot delay the
@@ -325,12 +325,12 @@ const withPermit = <T>(
     await cluster.wait(`another schema change on node ${origin.name} has the permit`, async () => {
       renewedMs = monotonicMs();
       await endPermits(client);
-      const { rows } = await client.query<{ hasRole: boolean; isTaken: boolean; isCommand: boolean }>(
+      const { rows } = await client.query<{ isSchemaNode: boolean; isTaken: boolean; isCommand: boolean }>(
         takePermitSql,
         [id, isAsked],
       );
-      const { hasRole, isTaken, isCommand } = rows[0]!;
-      if (!hasRole) throw refused(`node ${origin.name} is no longer the schema node: repeat this`);
+      const { isSchemaNode, isTaken, isCommand } = rows[0]!;
+      if (!isSchemaNode) throw refused(`node ${origin.name} is no longer the schema node: repeat this`);
       if (isCommand && !isAsked)
         throw refused('another pgquorum migrate is running: wait until it has ended');
       return isTaken;
@@ -473,7 +473,7 @@ export async function endAbandonedQuiesce(
     let origins: NodeSession[] = [];
     const isCut = schemaCutsOf(topology).some(({ node }) => node === closer.name);
     if (isCut && placed?.node != null && placed.node !== closer.name) {
-      // A failover has taken the role. Whatever the closer still commits is late, so only its successor counts.
+      // A failover has replaced the closer. Whatever it still commits is late, so only its successor counts.
       const client = await sessions.onIfUp(placed.node);
       if (client !== null) origins = [{ ...self, name: placed.node, client }];
       else if (placed.node !== self.name) continue;
@@ -485,7 +485,7 @@ export async function endAbandonedQuiesce(
         if ((await origin.client.query('select from pgquorum.quiesce where id = $1', [id])).rowCount === 1)
           continue;
       }
-      // That node may have committed its change. Stay closed, unless it was removed or has passed the role on.
+      // That node may have committed its change. Stay closed, unless it was removed or has a successor.
       else if (!closer.removed && [null, closer.name].includes(placed.node)) continue;
       origins = origin === undefined ? live : [origin];
     }

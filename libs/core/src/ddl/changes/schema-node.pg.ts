@@ -1,13 +1,13 @@
 /**
- * Moves the role of the schema node, for a statement, a migration, a join or an operator.
+ * Makes a node the schema node, for a statement, a migration, a join or an operator.
  *
- * Invariant: at most one node accepts schema changes, and that node has all earlier ones. So the role moves in two
- * decisions. After the first decision no node has the role. The second follows when the old schema node has stored the
- * first decision, and the new schema node has caught up with the old one. If a move ends in between, the next move
+ * Invariant: at most one node accepts schema changes, and that node has all earlier ones. So a move takes two
+ * decisions. After the first decision there is no schema node. The second follows when the old schema node has stored
+ * the first decision, and the new schema node has caught up with the old one. If a move ends in between, the next move
  * completes it. Of two moves at once, one fails at a decision, and begins again.
  *
- * A failover of the writer is the exception: it moves the role in one decision, without the old schema node. A change
- * that only that node has is then late, and no other node ever runs it (docs/internals/writer.md).
+ * A failover of the writer is the exception: it names the new schema node in one decision, without the old one. A
+ * change that only the old one has is then late, and no other node ever runs it (docs/internals/writer.md).
  */
 import {
   followedNumber,
@@ -25,7 +25,7 @@ import type { Session } from '../../postgres/sessions.pg.ts';
 import { logsOf, reachedOn, readSchemaNumber } from '../../replication/index.pg.ts';
 import { drain } from '../../replication/index.ts';
 import { holdersSql, refused, SchemaCluster } from './cluster.pg.ts';
-import { placeRole } from './place.pg.ts';
+import { placeSchemaNode } from './place.pg.ts';
 
 interface Move {
   readonly node: string;
@@ -34,41 +34,41 @@ interface Move {
   readonly by?: string | undefined;
 }
 
-/** The node that last had the role. If there is none, the oldest node. */
+/** The node that last was the schema node. If there is none, the oldest node. */
 export function defaultSchemaNode({ topology, names }: SchemaCluster): string {
   const last = lastSchemaNode(schemaChangesOf(topology));
   return names.find((name) => name === last) ?? names[0]!;
 }
 
-/** Returns the schema node. If no node has the role, gives it to one. */
+/** Returns the schema node. If there is none, a node becomes it. */
 export async function settleSchemaNode(nodes: readonly NodeAddress[]): Promise<string> {
   await using cluster = await SchemaCluster.open(nodes);
   const node = defaultSchemaNode(cluster);
-  await ensureRole(cluster, { node });
+  await ensureSchemaNode(cluster, { node });
   return node;
 }
 
-/** After a move of the writer: takes the role from the previous writer, if that still has it. */
-export async function fetchSchemaRole(
+/** After a move of the writer: the new writer becomes the schema node, if the previous writer still is that. */
+export async function moveSchemaNodeWithWriter(
   nodes: readonly { readonly address: NodeAddress }[],
   { from, to }: Readonly<Record<'from' | 'to', string>>,
   stop: AbortSignal,
 ): Promise<void> {
   const addresses = nodes.map(({ address }) => address);
   await using cluster = await SchemaCluster.open(addresses, { waiting: { withinMs: 30_000, stop } });
-  if (lastSchemaNode(schemaChangesOf(cluster.topology)) === from) await moveRole(cluster, { node: to });
+  if (lastSchemaNode(schemaChangesOf(cluster.topology)) === from) await moveSchemaNode(cluster, { node: to });
 }
 
-/** Like `moveRole`, but needs no decision if the node has the role. */
-export async function ensureRole(cluster: SchemaCluster, move: Move): Promise<void> {
+/** Like `moveSchemaNode`, but needs no decision if the node is the schema node already. */
+export async function ensureSchemaNode(cluster: SchemaCluster, move: Move): Promise<void> {
   if (schemaChangesOf(cluster.topology)?.node === move.node) {
     const client = await cluster.sessions.onIfUp(move.node);
     if ((await client?.query('select where pgquorum_ddl.has_role()'))?.rowCount === 1) return;
   }
-  await moveRole(cluster, move);
+  await moveSchemaNode(cluster, move);
 }
 
-export const moveRole = (cluster: SchemaCluster, move: Move): Promise<void> =>
+export const moveSchemaNode = (cluster: SchemaCluster, move: Move): Promise<void> =>
   retry(() => tryMove(cluster, move), {
     ...cluster.waiting,
     on: (cause) => hasCode(cause, 'version_mismatch'),
@@ -98,9 +98,9 @@ async function tryMove(cluster: SchemaCluster, { node, by, ...move }: Move): Pro
   if (target === undefined) throw refused(`node ${node} is down`);
   if ((await target.client.query('select where pgquorum.has_late_change()')).rowCount === 1)
     throw refused(`node ${node} has a late schema change, and must be removed: pgquorum status says more`);
-  if (old === undefined) await cluster.place(live, placeRole);
+  if (old === undefined) await cluster.place(live, placeSchemaNode);
   else if (old !== target) {
-    await takeRoleFrom(cluster, old, by);
+    await stepDown(cluster, old, by);
     await catchUp(cluster, { old, target });
   } else if (before!.node === null) await giveWay(cluster, old);
 
@@ -121,16 +121,16 @@ async function tryMove(cluster: SchemaCluster, { node, by, ...move }: Move): Pro
   );
   const schemas = new Set([...(schemaChangesOf(cluster.topology)?.schemas ?? []), ...(move.added ?? [])]);
   await cluster.propose({ schemas: [...schemas].toSorted(), node }, by);
-  await cluster.place([target], placeRole);
+  await cluster.place([target], placeSchemaNode);
   await target.client.query('update pgquorum_ddl.answer set incarnation = pgquorum_ddl.incarnation()');
 }
 
-/** Transactions that wait for the role count too. Otherwise two nodes could take it from each other for ever. */
+/** Transactions that ask for the schema node count too. Otherwise two nodes could replace each other for ever. */
 const usersSql = `${holdersSql('pgquorum_ddl.wants_role', 'ShareLock')}
   union ${holdersSql('pgquorum_ddl.replicated_schema', 'RowShareLock')}`;
 
 /** Returns when no node accepts schema changes. */
-async function takeRoleFrom(cluster: SchemaCluster, old: Session, by: string | undefined): Promise<void> {
+async function stepDown(cluster: SchemaCluster, old: Session, by: string | undefined): Promise<void> {
   const { schemas, node } = schemaChangesOf(cluster.topology)!;
   const isChanging = `a transaction on node ${old.name} is changing the schema`;
   await old.client.query(`select pg_try_advisory_lock_shared(${locks.schemaMove})`);
@@ -143,7 +143,7 @@ async function takeRoleFrom(cluster: SchemaCluster, old: Session, by: string | u
     if (schemaChangesOf(cluster.topology)?.from !== old.name)
       throw new PgquorumError('version_mismatch', 'another node has become the schema node: repeat this');
   }
-  await cluster.place([old], placeRole);
+  await cluster.place([old], placeSchemaNode);
   await cluster.wait(isChanging, async () => !(await hasPermit(old)));
 }
 
@@ -152,7 +152,7 @@ const giveWayMs = 15_000;
 
 /**
  * Lets a move to another node finish. The old schema node has nothing to catch up with, so it would win every race for
- * the second decision, and keep the role for as long as it has statements.
+ * the second decision, and stay the schema node for as long as it has statements.
  */
 async function giveWay({ waiting, topology }: SchemaCluster, { client }: Session): Promise<void> {
   const isOverSql = `select where pg_try_advisory_xact_lock(${locks.schemaMove})
@@ -183,7 +183,7 @@ async function catchUp(
   );
 }
 
-/** Whether statements have the permit on this node. Throws if a migration or a join, which take long, need the role. */
+/** Whether statements have the permit on this node. Throws during a migration or a join, which take long. */
 async function hasPermit({ name, client }: Session): Promise<boolean> {
   const { rows } = await client.query<{ isJoining: boolean; isAsked: boolean | null }>(
     `select pgquorum.is_joining() as "isJoining",

@@ -11,7 +11,7 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { readSchemaNumber, shareSigningKeys } from '../../replication/index.pg.ts';
 import { refused, SchemaCluster } from './cluster.pg.ts';
 import { hasScript, lacksScript, whyNoSchemaChanges } from './place.pg.ts';
-import { defaultSchemaNode, ensureRole, moveRole } from './schema-node.pg.ts';
+import { defaultSchemaNode, ensureSchemaNode, moveSchemaNode } from './schema-node.pg.ts';
 
 export interface SchemaChangesView {
   readonly schemas: readonly string[];
@@ -50,7 +50,7 @@ export interface WantedSchemaChanges {
   readonly by?: string | undefined;
 }
 
-/** Switches on the replication of schema changes, or moves the role of the schema node. Can be repeated. */
+/** Switches on the replication of schema changes, or makes another node the schema node. Can be repeated. */
 export async function replicateSchema(
   nodes: readonly NodeAddress[],
   wanted: WantedSchemaChanges,
@@ -66,7 +66,7 @@ export async function replicateSchema(
   if (before === null) await cluster.connectAll({ schemas, node }, wanted.by);
   const live = (await cluster.sessions.onLive()).map(({ client }) => client);
   await shareSigningKeys(await cluster.sessions.on(node), live);
-  await (added.length > 0 ? moveRole : ensureRole)(cluster, { node, added, by: wanted.by });
+  await (added.length > 0 ? moveSchemaNode : ensureSchemaNode)(cluster, { node, added, by: wanted.by });
   await cluster.reconcile();
   return await viewOf(cluster);
 }

@@ -12,7 +12,7 @@ import { writerLease, writerSetting } from '../../tables/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { PendingWork } from '../../platform/pending-work.ts';
 import { monotonicMs, pause, randomId, wallClockText } from '../../platform/runtime.ts';
-import { fetchSchemaRole } from '../../ddl/index.pg.ts';
+import { moveSchemaNodeWithWriter } from '../../ddl/index.pg.ts';
 import { forgetLateSql, reviewCuts } from '../failover/cuts.pg.ts';
 import { floorOf } from '../rules/cuts.ts';
 import { followerGroups, isHandedOver, type LeaseGroup } from '../rules/desired.ts';
@@ -275,7 +275,7 @@ export class ClusterWriter {
     )
       return;
     const work = async (signal: AbortSignal): Promise<void> => {
-      await fetchSchemaRole(context.nodes, { from, to: context.node.name }, signal);
+      await moveSchemaNodeWithWriter(context.nodes, { from, to: context.node.name }, signal);
       held.previous = undefined;
     };
     held.tasks.start({
