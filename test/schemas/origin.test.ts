@@ -3,6 +3,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { renewTriggers } from '#core/tables/renew-triggers.pg.ts';
 import { whileQuiesced } from '#core/ddl/changes/quiesce.pg.ts';
 import { schemaChangeScript } from '#core/ddl/changes/script.ts';
+import { quoteName } from '#core/postgres/identifier.ts';
 import { SchemaCluster } from '#core/ddl/changes/cluster.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { stepsFor } from '#core/ddl/tables/sequence-steps.ts';
@@ -431,6 +432,18 @@ test('no other role reaches the machinery, whatever it sets', async () => {
   const uncommitted = schemaChangeScript({ ownRole: own, migrationRole: deputy }).replace(/commit;\n$/, '');
   expect(await outcome(administrator.query(uncommitted))).toContain('nor a member of one');
   await administrator.query('rollback; drop schema guest');
+});
+
+test('the script takes a role whose name has quotes, dollar signs and the name of a variable', async () => {
+  const migrationRole = `o'd "$$" \\ :PINNED ${cluster.name}`;
+  const script = schemaChangeScript({ ownRole: new URL(node(0).url).username, migrationRole });
+  await using administrator = await cluster.session(node(0).superUrl);
+  // All tests on a server share its roles, so this role is never committed.
+  await administrator.query(`begin; create role ${quoteName(migrationRole)}`);
+  await administrator.query(script.replace(/commit;\n$/, ''));
+  const { rows } = await administrator.query(`select pgquorum_ddl.role_of('as_migration_role') as name`);
+  await administrator.query('rollback');
+  expect(rows).toEqual([{ name: migrationRole }]);
 });
 
 test('who may only connect stops no writer, and who may write does not pass a closed node', async () => {
