@@ -130,7 +130,7 @@ export class ManagedServer implements AsyncDisposable {
   async asAdministrator(script: string): Promise<void> {
     const { group, may = [], rds: isRds } = this.rights;
     const hooked = may.includes('event triggers')
-      ? /^(create event trigger|(create|alter) extension) .*;$/gm
+      ? /^(create event trigger [^;]*|(create|alter) extension .*);$/gm
       : /^(create|alter) extension .*;$/gm;
     const text =
       group === null
