@@ -71,7 +71,7 @@ export interface RequestIdentity {
   readonly bodyHash: string | null;
   /** An earlier try of this request may have been committed. */
   readonly mayBeCommitted?: boolean;
-  /** Allows users' triggers to count, unless the node has a fence with another permit (count-permits.ts). A uuid. */
+  /** Allows users' triggers to count, unless the node has a fence with another permit (counting-triggers.ts). A uuid. */
   readonly permit?: string;
   /** The write has no idempotency key, and follows one whose triggers may have counted. It gets no permit. */
   readonly mustNotCount?: boolean;
@@ -84,7 +84,7 @@ export interface RequestIdentity {
   readonly lost?: ReadonlySet<string>;
 }
 
-/** Ends all other permits of a request for these keys (count-permits.ts). */
+/** Ends all other permits of a request for these keys (counting-triggers.ts). */
 export interface TryFence {
   readonly permit: string;
   readonly collection: string;

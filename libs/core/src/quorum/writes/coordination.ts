@@ -15,7 +15,7 @@
  *   write that was degraded to ONE has no such guarantee.
  * - Beyond ONE, no patch wins against an acknowledged patch without having seen it (patch-reservations.ts).
  * - Beyond ONE, all tries of a request together take effect at most once.
- * - Users' triggers count for at most one write of each item (count-permits.ts).
+ * - Users' triggers count for at most one write of each item (counting-triggers.ts).
  *
  * Each item has its own state and result. But the items that go to one node are committed together, so an error that
  * stops the router fails all of them. The numbers are the steps of `run`. Usually an item goes from `unwritten` to
@@ -68,7 +68,7 @@ import { expectWriting } from '../replica/expected-topology.ts';
 import type { Token } from '../replica/token.ts';
 import { writeName, type KeyItem, type SecondWrite, type UnchangedKey } from '../replica/writes.ts';
 import { withAcks, type Acknowledgement, type CommittedWrite } from './acknowledgement.ts';
-import { fenceOtherTries, isFirstTry, mayFence, otherTryCounts } from './count-permits.ts';
+import { fenceOtherTries, isFirstTry, mayFence, otherTryCounts } from './counting-triggers.ts';
 import { outlastHiddenTries, requestToRemember } from './earlier-tries.ts';
 import { earlierOutcomes, type EarlierOutcome } from './lost-writes.ts';
 import { PatchVotes, type Candidate, type Verdict } from './patch-votes.ts';
@@ -256,7 +256,7 @@ export class Coordination<T extends KeyItem> {
     return this.#commitCountingOnce({ ...attempt, request }, node, items);
   }
 
-  /** If the node refuses the items because triggers count, gets a permit and sends them again (count-permits.ts). */
+  /** If the node refuses the items because triggers count, gets a permit and sends them again (counting-triggers.ts). */
   async #commitCountingOnce(attempt: Attempt, node: RoutedNode, items: readonly T[]): Promise<T[]> {
     const { counting, collection, request } = attempt;
     const commitWith = (permit: string, permitted: readonly T[]): Promise<T[]> =>

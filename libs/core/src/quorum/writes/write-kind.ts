@@ -27,7 +27,7 @@ export interface Attempt extends WriteContext, WriterParts {
   readonly request: RequestIdentity;
   /** Shared by all kinds of writes, so that the writes of one key keep their order. */
   readonly groups: GroupCommit;
-  /** The collections in which a write has needed a permit. First tries then bring one at once (count-permits.ts). */
+  /** The collections in which a write has needed a permit. First tries then bring one at once (counting-triggers.ts). */
   readonly counting: Set<string>;
   /** Resolves when the request is answered. If set, later writes may be delayed until then (commit-delay.ts). */
   readonly answered?: Promise<void> | undefined;

@@ -237,7 +237,7 @@ const permitsStatement = statement(
 );
 
 /**
- * Lets users' triggers count if all requests of the transaction have a valid permit (quorum/writes/count-permits.ts).
+ * Lets users' triggers count if all requests of the transaction have a valid permit (quorum/writes/counting-triggers.ts).
  * Send this after `lockRequests`, which keeps new fences out until the commit.
  */
 export function usePermits({ client, parts }: WriteOptions<KeyItem>): Promise<unknown> | undefined {
