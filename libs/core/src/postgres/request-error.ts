@@ -63,10 +63,7 @@ const fixedAnswers: Partial<Record<Condition, readonly [code: ErrorCode, detail:
     'constraint_violated',
     'the row has too many open conflicts: resolve them before it is written again',
   ],
-  count_not_permitted: [
-    'write_not_repeatable',
-    'an earlier try may have counted, and a trigger would count again',
-  ],
+  may_not_count: ['write_not_repeatable', 'an earlier try may have counted, and a trigger would count again'],
   collection_read_only: ['collection_read_only', 'the collection is read-only'],
 };
 

@@ -98,7 +98,7 @@ const conditions = {
   only_a_part: ['PQ023', 'operator'],
   untrusted_trigger: ['PQ030', 'operator'],
   too_many_conflicts: ['PQ031', 'operator'],
-  count_not_permitted: ['PQ032', 'operator'],
+  may_not_count: ['PQ032', 'operator'],
   fenced: ['PQ040', 'operator'],
   lease_epoch_unknown: ['PQ041', 'operator'],
   leases_behind: ['PQ042', 'operator'],

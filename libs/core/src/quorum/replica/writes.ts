@@ -71,9 +71,9 @@ export interface RequestIdentity {
   readonly bodyHash: string | null;
   /** An earlier try of this request may have been committed. */
   readonly mayBeCommitted?: boolean;
-  /** Allows users' triggers to count, unless the node has a fence with another permit (counting-triggers.ts). A uuid. */
-  readonly permit?: string;
-  /** The write has no idempotency key, and follows one whose triggers may have counted. It gets no permit. */
+  /** Allows users' triggers to count, unless the node has a fence for another try (counting-triggers.ts). A uuid. */
+  readonly tryId?: string;
+  /** The write has no idempotency key, and follows one whose triggers may have counted. It gets no try id. */
   readonly mustNotCount?: boolean;
   /** The earliest time that the request's versions may get, in ms since 1970 (earlier-tries.ts). */
   readonly notBeforeMs?: number;
@@ -84,9 +84,9 @@ export interface RequestIdentity {
   readonly lost?: ReadonlySet<string>;
 }
 
-/** Ends all other permits of a request for these keys (counting-triggers.ts). */
+/** Makes all other try ids of a request invalid for these keys (counting-triggers.ts). */
 export interface TryFence {
-  readonly permit: string;
+  readonly tryId: string;
   readonly collection: string;
   readonly ids: readonly string[];
 }

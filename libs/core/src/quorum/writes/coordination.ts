@@ -256,29 +256,27 @@ export class Coordination<T extends KeyItem> {
     return this.#commitCountingOnce({ ...attempt, request }, node, items);
   }
 
-  /** If the node refuses the items because triggers count, gets a permit and sends them again (counting-triggers.ts). */
+  /** If the node refuses the items because triggers count, sends them again with a try id (counting-triggers.ts). */
   async #commitCountingOnce(attempt: Attempt, node: RoutedNode, items: readonly T[]): Promise<T[]> {
     const { counting, collection, request } = attempt;
-    const commitWith = (permit: string, permitted: readonly T[]): Promise<T[]> =>
-      this.#sendCommit({ ...attempt, request: { ...request, permit } }, node, permitted).catch(
-        (cause: unknown) => {
-          throw hasCondition(cause, 'count_not_permitted') ? otherTryCounts() : cause;
-        },
-      );
+    const commitWith = (tryId: string, sent: readonly T[]): Promise<T[]> =>
+      this.#sendCommit({ ...attempt, request: { ...request, tryId } }, node, sent).catch((cause: unknown) => {
+        throw hasCondition(cause, 'may_not_count') ? otherTryCounts() : cause;
+      });
     if (isFirstTry(attempt) && counting.has(collection.name)) return commitWith(randomId(), items);
     try {
       return await this.#sendCommit(attempt, node, items);
     } catch (cause) {
-      if (!hasCondition(cause, 'count_not_permitted')) throw cause;
+      if (!hasCondition(cause, 'may_not_count')) throw cause;
       counting.add(collection.name);
       if (isFirstTry(attempt)) return commitWith(randomId(), items);
       if (!mayFence(attempt)) throw cause;
     }
-    const { permit, written } = await fenceOtherTries(attempt, node, items);
+    const { tryId, written } = await fenceOtherTries(attempt, node, items);
     await this.#findEarlierTries(attempt, items);
     const left = this.#uncommitted(items);
     if (left.some(({ id }) => written.has(id))) throw otherTryCounts();
-    return left.length === 0 ? [] : commitWith(permit, left);
+    return left.length === 0 ? [] : commitWith(tryId, left);
   }
 
   async #sendCommit(attempt: Attempt, node: RoutedNode, items: readonly T[]): Promise<T[]> {
@@ -553,7 +551,7 @@ export class Coordination<T extends KeyItem> {
       const remedy = remedies.get(item.id);
       if (remedy === undefined) this.#states.set(item.id, { kind: 'acknowledged', commit, result });
       // Only a concurrent write can have won, which is an ordinary conflict.
-      else if (commit.hadPermit === true)
+      else if (commit.hadTryId === true)
         this.#states.set(item.id, { kind: 'acknowledged', commit: withRequestRecord(commit), result });
       else this.#states.set(item.id, { kind: 'endangered', commit, result, remedy });
     }
@@ -791,7 +789,7 @@ const outcomeUnknown = (cause: unknown): PgquorumError =>
     ? cause
     : new PgquorumError(
         'write_outcome_unknown',
-        hasCondition(cause, 'count_not_permitted')
+        hasCondition(cause, 'may_not_count')
           ? 'the write may be committed or may have lost a conflict, and a trigger would count a second write too'
           : 'the connection was lost during the commit, and no other node could repeat the write',
         { cause },

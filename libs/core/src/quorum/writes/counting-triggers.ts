@@ -1,18 +1,18 @@
 /**
  * Keeps users' triggers from counting twice for one request. Two tries of a request merge as one write of their row,
  * but the increments of their triggers would add up. So a node rolls back a request's write that changes a counter, or
- * whose triggers change CRDT fields, unless the write has a permit (pgquorum.may_count). coordination.ts gets it.
+ * whose triggers change CRDT fields, unless the write has a valid try id (pgquorum.may_count). That is a random uuid.
+ * A fence on a node names the only try id that is valid there for a key (pgquorum.request_fence).
  *
- * Invariant: of all writes that a request makes of one key, at most one commits with a permit.
- * - The first try has a permit without asking, which is valid on each node that has no fence for the key.
- * - Any other try first sets a fence on all nodes, which ends the earlier permits there. Each node answers whether the
+ * Invariant: of all writes that a request makes of one key, at most one commits with a try id.
+ * - The first try takes a try id without asking. It is valid on each node that has no fence for the key.
+ * - Any other try first sets a fence on all nodes, which makes earlier try ids invalid. Each node answers whether the
  *   request has written the key. A majority is not enough, because the first try commits on a single node.
- * - A try fences its own node before the others. So of two concurrent tries, one ends the permit of the other, or finds
- *   its write.
- * - A request that writes a key again, because its first write has lost, gets no permit.
+ * - A try fences its own node before the others. So of two concurrent tries, one fences the other, or finds its write.
+ * - A request that writes a key again, because its first write has lost, gets no try id.
  *
  * A node finds a try by the version that it has written. So a try stays unnoticed if a trigger has skipped its row, or
- * if only a lost node had that row. Decisions about conflicts have no idempotency key, and need no permit.
+ * if only a lost node had that row. Decisions about conflicts have no idempotency key, and need no try id.
  */
 import type { RoutedNode } from '../../nodes/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -33,8 +33,8 @@ export const mayFence = ({ request }: Attempt): boolean =>
 
 export interface Fenced {
   /** Valid only on the node that was fenced first. */
-  readonly permit: string;
-  /** The keys that another try has written, by id. The permit must not be used for them. */
+  readonly tryId: string;
+  /** The keys that another try has written, by id. The try id must not be used for them. */
   readonly written: ReadonlySet<string>;
 }
 
@@ -46,8 +46,8 @@ export async function fenceOtherTries(
   const others = nodes.counted.filter((node) => node !== writer);
   const down = others.find(({ isUp }) => !isUp);
   if (down !== undefined) throw cannotTell(down);
-  const permit = randomId();
-  const fence = { permit, collection: collection.name, ids: items.map(({ id }) => id) };
+  const tryId = randomId();
+  const fence = { tryId, collection: collection.name, ids: items.map(({ id }) => id) };
   const setOn = async (node: RoutedNode): Promise<readonly string[]> => {
     const written = await replicas
       .of(node)
@@ -60,7 +60,7 @@ export async function fenceOtherTries(
   };
   const onWriter = await setOn(writer);
   const onOthers = await awaitAll(others.map(setOn));
-  return { permit, written: new Set([...onWriter, ...onOthers.flat()]) };
+  return { tryId, written: new Set([...onWriter, ...onOthers.flat()]) };
 }
 
 const cannotTell = ({ name }: RoutedNode, cause?: unknown): PgquorumError =>

@@ -40,7 +40,7 @@ export const rowKind = <T extends KeyItem>(
   async commit(attempt, items) {
     const { router, replicator, node, collection } = attempt;
     // A write that counts cannot be done again, so it must not lose against an earlier write.
-    if (readsRows(collection) || attempt.request.permit !== undefined)
+    if (readsRows(collection) || attempt.request.tryId !== undefined)
       await catchUpAll(router, attempt, node, items);
     const outcome = await commitInGroup(
       attempt,
@@ -147,7 +147,7 @@ function outcomeOf(attempt: NodeAttempt, item: KeyItem, { written, recorded, sta
       state: states?.get(keyText(keyOf(collection, id))),
     },
     record: row.own ? undefined : { id, origin: row.origin, counter: row.counter },
-    hadPermit: attempt.request.permit !== undefined,
+    hadTryId: attempt.request.tryId !== undefined,
     onLoss: { kind: 'accept' },
   };
 }

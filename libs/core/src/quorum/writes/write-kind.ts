@@ -27,7 +27,7 @@ export interface Attempt extends WriteContext, WriterParts {
   readonly request: RequestIdentity;
   /** Shared by all kinds of writes, so that the writes of one key keep their order. */
   readonly groups: GroupCommit;
-  /** The collections in which a write has needed a permit. First tries then bring one at once (counting-triggers.ts). */
+  /** The collections in which a write has needed a try id. First tries then bring one (counting-triggers.ts). */
   readonly counting: Set<string>;
   /** Resolves when the request is answered. If set, later writes may be delayed until then (commit-delay.ts). */
   readonly answered?: Promise<void> | undefined;
@@ -59,8 +59,8 @@ export interface Committed {
   readonly isOperation?: boolean;
   /** Only for a seal: true if the row is known to have all values that the patch names. */
   readonly hasValues?: boolean | undefined;
-  /** True if the write had a permit to count. It has then seen all writes that were acknowledged before it began. */
-  readonly hadPermit?: boolean;
+  /** True if the write had a try id. It has then seen all writes that were acknowledged before it began. */
+  readonly hadTryId?: boolean;
   readonly onLoss: LossRule;
   /** The answer, given which of the tries in `onLoss` have won. */
   readonly resultOf?: (won: readonly boolean[]) => Written;

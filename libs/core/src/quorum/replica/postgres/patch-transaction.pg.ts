@@ -62,7 +62,7 @@ import {
   requestSetting,
   proveNew,
   run,
-  usePermits,
+  checkTryIds,
   type TransactionOptions,
 } from './write-rows.pg.ts';
 
@@ -151,7 +151,7 @@ async function patchAtOnce(
         awaitAll([
           beginWrite(options, requestSetting(parts), beginRefusable),
           proveNew({ ...options, parts }),
-          usePermits({ ...options, parts }),
+          checkTryIds({ ...options, parts }),
           awaitAll(patches.map(sendProven)),
         ]),
       commitUnlessRefused,
@@ -179,7 +179,7 @@ function patchInSteps(options: PatchOptions): Promise<ReadonlyMap<string, PatchO
     const left = patches.filter(({ item }) => !outcomes.has(item.id));
     const [, , done] = await awaitAll([
       begun,
-      usePermits({ ...options, parts: partsOf(options) }),
+      checkTryIds({ ...options, parts: partsOf(options) }),
       awaitAll(left.map((patch) => patchChecked(options, patch))),
     ]);
     // The commit is not sent yet, so a refused patch is never in doubt.

@@ -123,14 +123,14 @@ const fenceStatement = statement(
 export async function fenceTries(
   client: pg.PoolClient,
   { request, deadline }: RequestQuery,
-  { permit, collection, ids }: TryFence,
+  { tryId, collection, ids }: TryFence,
 ): Promise<string[] | null> {
   const lockTimeoutMs = Math.max(1, Math.ceil(remainingMs(deadline)));
   const [begun, , written] = await inOneAnswer(client, () =>
     awaitAll([
       run<{ isComplete: boolean }>(client, beginStatement, [String(lockTimeoutMs)]),
       lockRequests(client, [request]),
-      run<{ id: string }>(client, fenceStatement, [request.id, textArray(ids), permit, collection]),
+      run<{ id: string }>(client, fenceStatement, [request.id, textArray(ids), tryId, collection]),
     ]),
   );
   return begun.rows[0]!.isComplete ? written.rows.map(({ id }) => id) : null;

@@ -75,7 +75,7 @@ export interface TransactionOptions {
   readonly notBeforeMs?: number;
   /** If true, the keys that users' triggers write are appended to the setting `pgquorum.triggered`. */
   readonly listsTriggered?: boolean;
-  /** If true, users' triggers may count without `usePermits`. */
+  /** If true, users' triggers may count without `checkTryIds`. */
   readonly mayCount?: boolean | undefined;
   readonly progress: CommitProgress;
   /** The topology that the node must agree with. */
@@ -190,7 +190,7 @@ async function writeAtOnce<T extends KeyItem>(
         awaitAll([
           beginWrite(options, requestSetting(parts), beginRefusable),
           proveNew(options),
-          usePermits(options),
+          checkTryIds(options),
           send(inKeyOrder(parts)),
         ]),
       commitUnlessRefused,
@@ -229,24 +229,24 @@ export function proveNew<T extends KeyItem>({
   ]);
 }
 
-const permitsStatement = statement(
+const tryIdsStatement = statement(
   `select set_config('pgquorum.may_count', 'on', true) where not exists (
-     select from unnest($1::uuid[], $2::text[], $3::uuid[]) u (request, key, permit)
-     where u.permit <> (
+     select from unnest($1::uuid[], $2::text[], $3::uuid[]) u (request, key, try_id)
+     where u.try_id <> (
        select f.permit from pgquorum.request_fence f where f.request = u.request and f.key = u.key collate "C"))`,
 );
 
 /**
- * Lets users' triggers count if all requests of the transaction have a valid permit (quorum/writes/counting-triggers.ts).
+ * Lets users' triggers count if all requests of the commit have a valid try id (quorum/writes/counting-triggers.ts).
  * Send this after `lockRequests`, which keeps new fences out until the commit.
  */
-export function usePermits({ client, parts }: WriteOptions<KeyItem>): Promise<unknown> | undefined {
-  if (parts.some(({ request }) => request.permit === undefined)) return undefined;
+export function checkTryIds({ client, parts }: WriteOptions<KeyItem>): Promise<unknown> | undefined {
+  if (parts.some(({ request }) => request.tryId === undefined)) return undefined;
   const keys = parts.flatMap(({ request, items }) => items.map(({ id }) => ({ request, id })));
-  return run(client, permitsStatement, [
+  return run(client, tryIdsStatement, [
     uuidArray(keys.map(({ request }) => request.id)),
     textArray(keys.map(({ id }) => id)),
-    uuidArray(keys.map(({ request }) => request.permit!)),
+    uuidArray(keys.map(({ request }) => request.tryId!)),
   ]);
 }
 
@@ -264,7 +264,7 @@ export function writeInSteps<T extends KeyItem>(
     const left = inKeyOrder(parts).filter(({ id }) => !recorded.has(id));
     const [, , written = []] = await awaitAll([
       begun,
-      usePermits(options),
+      checkTryIds(options),
       left.length === 0 ? undefined : write(left),
     ]);
     return outcomeOf(written, recorded);
