@@ -340,7 +340,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'patch-in-doubt-is-applied-again',
-    file: `${core}/quorum/writes/coordination.ts`,
+    file: `${core}/quorum/writes/patch-votes.ts`,
     text: 'doubt !== undefined || (isOfThisTry',
     replacement: '(isOfThisTry',
     testFile: 'test/simulation/patches.test.ts',
@@ -394,8 +394,8 @@ export const mistakes = [
     guarantee: 'Read your writes',
     name: 'token-names-no-write',
     file: `${core}/quorum/writes/coordination.ts`,
-    text: 'tokenOfWrites(this.#attempt, writes,',
-    replacement: 'tokenOfWrites(this.#attempt, writes.slice(1),',
+    text: 'tokenOfWrites(states.attempt, writes,',
+    replacement: 'tokenOfWrites(states.attempt, writes.slice(1),',
     ...simulated,
   },
   {

@@ -18,29 +18,58 @@ import type { RoutedNode } from '../../nodes/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { randomId } from '../../platform/runtime.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { KeyItem } from '../replica/writes.ts';
 import { cannotAnswer } from '../routing/router.ts';
-import type { Attempt } from './write-kind.ts';
+import { findEarlierTries } from './earlier-tries.ts';
+import type { ItemStates } from './item-states.ts';
+import type { Attempt, RoutedAttempt } from './write-kind.ts';
 
-export const isFirstTry = ({ keyed, request }: Attempt): boolean =>
+/** Commits with `send` (step 3). If the node refuses the items because triggers count, repeats that with a try id. */
+export async function commitCountingOnce(
+  states: ItemStates,
+  attempt: RoutedAttempt,
+  items: readonly KeyItem[],
+  send: (states: ItemStates, attempt: RoutedAttempt, items: readonly KeyItem[]) => Promise<KeyItem[]>,
+): Promise<KeyItem[]> {
+  const { counting, collection, request } = attempt;
+  const commitWith = (tryId: string, sent: readonly KeyItem[]): Promise<KeyItem[]> =>
+    send(states, { ...attempt, request: { ...request, tryId } }, sent).catch((cause: unknown) => {
+      throw hasCondition(cause, 'may_not_count') ? otherTryCounts() : cause;
+    });
+  if (isFirstTry(attempt) && counting.has(collection.name)) return commitWith(randomId(), items);
+  try {
+    return await send(states, attempt, items);
+  } catch (cause) {
+    if (!hasCondition(cause, 'may_not_count')) throw cause;
+    counting.add(collection.name);
+    if (isFirstTry(attempt)) return commitWith(randomId(), items);
+    if (!mayFence(attempt)) throw cause;
+  }
+  const { tryId, written } = await fenceOtherTries(attempt, items);
+  await findEarlierTries(states, items, attempt);
+  const left = states.uncommitted(items);
+  if (left.some(({ id }) => written.has(id))) throw otherTryCounts();
+  return left.length === 0 ? [] : commitWith(tryId, left);
+}
+
+const isFirstTry = ({ keyed, request }: Attempt): boolean =>
   (keyed === null || keyed.isRetry === false) &&
   request.mayBeCommitted !== true &&
   request.mustNotCount !== true;
 
 /** The nodes can find the earlier tries only of a request with an idempotency key. */
-export const mayFence = ({ request }: Attempt): boolean =>
-  request.bodyHash !== null && request.lost === undefined;
+const mayFence = ({ request }: Attempt): boolean => request.bodyHash !== null && request.lost === undefined;
 
-export interface Fenced {
+interface Fenced {
   /** Valid only on the node that was fenced first. */
   readonly tryId: string;
   /** The keys that another try has written, by id. The try id must not be used for them. */
   readonly written: ReadonlySet<string>;
 }
 
-export async function fenceOtherTries(
-  { router: { nodes, replicas }, request, collection, deadline }: Attempt,
-  writer: RoutedNode,
+async function fenceOtherTries(
+  { router: { nodes, replicas }, request, collection, deadline, node: writer }: RoutedAttempt,
   items: readonly KeyItem[],
 ): Promise<Fenced> {
   const others = nodes.counted.filter((node) => node !== writer);
@@ -71,7 +100,7 @@ const cannotTell = ({ name }: RoutedNode, cause?: unknown): PgquorumError =>
     { cause },
   );
 
-export const otherTryCounts = (): PgquorumError =>
+const otherTryCounts = (): PgquorumError =>
   new PgquorumError(
     'write_outcome_unknown',
     'a trigger counts this write, and another try may have committed it',

@@ -1,7 +1,10 @@
 /**
- * At QUORUM and ALL, keeps one try of a repeated request from undoing writes that came after the request was
- * acknowledged. During a network partition, a retry may not see the earlier try. Then the request is written twice, and
- * either write may have the later time.
+ * Finds the earlier tries of a repeated request, so that their writes take the place of new ones (step 2 of
+ * coordination.ts). A second write would undo the writes that came after the request was acknowledged.
+ *
+ * Invariant: beyond ONE, all tries of a request together take effect at most once. During a network partition, a retry
+ * may not see a try that was never acknowledged. Then the request is written twice, and either write may have the later
+ * time. `afterEarlierTries` and `outlastHiddenTries` keep such a write from undoing later ones.
  */
 import type { RoutedNodes } from '../../nodes/index.ts';
 import { sameDot } from '../../model/clocks/dot.ts';
@@ -10,13 +13,39 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, pause, wallClockMs } from '../../platform/runtime.ts';
 import { remainingMs } from '../../postgres/deadline.ts';
 import { replicaLists } from '../replica/expected-topology.ts';
-import type { Replicas } from '../replica/port.ts';
 import type { KeyItem, RequestIdentity } from '../replica/writes.ts';
 import type { CommittedWrite, LevelContext } from './acknowledgement.ts';
+import type { ItemStates } from './item-states.ts';
 import { askFates } from './lost-writes.ts';
-import type { QuorumReplicator } from './quorum-replicator.ts';
+import { countsAsRetry } from './request.ts';
+import type { Attempt } from './write-kind.ts';
 
 type Context = LevelContext & { readonly keyed: { readonly isRetry?: boolean | undefined } | null };
+
+export const hasIdempotencyKey = ({ request }: Attempt): boolean => request.bodyHash !== null;
+
+export function mayBeRetry(states: ItemStates): boolean {
+  const isRepeatHarmful = states.items.some((item) => states.repeatRiskOf(item) !== 'none');
+  return countsAsRetry(states.attempt, states.attempt.router.nodes, isRepeatHarmful);
+}
+
+/**
+ * Step 2. Asks the nodes what they have written for the idempotency key. Beyond ONE, a retry writes only after a
+ * majority has answered, so it cannot miss a try that was acknowledged. A write that is found takes the place of a
+ * new one. It still goes through step 4, because its own try may have ended before that.
+ */
+export async function findEarlierTries(
+  states: ItemStates,
+  items: readonly KeyItem[],
+  attempt = states.attempt,
+): Promise<void> {
+  if (items.length === 0 || !hasIdempotencyKey(attempt)) return;
+  // This lookup would report a lost try again. It is off for all items, because the first round has looked them all
+  // up. The coordinator still looks for other tries when it commits (`request.lost`).
+  if (states.lostTries.size > 0) return;
+  const outcomes = await states.writeKind.findEarlierTries?.(attempt, items);
+  if (outcomes !== undefined) states.recordOutcomes(outcomes);
+}
 
 /**
  * Returns the sets of replicas to ask for an earlier try, which may have been acknowledged. The request writes only
@@ -58,24 +87,28 @@ export function afterEarlierTries(
   return { ...request, notBeforeMs: Math.max(latestMs, request.notBeforeMs ?? 0) };
 }
 
-interface Repeat extends LevelContext {
-  readonly router: { readonly replicas: Replicas };
-  readonly replicator: QuorumReplicator;
-  readonly request: RequestIdentity;
-}
-
 /** A difference of the clocks up to this is waited out without asking the replicas. */
 const shortSpreadMs = 1000;
+
+/** The start of step 4 for earlier tries that were found. It does nothing while the clocks agree. */
+export async function outlastHiddenTries(states: ItemStates): Promise<void> {
+  const found = states
+    .itemsIn('committed')
+    .map(({ state }) => state.commit)
+    .filter(({ write, isOperation }) => write.kind === 'found' && !isOperation);
+  if (found.length === 0) return;
+  const writes = found.map(({ write }) => write);
+  const error = await outlast(states.attempt, writes);
+  if (error === null) return;
+  for (const commit of found) states.set(commit.write.id, { kind: 'failed', commit, error });
+}
 
 /**
  * Must precede the acknowledgement of earlier tries that a repeat has found. A further try with the time of the fastest
  * clock may be hidden on another replica, and would win against the next writes of slower nodes. So either a majority
  * gets all tries, or the repeat waits until the slowest clock has passed that time. Returns an error if neither works.
  */
-export async function outlastHiddenTries(
-  repeat: Repeat,
-  found: readonly CommittedWrite[],
-): Promise<PgquorumError | null> {
+async function outlast(repeat: Attempt, found: readonly CommittedWrite[]): Promise<PgquorumError | null> {
   const { router, level, collection, deadline } = repeat;
   // In a leased collection, the writer generation orders the tries.
   if (level === 'one' || collection.writers !== undefined) return null;
@@ -106,7 +139,7 @@ function spreadOfClocks(nodes: RoutedNodes): number {
 }
 
 /** Returns whether all replicas have named their tries of the request, and a majority now has these. */
-async function replicateOtherTries(repeat: Repeat, found: readonly CommittedWrite[]): Promise<boolean> {
+async function replicateOtherTries(repeat: Attempt, found: readonly CommittedWrite[]): Promise<boolean> {
   const { router, replicator, request, deadline } = repeat;
   const asked = found.map(({ id, shard, dots }) => ({ id, shard, dot: dots[0]! }));
   const withinMs = Math.min(shortSpreadMs, remainingMs(deadline));

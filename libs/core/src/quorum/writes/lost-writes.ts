@@ -1,5 +1,8 @@
 /**
- * Finds out whether the write of an earlier try of a request has lost against a concurrent write.
+ * Finds out whether the write of an earlier try has lost against a concurrent write (step 5 of coordination.ts).
+ *
+ * Invariant: an earlier try that must have won (`LossRule`) is acknowledged only if it has won, and is discarded only
+ * if it has lost. If the replicas cannot tell, the outcome is unknown.
  *
  * A write may have reached the replicas without ever becoming the current version of its row. For example, an old
  * writer of a leased collection may have committed a write while the new writer changed the same row. Such a write must
@@ -27,8 +30,10 @@ import { requestError } from '../../postgres/request-error.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { replicaLists } from '../replica/expected-topology.ts';
 import type { Replicas, Fate, FateQuery } from '../replica/port.ts';
+import { writeName, type KeyItem } from '../replica/writes.ts';
 import { cannotAnswer } from '../routing/router.ts';
 import type { LevelContext } from './acknowledgement.ts';
+import type { ItemState, ItemStates, State } from './item-states.ts';
 
 /** A write of a row. Operations on CRDT fields cannot lose. */
 export interface EarlierWrite {
@@ -58,6 +63,52 @@ const otherTry = (): PgquorumError =>
     'write_outcome_unknown',
     'this request was committed on several nodes, and not all have answered',
   );
+
+/** Step 5. Asks the replicas whether the tries of the unverified items have won or lost. */
+export async function verifyTries(states: ItemStates): Promise<void> {
+  const { router, request } = states.attempt;
+  const unverified = states.itemsIn('unverified');
+  const tries = unverified.flatMap(({ item: { id, shard }, state }) =>
+    state.tries.map((dot) => ({ id, shard, dot })),
+  );
+  // A request must not fail because it has lost against a try of its own. Its id lets the nodes report such a try.
+  const failsOnLoss = unverified.some(({ state }) => state.commit.onLoss.kind === 'fail');
+  const outcomes = await earlierOutcomes(router.replicas, states.attempt, tries, {
+    request: failsOnLoss ? request.id : undefined,
+  });
+
+  for (const { item, state } of unverified) {
+    const outcomesOfItem = outcomes.splice(0, state.tries.length);
+    if (outcomesOfItem.every((outcome) => outcome === 'lost')) discardLostTries(states, item, state);
+    else states.set(item.id, stateAfterVerification(states, item, state, outcomesOfItem));
+  }
+}
+
+function discardLostTries(
+  states: ItemStates,
+  { id }: KeyItem,
+  { commit: { onLoss }, tries }: State<'unverified'>,
+): void {
+  for (const dot of tries) states.lostTries.add(writeName(id, dot));
+  if (onLoss.kind === 'fail') states.set(id, { kind: 'failed', error: onLoss.error });
+  else states.set(id, { kind: 'unwritten' });
+}
+
+export function stateAfterVerification(
+  states: ItemStates,
+  item: KeyItem,
+  { commit, acknowledgement }: Pick<State<'unverified'>, 'commit' | 'acknowledgement'>,
+  outcomes: readonly EarlierOutcome[],
+): ItemState {
+  if (outcomes.includes('won')) {
+    const result = commit.resultOf?.(outcomes.map((outcome) => outcome === 'won')) ?? commit.result;
+    return states.afterReplication(item, { ...commit, result }, acknowledgement);
+  }
+  // Nobody can tell whether a try has won. If the replication has failed too, its error is the one to report.
+  const state = states.afterReplication(item, commit, acknowledgement);
+  if (state.kind === 'failed') return state;
+  return { kind: 'failed', commit, error: outcomes.find(isPgquorumError)! };
+}
 
 /**
  * Returns the outcome of each write, after asking all replicas that are up. Beyond ONE, call it after the writes have

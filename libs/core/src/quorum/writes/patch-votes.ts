@@ -1,6 +1,6 @@
 /**
- * Collects the replicas' votes on committed patches (phase 2 in patch-reservations.ts). coordination.ts calls it for
- * plain patches, and ../transactions/outcome.ts for those of transactions.
+ * Collects the replicas' votes on committed patches (phase 2 in patch-reservations.ts). coordination.ts calls
+ * `replicateWithVotes` for plain patches. Transactions use `PatchVotes` directly.
  *
  * A patch with a majority of the votes is safe. An outvoted patch may be in the row or not, and a late patch may still
  * change that. So the gateway seals the row of a plain patch: it writes the row again unchanged, as a patch that does
@@ -12,15 +12,21 @@
 import type { RoutedNode } from '../../nodes/index.ts';
 import type { CollectionRow } from '../../tables/catalog.pg.ts';
 import { everyReplica, isMet, type ReplicaLists } from '../../model/consistency.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { pause, random } from '../../platform/runtime.ts';
+import { inLanes } from '../../postgres/await-all.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { deadlineIn, within } from '../../postgres/deadline.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { expectedKeys, replicaLists } from '../replica/expected-topology.ts';
-import type { Vote, VoteQuery, KeyItem } from '../replica/writes.ts';
+import { writeName, type Vote, type VoteQuery, type KeyItem } from '../replica/writes.ts';
 import { enough } from '../routing/router.ts';
 import type { Acknowledgement } from './acknowledgement.ts';
-import type { Attempt } from './write-kind.ts';
+import { hasIdempotencyKey } from './earlier-tries.ts';
+import { withRequestRecord, type ItemState, type ItemStates, type State } from './item-states.ts';
+import { earlierOutcomes, stateAfterVerification, verifyTries } from './lost-writes.ts';
+import type { Attempt, Committed } from './write-kind.ts';
 
 /** One try of a patch. */
 export type Candidate = KeyItem & VoteQuery['patches'][number];
@@ -39,6 +45,93 @@ const askMs = 2000;
 const askAgainMs = 100;
 /** The change log and a question of the gateway travel the same distance, so the log is at most a little later. */
 const earlyWaitMs = 50;
+/** An outvoted seal pauses for a random time up to this, so that two writers do not keep outvoting each other. */
+const sealPauseMs = 200;
+const sealsAtOnce = 16;
+
+/** Steps 4 and 5 for a kind of write that may need votes. `replicate` is step 4 of any other write. */
+export async function replicateWithVotes(
+  states: ItemStates,
+  replicate: (states: ItemStates) => Promise<Map<string, Acknowledgement>>,
+): Promise<void> {
+  const { attempt, writeKind } = states;
+  const patches = states
+    .itemsIn('committed')
+    .filter(({ item, state }) => writeKind.voting!(attempt, item) !== null && !state.commit.isOperation);
+  const candidates = patches.flatMap(({ state }) => candidatesOf(state.commit));
+  const votes = new PatchVotes(attempt, candidates, 'plain');
+  if (patches.length > 0) votes.askEarly();
+  const acknowledgements = await replicate(states);
+
+  const voted = patches.filter(({ item }) => promisesQuorum(attempt, acknowledgements.get(item.id)!));
+  const ids = voted.map(({ item }) => item.id);
+  if (ids.length > 0) await votes.collect(ids, acknowledgements);
+  for (const { item, state } of voted) {
+    const verdict = votes.verdictOf(item.id);
+    if (verdict === 'safe') continue;
+    const acknowledgement = acknowledgements.get(item.id)!;
+    states.set(item.id, { kind: 'outvoted', commit: state.commit, acknowledgement, verdict });
+  }
+  states.recordAcknowledgements(acknowledgements);
+  if (states.itemsIn('unverified').length > 0) await verifyTries(states);
+  await inLanes(states.itemsIn('outvoted'), sealsAtOnce, async ({ item, state }) => {
+    states.set(item.id, await stateAfterSeal(states, item, state));
+  });
+}
+
+/** The writes of the row that the tries of a patch have made. */
+function candidatesOf({ write: { id, shard, dots }, onLoss, result }: Committed): Candidate[] {
+  if (onLoss.kind === 'accept') return [{ id, shard, dot: dots[0]!, hlc: result.version.hlc }];
+  return onLoss.tries.map((dot) => ({ id, shard, dot, hlc: null }));
+}
+
+/** Whether the caller will be told that the write has reached QUORUM or ALL. */
+const promisesQuorum = ({ onTimeout }: Attempt, { kind, reached, refusal }: Acknowledgement): boolean =>
+  reached !== 'one' && refusal === undefined && (kind === 'met' || onTimeout === 'degrade');
+
+/** Step 5 for an outvoted patch. */
+async function stateAfterSeal(
+  states: ItemStates,
+  item: KeyItem,
+  { commit, acknowledgement, verdict }: State<'outvoted'>,
+): Promise<ItemState> {
+  const { attempt, writeKind } = states;
+  const { router, deadline, keyed } = attempt;
+  const { seal, isConditional } = writeKind.voting!(attempt, item)!;
+  const tries = candidatesOf(commit);
+  // If false, an earlier try may have acknowledged the write.
+  const isOfThisTry = commit.write.kind === 'new' || !hasIdempotencyKey(attempt) || keyed?.isRetry === false;
+  if (seal === null) await pause(sealPauseMs * random(), deadline.signal);
+  else {
+    const sealed = await seal();
+    if (isPgquorumError(sealed)) return states.failOrDegrade(commit, commit.result, patchInDoubt(sealed));
+    const recorded = withRequestRecord(commit);
+    // It does not matter which write has brought the values, unless the patch had to replace a certain version.
+    if (sealed.hasValues === true && !isConditional)
+      return states.afterReplication(item, recorded, acknowledgement);
+    const outcomes = await earlierOutcomes(router.replicas, attempt, tries, { areSealed: true });
+    if (outcomes.includes('won'))
+      return stateAfterVerification(states, item, { commit: recorded, acknowledgement }, outcomes);
+    // A patch that may have won, or that an earlier try may have acknowledged, is not applied again. It could undo
+    // the writes that have followed it.
+    const doubt = outcomes.find(isPgquorumError);
+    if (doubt !== undefined || (isOfThisTry ? isConditional : verdict === 'undecided'))
+      return states.failOrDegrade(commit, commit.result, patchInDoubt(doubt));
+    if (commit.onLoss.kind === 'fail') return { kind: 'failed', error: commit.onLoss.error };
+  }
+  for (const { dot } of tries) states.lostTries.add(writeName(item.id, dot));
+  // The reason for a redirect may be over. The next try would then outvote the patches on the usual node.
+  states.redirects.delete(item.id);
+  // Readers may have seen the patch before it lost. So no later error of this try may say that nothing was written.
+  return { kind: isOfThisTry && seal !== null ? 'in-doubt' : 'unwritten' };
+}
+
+const patchInDoubt = (cause?: PgquorumError): PgquorumError =>
+  new PgquorumError(
+    'write_outcome_unknown',
+    `the patch is committed, but a patch on another node may win against it${cause ? `: ${cause.detail}` : ''}`,
+    { cause },
+  );
 
 export class PatchVotes {
   readonly #attempt: VoteContext;

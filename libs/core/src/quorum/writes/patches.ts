@@ -32,22 +32,13 @@ import {
   type PatchRecord,
 } from '../replica/writes.ts';
 import { catchUp, baseReplicas, needsCatchUp, seenByOthers } from './catch-up.ts';
-import { Coordination } from './coordination.ts';
+import { commitInGroup, coordinate } from './coordination.ts';
 import { replicasToAsk } from './earlier-tries.ts';
 import type { GroupWrite } from './group-commit.ts';
 import { askAboutRequest } from './idempotency.ts';
 import { commitReserved } from './patch-reservations.ts';
 import { isNotFound, type Written } from './request.ts';
-import {
-  commitInGroup,
-  type Attempt,
-  type NodeAttempt,
-  type Committed,
-  type Outcomes,
-  type Sealed,
-  type Voting,
-  type WriteKind,
-} from './write-kind.ts';
+import type { Attempt, NodeAttempt, Committed, Outcomes, Sealed, Voting, WriteKind } from './write-kind.ts';
 
 export const patching: WriteKind<PatchItem> = {
   commit(attempt, [item]) {
@@ -115,11 +106,11 @@ export function votingOf(attempt: Attempt, item: PatchItem): Voting | null {
 /** The seal is a request of its own, so that no retry takes it for a try of the patch. */
 async function seal(attempt: Attempt, item: PatchItem): Promise<Sealed | PgquorumError> {
   const request = { id: randomId(), bodyHash: null, mustNotCount: true };
-  const { results, commits } = await new Coordination(
+  const { results, commits } = await coordinate(
     { ...attempt, request, keyed: null, level: 'quorum', onTimeout: 'fail', answered: undefined },
     patching,
     [{ ...item, operations: null, ifMatch: null, isSeal: true }],
-  ).run();
+  );
   const result = results.get(item.id)!;
   // A deleted row has no fields to lose.
   return 'error' in result && !isNotFound(result) ? result.error : { hasValues: commits[0]?.hasValues };

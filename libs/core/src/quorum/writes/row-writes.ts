@@ -15,17 +15,11 @@ import {
   type WrittenKey,
 } from '../replica/writes.ts';
 import { catchUpAll } from './catch-up.ts';
+import { commitInGroup } from './coordination.ts';
 import { replicasToAsk } from './earlier-tries.ts';
 import type { GroupWrite } from './group-commit.ts';
 import { recallRequest } from './idempotency.ts';
-import {
-  commitInGroup,
-  type Attempt,
-  type NodeAttempt,
-  type Outcome,
-  type CheckAfterCommit,
-  type WriteKind,
-} from './write-kind.ts';
+import type { Attempt, NodeAttempt, Outcome, CheckAfterCommit, WriteKind } from './write-kind.ts';
 
 type RowWrite<T extends KeyItem> = GroupWrite<T, NodeOutcome>;
 

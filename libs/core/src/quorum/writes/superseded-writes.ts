@@ -1,5 +1,8 @@
 /**
- * Keeps an upsert or delete beyond ONE from losing to a write that was acknowledged before it began.
+ * Writes an upsert or delete a second time if a slow clock has made it lose (steps 6 and 7 of coordination.ts).
+ *
+ * Invariant: among writes that have reached a level beyond ONE, none loses against one that was acknowledged before it
+ * began. A write that was degraded to ONE has no such guarantee.
  *
  * The coordinator may not have received that earlier write, and its clock may be behind. But a majority has the earlier
  * write, so one of the replicas that acknowledge the new write has it too, and reports that another version wins. Then
@@ -11,6 +14,7 @@
  * has won. But the winner may be replaced before the request is repeated, so the first case is stored in a request
  * record (records.ts). docs/internals/decisions.md has the reasons.
  */
+import type { RoutedNode } from '../../nodes/index.ts';
 import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
 import { sameDot } from '../../model/clocks/dot.ts';
 import { hasMergedBeyond } from '../../model/columns/state.ts';
@@ -20,31 +24,45 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { remainingMs } from '../../postgres/deadline.ts';
 import { replicaLists } from '../replica/expected-topology.ts';
 import type { Fate, Replicas } from '../replica/port.ts';
-import type { CurrentVersion } from '../replica/writes.ts';
+import type { CurrentVersion, KeyItem, SecondWrite } from '../replica/writes.ts';
 import type { Acknowledgement, CommittedWrite, LevelContext } from './acknowledgement.ts';
+import { ItemStates, withRequestRecord, type FinalState, type Remedy, type State } from './item-states.ts';
 import { askFates } from './lost-writes.ts';
+import { isNotFound } from './request.ts';
+import type { CheckAfterCommit, Committed } from './write-kind.ts';
 
 /** A request of upserts or of deletes. It is "blind" because its writes do not depend on the current rows. */
-export interface BlindRequest {
+interface BlindRequest {
   readonly id: string;
   readonly deletes: boolean;
 }
 
 /** A write against which another version of its key wins on some replicas. */
-export interface Contested {
+interface Contested {
   readonly write: CommittedWrite;
   readonly winners: NonNullable<Acknowledgement['winners']>;
+}
+
+/**
+ * Returns null unless the writes need steps 6 and 7.
+ *
+ * A coordinator may lack a write that was acknowledged earlier. If its clock is behind too, the new write loses
+ * against the older one. A write that depends on the row, such as a patch, prevents that: its coordinator first
+ * fetches the key's writes from a majority. A plain upsert or delete saves that round trip, and is checked
+ * afterwards. Any two majorities overlap, so in step 4 some replica reports that another version wins.
+ */
+export function checkAfterCommit(states: ItemStates): CheckAfterCommit<KeyItem> | null {
+  const { level, collection } = states.attempt;
+  // ONE promises no order. In a leased collection, the only writer of a shard has all earlier writes.
+  if (level === 'one' || collection.writers !== undefined) return null;
+  return states.writeKind.checkAfterCommit?.(collection) ?? null;
 }
 
 /**
  * Whether the request counts as done if `version` wins. True if the version has seen the write, belongs to the same
  * request, or is a delete like the request.
  */
-export function fulfils(
-  version: CurrentVersion,
-  write: CommittedWrite,
-  { id, deletes }: BlindRequest,
-): boolean {
+function fulfils(version: CurrentVersion, write: CommittedWrite, { id, deletes }: BlindRequest): boolean {
   const { clock, request, deleted } = version;
   const follows = covers(clock, write.dots[0]!) && !hasMergedBeyond(version, knownTo(write));
   return follows || request === id || (deleted && deletes);
@@ -77,15 +95,7 @@ function verdictOf(
   return isMet('quorum', replicaLists(collection, write.shard, nodes), holders) ? 'carried' : 'followed';
 }
 
-/** The gateway applies a remedy to a write that may lose against an older one, unless a winner fulfils the request. */
-export type Remedy =
-  | { readonly kind: 'write-again' }
-  /** An earlier try has taken effect, so a second write is not allowed. */
-  | { readonly kind: 'acknowledge' }
-  /** An earlier try may have taken effect, so a second write is not allowed. */
-  | { readonly kind: 'fail'; readonly error: PgquorumError };
-
-export interface Judgement {
+interface Judgement {
   /**
    * The ids of the writes for which a later winner fulfils the request. A request record must store that fact, so that
    * a repeat does not write again.
@@ -98,7 +108,7 @@ export interface Judgement {
 const fatesWithinMs = 2000;
 
 /** Decides what to do with each contested write. Writes that get no remedy can be acknowledged. */
-export async function judgeContestedWrites(
+async function judgeContestedWrites(
   replicas: Replicas,
   context: LevelContext,
   contested: readonly Contested[],
@@ -170,8 +180,163 @@ const cannotTell = (silent: readonly string[]): PgquorumError =>
       `first, an answer of ${silent.join(' or ')} is needed`,
   );
 
+/**
+ * Step 6. Decides which contested writes can be acknowledged as they are. A winner is rightful if it fulfils the
+ * request: it has seen the write, belongs to the same request, or is a delete like the request.
+ */
+export async function judgeContested(
+  states: ItemStates,
+  { deletes }: CheckAfterCommit<KeyItem>,
+): Promise<void> {
+  const { router, request } = states.attempt;
+  const contested = states.itemsIn('contested');
+  const writes = contested.map(({ state }) => ({ write: state.commit.write, winners: state.winners }));
+  const { carried, remedies } = await judgeContestedWrites(router.replicas, states.attempt, writes, {
+    id: request.id,
+    deletes,
+  });
+
+  for (const { item, state } of contested) {
+    const { result } = state;
+    // A write is "carried" if it is done only because a majority has a rightful winner in its place.
+    const commit = carried.has(item.id) ? withRequestRecord(state.commit) : state.commit;
+    const remedy = remedies.get(item.id);
+    if (remedy === undefined) states.set(item.id, { kind: 'acknowledged', commit, result });
+    // Only a concurrent write can have won, which is an ordinary conflict.
+    else if (commit.hadTryId === true)
+      states.set(item.id, { kind: 'acknowledged', commit: withRequestRecord(commit), result });
+    else states.set(item.id, { kind: 'endangered', commit, result, remedy });
+  }
+}
+
+/** Steps 3 to 5 of coordination.ts. */
+interface Steps {
+  readonly commitItems: (states: ItemStates) => Promise<void>;
+  readonly replicateAndVerify: (states: ItemStates) => Promise<void>;
+}
+
+/**
+ * Step 7. Takes the endangered items through steps 3 and 4 again, with states of their own. This time the
+ * coordinator first fetches the key's writes from a majority, so there is never a third time. `SecondWriteGuard` then
+ * looks at the current version of each key:
+ * - If it is a rightful winner, nothing is written, and that winner is replicated instead.
+ * - Otherwise, with the remedy `write-again`, the key is written a second time, and that write is replicated.
+ * - Otherwise a second write is not allowed, and the remedy is the result: `acknowledge` or `fail`.
+ *
+ * So items with these two remedies come here only for the first case. With `acknowledge`, step 6 has seen a rightful
+ * winner on too few replicas. Until a majority has that winner, a read could still return an older write.
+ *
+ * Returns whether anything was written.
+ */
+export async function rewriteEndangered(
+  states: ItemStates,
+  { deletes, secondWriteKind }: CheckAfterCommit<KeyItem>,
+  { commitItems, replicateAndVerify }: Steps,
+): Promise<boolean> {
+  const endangered = states.itemsIn('endangered');
+  if (endangered.length === 0) return false;
+  const { request } = states.attempt;
+  const guard = new SecondWriteGuard(
+    { id: request.id, deletes },
+    endangered.map(({ state }) => state),
+  );
+  const second = new ItemStates(
+    // `bodyHash: null` skips the lookup of earlier tries, which would only return the first write again.
+    { ...states.attempt, request: { id: request.id, bodyHash: null, mustNotCount: true } },
+    secondWriteKind((node) => guard.onNode(node)),
+    endangered.map(({ item }) => item),
+  );
+  await commitItems(second);
+  const rewritten = new Set(second.commits().map(({ write }) => write.id));
+
+  // Each item that was not written again either gets a winner to replicate, or ends here.
+  for (const { item, state } of endangered) {
+    const secondState = second.get(item.id);
+    if (secondState.kind !== 'failed') continue;
+    const winner = guard.rightfulWinners.get(item.id);
+    // If the guard has prevented the write, the key is reported as not found. The winner then takes its place.
+    if (winner !== undefined && isNotFound(secondState)) {
+      const commit: Committed = { write: winner, result: state.result, onLoss: { kind: 'accept' } };
+      second.set(item.id, { kind: 'committed', commit });
+    } else {
+      states.set(item.id, stateWithoutSecondWrite(states, state, secondState.error));
+    }
+  }
+
+  // The replicas must remember the idempotency key with these writes too.
+  second.attempt = { ...second.attempt, request };
+  await replicateAndVerify(second);
+  for (const { item, state } of states.itemsIn('endangered')) {
+    const secondState = second.finalOf(item.id);
+    if (rewritten.has(item.id)) states.set(item.id, secondState);
+    else states.set(item.id, stateAfterReplicatingWinner(state.commit, secondState));
+  }
+  return rewritten.size > 0;
+}
+
+/** The end of an endangered item for which there is neither a second write nor a rightful winner. */
+function stateWithoutSecondWrite(
+  states: ItemStates,
+  { commit, result, remedy }: State<'endangered'>,
+  cause: PgquorumError,
+): FinalState {
+  switch (remedy.kind) {
+    case 'write-again':
+      return states.failOrDegrade(commit, result, notWrittenAgain(cause));
+    case 'acknowledge':
+      // An earlier try has taken effect.
+      return { kind: 'acknowledged', commit, result };
+    case 'fail':
+      // Too few replicas have answered to tell whether an earlier try has taken effect.
+      return states.failOrDegrade(commit, result, remedy.error);
+  }
+}
+
+/** Keeps step 7 from making a request take effect twice. It is asked about each key while the transaction is open. */
+class SecondWriteGuard {
+  /** The current versions that have made a second write needless, by id. */
+  readonly rightfulWinners = new Map<string, CommittedWrite>();
+  readonly #request: BlindRequest;
+  readonly #endangered: ReadonlyMap<string, State<'endangered'>>;
+
+  constructor(request: BlindRequest, endangered: readonly State<'endangered'>[]) {
+    this.#request = request;
+    this.#endangered = new Map(endangered.map((state) => [state.commit.write.id, state]));
+  }
+
+  onNode(node: RoutedNode): SecondWrite {
+    return {
+      first: new Map([...this.#endangered].map(([id, { commit }]) => [id, commit.write.dots[0]!])),
+      skipsKey: (id, current) => {
+        const { commit, remedy } = this.#endangered.get(id)!;
+        if (current !== undefined && fulfils(current, commit.write, this.#request)) {
+          const { shard } = commit.write;
+          this.rightfulWinners.set(id, {
+            kind: 'found',
+            id,
+            shard,
+            dots: [current.dot],
+            coordinator: node.name,
+          });
+          return true;
+        }
+        // A transaction that has failed since may have seen another version.
+        this.rightfulWinners.delete(id);
+        // If an earlier try may have been acknowledged, a second write could undo the writes that followed it.
+        return remedy.kind !== 'write-again';
+      },
+    };
+  }
+}
+
+/** The item keeps its first write, and succeeds or fails with the replication of the rightful winner. */
+function stateAfterReplicatingWinner(firstCommit: Committed, winnerState: FinalState): FinalState {
+  const isOnMajority = winnerState.kind === 'acknowledged' && winnerState.result.reached !== 'one';
+  return { ...winnerState, commit: isOnMajority ? withRequestRecord(firstCommit) : firstCommit };
+}
+
 /** The error for a request whose first write is committed, and whose second write has failed. */
-export const notWrittenAgain = (cause: PgquorumError): PgquorumError =>
+const notWrittenAgain = (cause: PgquorumError): PgquorumError =>
   cause.entry.retry || cause.code === 'vector_not_found'
     ? new PgquorumError(
         'write_outcome_unknown',

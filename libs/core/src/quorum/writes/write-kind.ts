@@ -11,8 +11,7 @@ import type { ExpectedTopology } from '../replica/expected-topology.ts';
 import type { KeyItem, RequestIdentity, UnchangedKey, SecondWrite } from '../replica/writes.ts';
 import type { Router } from '../routing/router.ts';
 import type { CommittedWrite } from './acknowledgement.ts';
-import { afterEarlierTries } from './earlier-tries.ts';
-import type { GroupCommit, GroupWrite } from './group-commit.ts';
+import type { GroupCommit } from './group-commit.ts';
 import type { QuorumReplicator } from './quorum-replicator.ts';
 import type { WriteContext, Written } from './request.ts';
 import type { writeOrder } from './write-order.ts';
@@ -34,8 +33,10 @@ export interface Attempt extends WriteContext, WriterParts {
 }
 
 /** An attempt on the node that is to commit. */
-export interface NodeAttempt extends Attempt {
-  readonly node: RoutedNode;
+export type RoutedAttempt = Attempt & { readonly node: RoutedNode };
+
+/** An attempt while its commit is being sent. */
+export interface NodeAttempt extends RoutedAttempt {
   readonly expected: readonly ExpectedTopology[];
   readonly progress: CommitProgress;
   /** The last redirect of each item, by id. */
@@ -144,25 +145,4 @@ export interface CheckAfterCommit<T extends KeyItem> {
   readonly deletes: boolean;
   /** Returns the kind of write to use if the key must be written a second time. */
   readonly secondWriteKind: (second: (node: RoutedNode) => SecondWrite) => WriteKind<T>;
-}
-
-/** Commits the items in a transaction that other requests may share. */
-export function commitInGroup<T extends KeyItem, R>(
-  attempt: NodeAttempt,
-  write: GroupWrite<T, R>,
-  items: readonly T[],
-  readsBack = false,
-): Promise<R> {
-  const { router, groups, node, collection, expected, deadline, progress, answered } = attempt;
-  const { nodes } = router;
-  const part = { request: afterEarlierTries(attempt, nodes, attempt.request), items, readsBack };
-  return groups.commit(router.replicas.of(node), {
-    write,
-    collection,
-    part,
-    expected,
-    deadline,
-    progress,
-    answered,
-  });
 }

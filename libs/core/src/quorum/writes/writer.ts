@@ -7,7 +7,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { encodeToken, joinTokens, type Token } from '../replica/token.ts';
 import { type PatchItem, type KeyItem, type WriteItem, type UnchangedKey } from '../replica/writes.ts';
-import { Coordination, errorOfFailedWrite } from './coordination.ts';
+import { coordinate, errorOfFailedWrite } from './coordination.ts';
 import { replicasOf } from './earlier-tries.ts';
 import { GroupCommit } from './group-commit.ts';
 import type { ParsedItem } from './item.ts';
@@ -92,7 +92,7 @@ export class Writer {
     kind: WriteKind<T>,
   ): Promise<Written & { readonly token: string }> {
     const attempt = this.#attempt(context);
-    const { results, token, records } = await new Coordination(attempt, kind, [item]).run();
+    const { results, token, records } = await coordinate(attempt, kind, [item]);
     let result = results.get(item.id)!;
     if (records.size > 0) {
       const kept = await this.#keepUnchanged(attempt, [{ ok: true, item }], {
@@ -128,8 +128,8 @@ export class Writer {
       ? undefined
       : promise;
     const items = parsed.flatMap((entry) => (entry.ok ? [entry.item] : []));
-    const coordination = new Coordination({ ...attempt, answered }, kind, items);
-    const { results, token, records } = await coordination.run().finally(resolve);
+    const coordination = coordinate({ ...attempt, answered }, kind, items);
+    const { results, token, records } = await coordination.finally(resolve);
     return {
       results: parsed.map((parsedItem) =>
         parsedItem.ok ? results.get(parsedItem.item.id)! : { id: parsedItem.id, error: parsedItem.error },
