@@ -142,7 +142,7 @@ export function addHolder(key: PendingKey, node: string, winner: Winner | null |
   if (winner != null) key.winners?.set(node, winner);
 }
 
-export const keysBelowLevel = (level: Consistency, keys: readonly PendingKey[]): PendingKey[] =>
+export const keysBelowLevel = <K extends PendingKey>(level: Consistency, keys: readonly K[]): K[] =>
   keys.filter(({ sets, holders }) => !isMet(level, sets, holders));
 
 export interface LevelContext extends LevelOptions {

@@ -20,7 +20,7 @@
  * Then the leases of the write are confirmed, if it has any. Nothing here undoes a write. If there are too few holders
  * at the deadline, the acknowledgement says so, and the change log still brings the write to the other replicas.
  */
-import type { RoutedNode } from '../../nodes/index.ts';
+import { roundTripTo, type RoutedNode } from '../../nodes/index.ts';
 import type { CollectionRow } from '../../tables/catalog.pg.ts';
 import { leaseOfShard, shardLease } from '../../tables/writers.ts';
 import { keyText } from '../../model/changes/change.ts';
@@ -31,10 +31,11 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { isOver, remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
+import { deadlineIn, isOver, remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
 import { staleMapTries, replicaLists } from '../replica/expected-topology.ts';
 import type { LogLatency } from '../replica/log-latency.ts';
-import type { Router } from '../routing/router.ts';
+import type { Patient } from '../replica/port.ts';
+import { enough, type Router } from '../routing/router.ts';
 import {
   acknowledgementOf,
   addHolder,
@@ -45,13 +46,14 @@ import {
   type Obstacle,
   type PendingKey,
 } from './acknowledgement.ts';
-import { awaitLog } from './await-log.ts';
 import type { Fencing } from './fencing.ts';
 import { StateTransfer, type StateSource, type TransferContext } from './state-transfer.ts';
 
 /** The pause before a write is sent again to a replica that was unavailable. */
 const resendPauseMs = 100;
 const doubtPollMs = 10;
+/** A round of `awaitLog` lasts `ms`, plus `roundTrips` round trips. After a pause, the replicas are chosen again. */
+const logRound = { ms: 500, roundTrips: 4, pauseMs: 50 };
 
 interface ReplicateOptions {
   /** Whether the holders must report it if another version of the key wins against the write. */
@@ -65,6 +67,20 @@ type Way =
   | { readonly kind: 'log'; readonly coordinator: RoutedNode }
   | { readonly kind: 'committed-state'; readonly source: StateSource }
   | { readonly kind: 'state-read-later' };
+
+/** The gateway waits until the change log has brought these writes of `source` to `node`. */
+interface LogWait {
+  readonly node: RoutedNode;
+  readonly source: RoutedNode;
+  readonly keys: readonly PendingKey[];
+}
+
+interface LogOptions {
+  /** If set, a write counts only if its dots have this node number. */
+  readonly confirming?: Promise<number | null> | undefined;
+  /** If set, the replicas wait however slow the log is, until this returns true. */
+  readonly isEnough?: () => boolean;
+}
 
 interface SendPlan {
   /** The sources that a round tries, the best one first. */
@@ -181,16 +197,38 @@ export class QuorumReplicator {
 
   /**
    * Like `replicate`, but only waits for the change log, and never sends states. Used for the writes of a transaction,
-   * which each replica must apply together.
+   * which each replica must apply together. The caller must have checked that their nodes have a confirmed identity.
    */
   async awaitLog(
     context: LevelContext,
     writes: readonly CommittedWrite[],
     { checksLeases }: { readonly checksLeases: boolean },
   ): Promise<Map<string, Acknowledgement>> {
-    const keys = await awaitLog(this.#router, context, writes);
-    if (checksLeases) return this.#acknowledgeUnderLeases(context, writes, keys);
-    return acknowledgementsOf(context, writes, keys);
+    const { nodes } = this.#router;
+    const { level, deadline } = context;
+    let { collection } = context;
+    const keys = writes.map(({ kind, id, shard, dots, coordinator }) => {
+      const holders = new Set(kind === 'new' ? [coordinator] : []);
+      return { id, shard, dots, coordinator, holders, sets: replicaLists(collection, shard, nodes) };
+    });
+    // Replicas with another shard map refuse to answer.
+    const reloadSets = async (): Promise<void> => {
+      collection = await this.#reloadCollection(collection, deadline);
+      for (const key of keys) key.sets = replicaLists(collection, key.shard, nodes);
+    };
+    const isEnough = (): boolean => keys.every(({ sets, holders }) => isMet(level, sets, holders));
+    const runRound = async (round: number): Promise<boolean> => {
+      if (round > 0) await reloadSets();
+      if (isOver(deadline)) return true;
+      const roundMs = logRound.ms + logRound.roundTrips * Math.max(...nodes.all.map(roundTripTo));
+      const roundEnd = deadlineIn(Math.min(roundMs, remainingMs(deadline)));
+      await this.#waitForLog({ collection, deadline: roundEnd }, this.#waitsOnAll(level, keys), { isEnough });
+      return isEnough();
+    };
+    if (!(await until(runRound, { everyMs: logRound.pauseMs, deadline }))) await reloadSets();
+    const keysById = new Map(keys.map((key) => [key.id, key]));
+    if (checksLeases) return this.#acknowledgeUnderLeases(context, writes, keysById);
+    return acknowledgementsOf(context, writes, keysById);
   }
 
   /**
@@ -215,7 +253,7 @@ export class QuorumReplicator {
     const way = this.#chooseFirstWay(writes);
     switch (way.kind) {
       case 'log':
-        await this.#waitForLog(context, way.coordinator, writes, keys);
+        await this.#waitForNearest(context, way.coordinator, writes, keys);
         return this.#sendStates(context, writes[0]!, keys);
       case 'committed-state':
         return this.#sendStates(context, writes[0]!, keys, way.source);
@@ -237,40 +275,75 @@ export class QuorumReplicator {
 
   // By the log.
 
-  /**
-   * Waits for the change log, and adds the replicas that it has reached to the holders. The wait ends after a few times
-   * the usual lag: between 50 ms and a second, plus round trips (`patienceMs` in quorum/replica/log-latency.ts).
-   */
+  /** Waits for the change log until the deadline at most, and adds the replicas that it has reached to the holders. */
   async #waitForLog(
-    { collection, deadline, level }: LevelContext,
-    coordinator: RoutedNode,
+    { collection, deadline }: Pick<LevelContext, 'collection' | 'deadline'>,
+    waits: readonly LogWait[],
+    { confirming, isEnough }: LogOptions,
+  ): Promise<void> {
+    if (waits.length === 0) return;
+    const patient: Patient | undefined = isEnough && new Set();
+    const arrivals = waits.map(async ({ node, source, keys }) => {
+      const [confirmedNumber, arrived] = await Promise.all([
+        confirming,
+        this.#router.replicas.of(node).awaitWrites(source, { collection, keys }, patient),
+      ]);
+      for (const key of keys) {
+        const isConfirmed =
+          confirming === undefined || key.dots.every(({ origin }) => origin === confirmedNumber);
+        if (arrived.has(key) && isConfirmed) addHolder(key, node.name, arrived.get(key));
+      }
+    });
+    const ended: Promise<unknown> =
+      isEnough === undefined ? Promise.all(arrivals) : enough(arrivals, isEnough);
+    await within(deadline, ended).catch(() => undefined); // the result is in `key.holders`
+    patient?.forEach((giveUp) => giveUp());
+  }
+
+  /** For writes that cannot be sent directly: a wait on each replica that is up, and lacks a key below its level. */
+  #waitsOnAll(
+    level: Consistency,
+    keys: readonly (PendingKey & { readonly coordinator: string })[],
+  ): LogWait[] {
+    const { nodes } = this.#router;
+    const belowLevel = keysBelowLevel(level, keys);
+    return nodes.all.flatMap((node) => {
+      const lacks = ({ sets, holders }: PendingKey): boolean =>
+        node.isUp && everyReplica(sets).includes(node.name) && !holders.has(node.name);
+      const byCoordinator = Map.groupBy(belowLevel.filter(lacks), ({ coordinator }) => coordinator);
+      return [...byCoordinator].map(([name, lacked]) => ({
+        node,
+        source: nodes.byName(name) ?? node,
+        keys: lacked,
+      }));
+    });
+  }
+
+  /**
+   * For writes that can also be sent directly: waits only for the nearest replicas. The wait ends after a few times the
+   * usual lag: between 50 ms and a second, plus round trips (`patienceMs` in quorum/replica/log-latency.ts).
+   */
+  #waitForNearest(
+    context: LevelContext,
+    source: RoutedNode,
     writes: readonly CommittedWrite[],
     keys: readonly PendingKey[],
   ): Promise<void> {
-    const { replicas } = this.#router;
-    const waits = keys.flatMap((key) =>
-      this.#replicasToAwait(coordinator, key, level).map((node) => ({ node, key })),
+    const pairs = keys.flatMap((key) =>
+      this.#replicasToAwait(source, key, context.level).map((node) => ({ node, key })),
     );
-    if (waits.length === 0) return;
+    const byNode = Map.groupBy(pairs, ({ node }) => node);
+    const waits = [...byNode].map(([node, own]) => ({ node, source, keys: own.map(({ key }) => key) }));
 
     // A replica recognizes a write by its dot: the coordinator's node number and a counter. A node that was restored
     // from a backup may use a dot twice. So an arrival counts only if the coordinator's number is confirmed. After each
     // start of a server, the replicator process confirms it by comparing the database with what the other nodes
     // remember of it (membership/identity/identity.pg.ts).
-    const isConfirmedByCommit = writes.every((write) => write.isConfirmed === true);
-    const confirming = isConfirmedByCommit ? undefined : replicas.of(coordinator).confirmedNumber(deadline);
-    const arrivals = [...Map.groupBy(waits, ({ node }) => node)].map(async ([node, waitsOfNode]) => {
-      const awaited = waitsOfNode.map(({ key }) => key);
-      const [confirmedNumber, arrived] = await Promise.all([
-        confirming,
-        replicas.of(node).awaitWrites(coordinator, { collection, keys: awaited }),
-      ]);
-      for (const key of awaited) {
-        const isConfirmed = isConfirmedByCommit || key.dots.every(({ origin }) => origin === confirmedNumber);
-        if (arrived.has(key) && isConfirmed) addHolder(key, node.name, arrived.get(key));
-      }
-    });
-    await within(deadline, Promise.all(arrivals)).catch(() => undefined); // the result is in `key.holders`
+    const mustAsk = waits.length > 0 && writes.some((write) => write.isConfirmed !== true);
+    const confirming = mustAsk
+      ? this.#router.replicas.of(source).confirmedNumber(context.deadline)
+      : undefined;
+    return this.#waitForLog(context, waits, { confirming });
   }
 
   /**
