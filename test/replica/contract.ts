@@ -224,8 +224,8 @@ export function replicaContract(subject: () => Subject): void {
       soon(),
     );
     expect([await on(0).readFates(question), await on(1).readFates(question)]).toMatchObject([
-      [{ isCarried: false }],
-      [{ isCarried: true }],
+      [{ isFulfilled: false }],
+      [{ isFulfilled: true }],
     ]);
 
     const asked: unknown[] = [];

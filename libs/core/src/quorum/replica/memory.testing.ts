@@ -377,7 +377,7 @@ export class MemoryReplica implements Replica {
           mayBeLost: losses.some(({ clock }) => covers(clock, dot)),
           won: own.flatMap((write) => (write.cameSuperseded ? [] : write.dot)),
           isSecond: own.some((write) => write.dot.origin === dot.origin && write.dot.counter < dot.counter),
-          isCarried: this.#unchangedOf(request ?? '', id).some(({ origin }) => origin !== null),
+          isFulfilled: this.#unchangedOf(request ?? '', id).some(({ origin }) => origin !== null),
           generation: null,
         };
       }),

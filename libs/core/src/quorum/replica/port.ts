@@ -200,7 +200,7 @@ export interface FateQuery {
   readonly deadline: Deadline;
   /** `lease` is the name of the lease that protects the shard of the key, if there is one. */
   readonly writes: readonly { readonly id: string; readonly dot: Dot; readonly lease?: string | undefined }[];
-  /** The id of the request that made the writes. Needed for `won`, `isSecond` and `isCarried`. */
+  /** The id of the request that made the writes. Needed for `won`, `isSecond` and `isFulfilled`. */
   readonly request?: string | undefined;
 }
 
@@ -223,7 +223,7 @@ export interface Fate {
    */
   readonly isSecond: boolean;
   /** A record of the request says that the key need not be written again. */
-  readonly isCarried: boolean;
+  readonly isFulfilled: boolean;
   /** The number of the shard's writer generation. */
   readonly generation: number | null;
 }

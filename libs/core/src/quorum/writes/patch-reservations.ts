@@ -20,7 +20,7 @@
  *
  * Two writers would keep outvoting each other. So a gateway follows other gateways to a later replica of the shard,
  * for as long as they patch the row there. docs/internals/decisions.md says why this is not a lease. A gateway also
- * follows the claim of a transaction, to any replica (../transactions/patch-claims.ts).
+ * follows the claim of a transaction, to any replica (features/transactions).
  */
 import { roundTripTo, type RoutedNode } from '../../nodes/index.ts';
 import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';

@@ -73,12 +73,12 @@ const knownTo = ({ clock, dots }: CommittedWrite): Clock => ({ ...clock, [dots[0
 
 /**
  * - `unopposed`: only the coordinator itself has written the key again. This is the usual case for a busy key.
- * - `carried`: the winning version fulfils the request (see `fulfils`), and a majority has that winner.
+ * - `fulfilled`: the winning version fulfils the request (see `fulfils`), and a majority has that winner.
  * - `followed`: the winner fulfils the request, but too few replicas are known to have it. Without that winner an
  *   earlier write could still win.
  * - `superseded`: the winning version has not seen the request's write.
  */
-type Verdict = 'unopposed' | 'carried' | 'followed' | 'superseded';
+type Verdict = 'unopposed' | 'fulfilled' | 'followed' | 'superseded';
 
 function verdictOf(
   { nodes }: Replicas,
@@ -92,7 +92,7 @@ function verdictOf(
   if (all.every(({ seen }) => includes(knownTo(write), seen))) return 'unopposed';
   const having = [...winners].flatMap(([name, { version }]) => (sameDot(version.dot, top.dot) ? name : []));
   const holders = new Set([nodes.nameOf(top.dot.origin), ...having]);
-  return isMet('quorum', replicaLists(collection, write.shard, nodes), holders) ? 'carried' : 'followed';
+  return isMet('quorum', replicaLists(collection, write.shard, nodes), holders) ? 'fulfilled' : 'followed';
 }
 
 interface Judgement {
@@ -100,7 +100,7 @@ interface Judgement {
    * The ids of the writes for which a later winner fulfils the request. A request record must store that fact, so that
    * a repeat does not write again.
    */
-  readonly carried: Set<string>;
+  readonly fulfilled: Set<string>;
   /** The writes that cannot be acknowledged yet, by id. */
   readonly remedies: Map<string, Remedy>;
 }
@@ -114,12 +114,12 @@ async function judgeContestedWrites(
   contested: readonly Contested[],
   request: BlindRequest,
 ): Promise<Judgement> {
-  const judgement: Judgement = { carried: new Set(), remedies: new Map() };
+  const judgement: Judgement = { fulfilled: new Set(), remedies: new Map() };
   const repeated: { readonly write: CommittedWrite; readonly verdict: Verdict }[] = [];
   for (const contest of contested) {
     const { write } = contest;
     const verdict = verdictOf(replicas, context, contest, request);
-    if (verdict === 'carried') judgement.carried.add(write.id);
+    if (verdict === 'fulfilled') judgement.fulfilled.add(write.id);
     else if (verdict !== 'unopposed') {
       if (write.kind === 'new') judgement.remedies.set(write.id, { kind: 'write-again' });
       else repeated.push({ write, verdict });
@@ -138,8 +138,8 @@ async function judgeContestedWrites(
       write,
       new Map([...answers].map(([name, fates]) => [name, fates[at]!])),
     );
-    const hasTakenEffect = past === 'won' || past === 'carried';
-    if (past === 'carried') judgement.carried.add(write.id);
+    const hasTakenEffect = past === 'won' || past === 'fulfilled';
+    if (past === 'fulfilled') judgement.fulfilled.add(write.id);
     if (hasTakenEffect && verdict === 'superseded') continue;
     if (past === 'lost') judgement.remedies.set(write.id, { kind: 'write-again' });
     else if (hasTakenEffect) judgement.remedies.set(write.id, { kind: 'acknowledge' });
@@ -150,14 +150,14 @@ async function judgeContestedWrites(
 
 /**
  * Whether an earlier try could have been acknowledged: it has `won` on a majority, or a later winner has fulfilled the
- * request (`carried`). `fates` has the answers of the replicas, by node name.
+ * request (`fulfilled`). `fates` has the answers of the replicas, by node name.
  */
 function pastOf(
   { nodes }: Replicas,
   { collection }: LevelContext,
   write: CommittedWrite,
   fates: ReadonlyMap<string, Fate>,
-): 'won' | 'carried' | 'lost' | PgquorumError {
+): 'won' | 'fulfilled' | 'lost' | PgquorumError {
   const all = [...fates.values()];
   const sets = replicaLists(collection, write.shard, nodes);
   // For each try, list the nodes on which it has won. `write` is only one of the tries, and another may have won.
@@ -168,7 +168,7 @@ function pastOf(
   const hasWonWith = (others: readonly string[]): boolean =>
     wonOn.some((names) => isMet('quorum', sets, new Set([...names, ...others])));
   if (hasWonWith([]) || all.some(({ isSecond }) => isSecond)) return 'won';
-  if (all.some(({ isCarried }) => isCarried)) return 'carried';
+  if (all.some(({ isFulfilled }) => isFulfilled)) return 'fulfilled';
   const silent = everyReplica(sets).filter((name) => !fates.has(name));
   return hasWonWith(silent) ? cannotTell(silent) : 'lost';
 }
@@ -191,15 +191,15 @@ export async function judgeContested(
   const { router, request } = states.attempt;
   const contested = states.itemsIn('contested');
   const writes = contested.map(({ state }) => ({ write: state.commit.write, winners: state.winners }));
-  const { carried, remedies } = await judgeContestedWrites(router.replicas, states.attempt, writes, {
+  const { fulfilled, remedies } = await judgeContestedWrites(router.replicas, states.attempt, writes, {
     id: request.id,
     deletes,
   });
 
   for (const { item, state } of contested) {
     const { result } = state;
-    // A write is "carried" if it is done only because a majority has a rightful winner in its place.
-    const commit = carried.has(item.id) ? withRequestRecord(state.commit) : state.commit;
+    // A write is "fulfilled" if it is done only because a majority has a rightful winner in its place.
+    const commit = fulfilled.has(item.id) ? withRequestRecord(state.commit) : state.commit;
     const remedy = remedies.get(item.id);
     if (remedy === undefined) states.set(item.id, { kind: 'acknowledged', commit, result });
     // Only a concurrent write can have won, which is an ordinary conflict.

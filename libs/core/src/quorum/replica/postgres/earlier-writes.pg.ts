@@ -39,7 +39,7 @@ const fatesStatement = (table: CollectionTable): NamedStatement =>
          union select jsonb_build_object('origin', v.origin, 'counter', v.counter) where v.request = $6::uuid) as won,
        exists (select ${triesSql} and r.origin = u.origin and r.counter < u.counter offset 0) as "isSecond",
        exists (select from pgquorum.request_record r, jsonb_to_recordset(r.content::jsonb) k(id text, origin smallint)
-         where r.request = $6::uuid and r.kind = 'unchanged' and k.id = u.id and k.origin is not null) as "isCarried",
+         where r.request = $6::uuid and r.kind = 'unchanged' and k.id = u.id and k.origin is not null) as "isFulfilled",
        (select (l.details -> 'generation' ->> 'number')::int from pgquorum.lease l
          where l.resource = u.lease collate "C") as generation
      from unnest($2::text[], $3::smallint[], $4::bigint[], $5::text[])
