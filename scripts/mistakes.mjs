@@ -356,9 +356,9 @@ export const mistakes = [
   },
   {
     guarantee: 'Once only',
-    name: 'carried-write-has-no-record',
+    name: 'fulfilled-write-has-no-record',
     file: `${core}/quorum/writes/superseded-writes.ts`,
-    text: "if (verdict === 'fulfilled') judgement.carried.add(write.id);",
+    text: "if (verdict === 'fulfilled') judgement.fulfilled.add(write.id);",
     replacement: "if (verdict === 'fulfilled') continue;",
     testFile: 'test/simulation/repeats.test.ts',
     test: 'a write that a later one has carried past a concurrent write is not done again when that one has lost too',

@@ -1,6 +1,7 @@
 /**
  * Connections to nodes. Every session of pgquorum commits durably (`synchronous_commit = on`), because nothing that it
- * has acknowledged or relied on may be lost.
+ * has acknowledged or relied on may be lost. A few transactions switch that off, above all those that apply a log,
+ * which keeps their changes until they are flushed.
  */
 import { Socket } from 'node:net';
 import { callbackify } from 'node:util';

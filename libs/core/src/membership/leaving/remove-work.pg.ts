@@ -17,8 +17,9 @@
  * A node is lost. Changes that only some nodes had received from it will never be sent again. So the others compare
  * their data and merge whole states in both directions, as soon as no changes of the lost node are parked any more.
  * They first redo its parts of committed transactions, and with Kafka they read its topic to the end. The edges of the
- * lost node are closed before the comparison, so that the node cannot send changes during it. Other nodes get copies of
- * the shards that it held. A change of the lost node that one node has parked or refused is copied to all others.
+ * lost node are closed and its numbers are retired before the comparison, so that the node cannot send changes during
+ * it. Other nodes get copies of the shards that it held. A change of the lost node that one node has parked or refused
+ * is copied to all others.
  *
  * A node that joins or leaves may wait for the lost node. So a lost node is removed even while another node joins or
  * leaves. Invariant: the members that count for a majority change by one node at a time, and the lost node goes first

@@ -1,6 +1,6 @@
 /**
- * Makes sure that the remaining nodes have everything before a node is removed. It checks the positions of the logs,
- * and compares the versions of all nodes, which also repairs differences.
+ * Makes sure that the remaining nodes have everything before a node leaves, or after one is lost. It checks the
+ * positions of the logs, and compares the versions of all nodes, which also repairs differences.
  */
 import type pg from 'pg';
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';

@@ -344,7 +344,8 @@ const settingsStatement = statement(
 /**
  * The query is a single statement, because each further statement would add about a hundred bytes of network traffic.
  * Its subqueries run from the inside out. The check of the topology takes a lock, so it comes after the wait. Then the
- * writes are looked up again, and the commit waits until those that were found are on disk (flushSql).
+ * writes are looked up again, and the commit waits until those that were found are on disk. `pg_logical_emit_message`
+ * causes that: it gives the transaction a record in the WAL, which its commit must flush with all earlier ones.
  */
 function arrivalStatement(found: NamedStatement, check: Prepared): NamedStatement {
   const [ids, origins, counters, requests, withinMs, untilMs] = [1, 2, 3, 4, 5, 6].map(
