@@ -15,17 +15,11 @@ import {
   type WrittenKey,
 } from '../replica/writes.ts';
 import { catchUpAll } from './catch-up.ts';
+import { commitInGroup } from './coordination.ts';
 import { replicasToAsk } from './earlier-tries.ts';
 import type { GroupWrite } from './group-commit.ts';
 import { recallRequest } from './idempotency.ts';
-import {
-  commitInGroup,
-  type Attempt,
-  type NodeAttempt,
-  type Outcome,
-  type CheckAfterCommit,
-  type WriteKind,
-} from './write-kind.ts';
+import type { Attempt, NodeAttempt, Outcome, CheckAfterCommit, WriteKind } from './write-kind.ts';
 
 type RowWrite<T extends KeyItem> = GroupWrite<T, NodeOutcome>;
 
@@ -40,7 +34,7 @@ export const rowKind = <T extends KeyItem>(
   async commit(attempt, items) {
     const { router, replicator, node, collection } = attempt;
     // A write that counts cannot be done again, so it must not lose against an earlier write.
-    if (readsRows(collection) || attempt.request.permit !== undefined)
+    if (readsRows(collection) || attempt.request.tryId !== undefined)
       await catchUpAll(router, attempt, node, items);
     const outcome = await commitInGroup(
       attempt,
@@ -147,7 +141,7 @@ function outcomeOf(attempt: NodeAttempt, item: KeyItem, { written, recorded, sta
       state: states?.get(keyText(keyOf(collection, id))),
     },
     record: row.own ? undefined : { id, origin: row.origin, counter: row.counter },
-    hadPermit: attempt.request.permit !== undefined,
+    hadTryId: attempt.request.tryId !== undefined,
     onLoss: { kind: 'accept' },
   };
 }
