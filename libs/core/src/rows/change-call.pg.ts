@@ -96,7 +96,7 @@ export class ChangeCalls {
     const identity = identify(context);
     const key = { request: keyIdOf(identity), bodyHash: identity.bodyHash! };
     const earlier = commonestPlan(await findRecords(router.replicas, key, { level, deadline }));
-    let stored: Stored | undefined = earlier && { record: earlier, holders: [] };
+    let stored: Stored | undefined = earlier && { record: earlier, acked: [] };
     if (stored === undefined) {
       const ids = await this.#findAll(context, change);
       const [home] = ids === null ? await jobs.homes() : [];

@@ -278,14 +278,14 @@ export class LevelReader {
       id,
       shard,
       dots: [],
-      holders: new Set<string>(),
+      acked: new Set<string>(),
       sets,
     }));
     await this.#replicator.replicateFrom(home, spreading, { collection, level, deadline });
-    for (const { id, holders, sets: newest, locks } of spreading) {
+    for (const { id, acked, sets: newest, locks } of spreading) {
       const isThere = rows.get(id)?.seen != null;
       // If the key was never written, there is nothing to send.
-      const held = !isThere || isMet(level, newest, holders);
+      const held = !isThere || isMet(level, newest, acked);
       const [lock] = locks?.values() ?? [];
       if (!held && lock !== undefined) throw lock;
       found.set(

@@ -39,12 +39,12 @@ export interface Acknowledgement {
 }
 
 export function acknowledgementOf(key: PendingKey, level: Consistency, coordinator: string): Acknowledgement {
-  const { holders, sets, locks, winners } = key;
-  const kind = isMet(level, sets, holders) ? 'met' : 'not-met';
+  const { acked, sets, locks, winners } = key;
+  const kind = isMet(level, sets, acked) ? 'met' : 'not-met';
   return {
     kind,
-    acks: holders.size > 0 ? [...holders] : [coordinator],
-    reached: kind === 'not-met' ? (reachedBy(sets, holders) ?? 'one') : level,
+    acks: acked.size > 0 ? [...acked] : [coordinator],
+    reached: kind === 'not-met' ? (reachedBy(sets, acked) ?? 'one') : level,
     required: requiredOf(level, sets),
     locks: [...(locks?.values() ?? [])].map(({ detail }) => detail),
     winners,
@@ -122,7 +122,7 @@ export interface CommittedWrite {
 /** A written key that is being replicated, and the nodes that have it so far. */
 export interface PendingKey extends AwaitedKey {
   /** Names of the nodes that have the writes in `dots`. */
-  readonly holders: Set<string>;
+  readonly acked: Set<string>;
   sets: ReplicaLists;
   /** If set, collects the winning version on each node where this write does not win, by node name. */
   readonly winners?: Map<string, Winner> | undefined;
@@ -136,14 +136,14 @@ export interface PendingKey extends AwaitedKey {
 export type Obstacle = 'unavailable' | 'stale-map';
 
 /** Records that a node has the write. If another write wins on that node, also records that winner. */
-export function addHolder(key: PendingKey, node: string, winner: Winner | null | undefined): void {
-  key.holders.add(node);
+export function addAck(key: PendingKey, node: string, winner: Winner | null | undefined): void {
+  key.acked.add(node);
   key.locks?.delete(node);
   if (winner != null) key.winners?.set(node, winner);
 }
 
 export const keysBelowLevel = <K extends PendingKey>(level: Consistency, keys: readonly K[]): K[] =>
-  keys.filter(({ sets, holders }) => !isMet(level, sets, holders));
+  keys.filter(({ sets, acked }) => !isMet(level, sets, acked));
 
 export interface LevelContext extends LevelOptions {
   readonly collection: CollectionRow;

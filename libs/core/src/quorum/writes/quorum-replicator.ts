@@ -38,7 +38,7 @@ import type { Patient } from '../replica/port.ts';
 import { enough, type Router } from '../routing/router.ts';
 import {
   acknowledgementOf,
-  addHolder,
+  addAck,
   keysBelowLevel,
   type Acknowledgement,
   type CommittedWrite,
@@ -160,8 +160,8 @@ export class QuorumReplicator {
   needsCommittedState({ collection, level }: LevelContext, node: RoutedNode, shard: ShardNumber): boolean {
     if (level === 'one') return false;
     const sets = replicaLists(collection, shard, this.#router.nodes);
-    const holders = new Set([node.name]);
-    return !isMet(level, sets, holders) && this.#replicasToAwait(node, { sets, holders }, level).length === 0;
+    const acked = new Set([node.name]);
+    return !isMet(level, sets, acked) && this.#replicasToAwait(node, { sets, acked }, level).length === 0;
   }
 
   // After the commit.
@@ -176,14 +176,14 @@ export class QuorumReplicator {
     const keys = new Map<string, PendingKey>();
     for (const { kind, id, shard, dots, coordinator } of writes) {
       // The coordinator of a write that was only found may no longer have it. Beyond ONE, it is asked like any replica.
-      const holders = new Set(kind === 'new' || level === 'one' ? [coordinator] : []);
+      const acked = new Set(kind === 'new' || level === 'one' ? [coordinator] : []);
       const sets = replicaLists(collection, shard, this.#router.nodes);
       keys.set(id, {
         id,
         shard,
         dots,
         request,
-        holders,
+        acked,
         sets,
         winners: wantsWinners ? new Map() : undefined,
       });
@@ -208,15 +208,15 @@ export class QuorumReplicator {
     const { level, deadline } = context;
     let { collection } = context;
     const keys = writes.map(({ kind, id, shard, dots, coordinator }) => {
-      const holders = new Set(kind === 'new' ? [coordinator] : []);
-      return { id, shard, dots, coordinator, holders, sets: replicaLists(collection, shard, nodes) };
+      const acked = new Set(kind === 'new' ? [coordinator] : []);
+      return { id, shard, dots, coordinator, acked, sets: replicaLists(collection, shard, nodes) };
     });
     // Replicas with another shard map refuse to answer.
     const reloadSets = async (): Promise<void> => {
       collection = await this.#reloadCollection(collection, deadline);
       for (const key of keys) key.sets = replicaLists(collection, key.shard, nodes);
     };
-    const isEnough = (): boolean => keys.every(({ sets, holders }) => isMet(level, sets, holders));
+    const isEnough = (): boolean => keys.every(({ sets, acked }) => isMet(level, sets, acked));
     const runRound = async (round: number): Promise<boolean> => {
       if (round > 0) await reloadSets();
       if (isOver(deadline)) return true;
@@ -233,7 +233,7 @@ export class QuorumReplicator {
 
   /**
    * Sends the states of keys from one node to the other replicas. Resolves when each key has reached its level, when no
-   * more replicas can be reached, or at the deadline. `holders` of each key then names the nodes that have it. Never
+   * more replicas can be reached, or at the deadline. `acked` of each key then names the nodes that have it. Never
    * rejects.
    */
   replicateFrom(node: RoutedNode, keys: readonly PendingKey[], context: TransferContext): Promise<void> {
@@ -291,12 +291,12 @@ export class QuorumReplicator {
       for (const key of keys) {
         const isConfirmed =
           confirming === undefined || key.dots.every(({ origin }) => origin === confirmedNumber);
-        if (arrived.has(key) && isConfirmed) addHolder(key, node.name, arrived.get(key));
+        if (arrived.has(key) && isConfirmed) addAck(key, node.name, arrived.get(key));
       }
     });
     const ended: Promise<unknown> =
       isEnough === undefined ? Promise.all(arrivals) : enough(arrivals, isEnough);
-    await within(deadline, ended).catch(() => undefined); // the result is in `key.holders`
+    await within(deadline, ended).catch(() => undefined); // the result is in `key.acked`
     patient?.forEach((giveUp) => giveUp());
   }
 
@@ -308,8 +308,8 @@ export class QuorumReplicator {
     const { nodes } = this.#router;
     const belowLevel = keysBelowLevel(level, keys);
     return nodes.all.flatMap((node) => {
-      const lacks = ({ sets, holders }: PendingKey): boolean =>
-        node.isUp && everyReplica(sets).includes(node.name) && !holders.has(node.name);
+      const lacks = ({ sets, acked }: PendingKey): boolean =>
+        node.isUp && everyReplica(sets).includes(node.name) && !acked.has(node.name);
       const byCoordinator = Map.groupBy(belowLevel.filter(lacks), ({ coordinator }) => coordinator);
       return [...byCoordinator].map(([name, lacked]) => ({
         node,
@@ -352,22 +352,22 @@ export class QuorumReplicator {
    */
   #replicasToAwait(
     coordinator: RoutedNode,
-    { sets, holders }: Pick<PendingKey, 'sets' | 'holders'>,
+    { sets, acked }: Pick<PendingKey, 'sets' | 'acked'>,
     level: Consistency,
   ): RoutedNode[] {
     const latencyOf = (node: RoutedNode): LogLatency =>
       this.#router.replicas.of(node).latencyFrom(coordinator);
     const candidates = this.#nodesOf(sets)
-      .filter((node) => !holders.has(node.name) && node.isUp && latencyOf(node).isFast(monotonicMs()))
+      .filter((node) => !acked.has(node.name) && node.isUp && latencyOf(node).isFast(monotonicMs()))
       .toSorted((a, b) => latencyOf(a).usualMs - latencyOf(b).usualMs);
     const chosen: RoutedNode[] = [];
-    const expectedHolders = new Set(holders);
+    const expectedAcks = new Set(acked);
     for (const node of candidates) {
-      if (isMet(level, sets, expectedHolders)) break;
+      if (isMet(level, sets, expectedAcks)) break;
       chosen.push(node);
-      expectedHolders.add(node.name);
+      expectedAcks.add(node.name);
     }
-    return isMet(level, sets, expectedHolders) ? chosen : [];
+    return isMet(level, sets, expectedAcks) ? chosen : [];
   }
 
   // By the committed state, and by a state read later. They differ only in the source of the state.
@@ -534,7 +534,7 @@ export class QuorumReplicator {
     if (acks.includes(writer)) return acknowledgement;
     const node = this.#router.nodes.byName(writer);
     if (node?.isUp === true) await this.replicateFrom(node, [key], context);
-    return key.holders.has(writer) ? { ...acknowledgement, acks: [...acks, writer] } : acknowledgement;
+    return key.acked.has(writer) ? { ...acknowledgement, acks: [...acks, writer] } : acknowledgement;
   }
 
   /** Reads the collection and its shard map again. If no node can be asked, the caller goes on with the old one. */

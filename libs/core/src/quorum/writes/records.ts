@@ -53,7 +53,7 @@ export function findRecords(
 export interface Stored {
   readonly record: RequestRecord;
   /** The names of the nodes that are known to have the record on disk. */
-  readonly holders: readonly string[];
+  readonly acked: readonly string[];
 }
 
 /**
@@ -68,7 +68,7 @@ export function storeRecord(
 ): Promise<Stored> {
   return withFirst(order, async (node) => ({
     record: await replicas.of(node).createRecord(record, deadline),
-    holders: [node.name],
+    acked: [node.name],
   }));
 }
 
@@ -85,24 +85,24 @@ const resendPauseMs = 100;
  */
 export async function replicateRecord(
   replicas: Replicas,
-  { record, holders: known }: Stored,
+  { record, acked: known }: Stored,
   { level, deadline, sets: replicaSets }: RecordLevel,
 ): Promise<Consistency> {
   if (level === 'one') return level;
   const { nodes } = replicas;
-  const holders = new Set(known);
+  const acked = new Set(known);
   const rivals = new Set<string>();
   const sets = (): ReplicaLists => replicaSets ?? everyNode(nodes);
   const lacking = (): RoutedNode[] =>
     everyReplica(sets())
       .flatMap((name) => nodes.byName(name) ?? [])
-      .filter((node) => node.takesWrites && !holders.has(node.name) && !rivals.has(node.name));
+      .filter((node) => node.takesWrites && !acked.has(node.name) && !rivals.has(node.name));
   const isReached = (): boolean =>
     level === 'all' && replicaSets === undefined
-      ? isMet('quorum', sets(), holders) && lacking().length === 0
-      : isMet(level, sets(), holders);
+      ? isMet('quorum', sets(), acked) && lacking().length === 0
+      : isMet(level, sets(), acked);
   const send = async (node: RoutedNode): Promise<void> => {
-    ((await replicas.of(node).copyRecord(record, deadline)) ? holders : rivals).add(node.name);
+    ((await replicas.of(node).copyRecord(record, deadline)) ? acked : rivals).add(node.name);
   };
   const isSuperseded = (): boolean =>
     rivals.size > 0 &&
@@ -124,7 +124,7 @@ export async function replicateRecord(
     return isReached();
   };
   if (!(await until(sendOnce, { everyMs: resendPauseMs, deadline })) && !isDone())
-    return reachedBy(sets(), holders) ?? 'one';
+    return reachedBy(sets(), acked) ?? 'one';
   return level;
 }
 

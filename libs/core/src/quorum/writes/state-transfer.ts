@@ -1,8 +1,8 @@
 /**
  * Takes the states of keys from one source, and sends them to the replicas that lack them. The result is recorded on
- * each key: its new holders, and the obstacles. quorum-replicator.ts chooses the sources, and retries.
+ * each key: its new acks, and the obstacles. quorum-replicator.ts chooses the sources, and retries.
  *
- * Invariant: a state is sent only if it includes the key's write. So each replica that merges it is a holder.
+ * Invariant: a state is sent only if it includes the key's write. So each replica that merges it has the write.
  */
 import type { RoutedNode } from '../../nodes/index.ts';
 import { keyText, type WriteChange } from '../../model/changes/change.ts';
@@ -19,7 +19,7 @@ import { keyOf, type Unchanged } from '../replica/writes.ts';
 import { classifyFailure, RowsNeeded } from '../../replication/index.ts';
 import { enough, type Router } from '../routing/router.ts';
 import {
-  addHolder,
+  addAck,
   keysBelowLevel,
   type LevelContext,
   type Obstacle,
@@ -73,9 +73,9 @@ export class StateTransfer {
     const states = await this.#loadStates(source.kind === 'replica' ? undefined : source.unchanged);
     for (const [key, { version, seen }] of states) {
       const hasOtherWinner = key.winners !== undefined && !sameDot(version.dot, key.dots[0]!);
-      addHolder(key, source.node.name, hasOtherWinner ? { version, seen: seen ?? version.clock } : null);
+      addAck(key, source.node.name, hasOtherWinner ? { version, seen: seen ?? version.clock } : null);
     }
-    // Errors are ignored, because `holders` of each key shows which nodes have it.
+    // Errors are ignored, because `acked` of each key shows which nodes have it.
     await within(this.#context.deadline, this.#sendToReplicas(states)).catch(() => undefined);
   }
 
@@ -142,7 +142,7 @@ export class StateTransfer {
     const targets: { readonly node: RoutedNode; readonly key: PendingKey }[] = [];
     for (const key of keys) {
       key.sets = replicaLists(collection, key.shard, nodes);
-      const lacking = everyReplica(key.sets).filter((name) => !key.holders.has(name));
+      const lacking = everyReplica(key.sets).filter((name) => !key.acked.has(name));
       const writable = lacking.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.takesWrites);
       if (writable.length < lacking.length) addObstacle(key, 'unavailable');
       targets.push(...writable.map((node) => ({ node, key })));
@@ -160,7 +160,7 @@ export class StateTransfer {
   async #sendToNode(node: RoutedNode, keys: readonly PendingKey[], states: States): Promise<void> {
     try {
       const arrived = await this.#mergeOnNode(node, keys, states);
-      for (const key of keys) addHolder(key, node.name, arrived.get(key));
+      for (const key of keys) addAck(key, node.name, arrived.get(key));
     } catch (cause) {
       if (keys.length > 1 && classifyFailure(cause).kind === 'poison') {
         // Send the keys one by one, so that a row that the node can never accept does not block the others. Applying
