@@ -279,7 +279,7 @@ export const mistakes = [
   {
     guarantee: 'Patches stay',
     name: 'redo-forgets-patches',
-    file: `${features}/transactions/manager/commit.ts`,
+    file: `${features}/transactions/protocol/commit.ts`,
     text: '{ ...command, ...forRedo }',
     replacement: 'command',
     testFile: 'test/simulation/patches.test.ts',
@@ -297,7 +297,7 @@ export const mistakes = [
   {
     guarantee: 'Ordered',
     name: 'upsert-of-transaction-does-not-catch-up',
-    file: `${features}/transactions/manager/transaction.ts`,
+    file: `${features}/transactions/protocol/transaction.ts`,
     text: 'Map.groupBy(steps, ',
     replacement: "Map.groupBy(steps.filter((step) => step.operation.kind !== 'upsert'), ",
     testFile: 'test/writes/order.test.ts',
@@ -590,7 +590,7 @@ export const mistakes = [
   {
     guarantee: 'Atomic',
     name: 'two-nodes-commit-in-one-phase',
-    file: `${features}/transactions/manager/commit.ts`,
+    file: `${features}/transactions/protocol/commit.ts`,
     text: 'if (others.length > 0)',
     replacement: 'if (others.length > 1)',
     testFile: 'test/features/transactions/coordinator.test.ts',
@@ -599,7 +599,7 @@ export const mistakes = [
   {
     guarantee: 'Atomic',
     name: 'any-verdict-commits',
-    file: `${features}/transactions/manager/commit.ts`,
+    file: `${features}/transactions/protocol/commit.ts`,
     text: 'if (!verdict.isCommitted)',
     replacement: 'if (verdict.isCommitted === null)',
     testFile: 'test/features/transactions/coordinator.test.ts',
@@ -617,7 +617,7 @@ export const mistakes = [
   {
     guarantee: 'No lost update',
     name: 'locks-need-no-lease',
-    file: `${features}/transactions/manager/transaction.ts`,
+    file: `${features}/transactions/protocol/transaction.ts`,
     text: 'collection.definition.replicationFactor !== 1 &&',
     replacement: 'collection.definition.replicationFactor === 1 &&',
     ...simulatedTransactions,
@@ -625,7 +625,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'repeat-ignores-earlier-attempt',
-    file: `${features}/transactions/manager/keys.ts`,
+    file: `${features}/transactions/protocol/keys.ts`,
     text: 'if (members.length === 0) continue;',
     replacement: 'if (members.length >= 0) continue;',
     ...simulatedTransactions,
@@ -633,7 +633,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'key-of-transaction-stays-on-its-node',
-    file: `${features}/transactions/manager/manager.ts`,
+    file: `${features}/transactions/protocol/transactions.ts`,
     text: 'level: level ?? settings.consistencyLevel };',
     replacement: "level: 'one' };",
     ...simulatedTransactions,

@@ -10,7 +10,7 @@ import { replicaContract, type Subject } from './contract.ts';
 import { decisionContract, transactionContract, type TransactionSubject } from './transaction-contract.ts';
 import { CollectionDirectory } from '#core/ddl/directory/directory.pg.ts';
 import { ReplicaRouter } from '#core/quorum/routing/replica-router.pg.ts';
-import { postgresTransactions } from '#features/transactions/manager/replica.pg.ts';
+import { postgresTransactions } from '#features/transactions/protocol/replica.pg.ts';
 import { ShardPlacement } from '#core/topology/shard-placement.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 

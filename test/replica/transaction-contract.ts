@@ -1,6 +1,6 @@
 /**
  * The contract that every implementation of the port for transactions must pass
- * (libs/features/transactions/manager/port.ts and libs/core/src/two-phase/port.ts).
+ * (libs/features/transactions/protocol/port.ts and libs/core/src/two-phase/port.ts).
  */
 import { afterEach, expect, test } from '@jest/globals';
 import { randomBytes, randomUUID } from 'node:crypto';
@@ -8,8 +8,8 @@ import type { CommitCommand } from '#core/topology/transaction-state.ts';
 import type { DecidedPart } from '#core/two-phase/part-progress.ts';
 import { encodeState } from '#core/two-phase/write-set.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
-import { abortReasonOf, failureOf } from '#features/transactions/manager/errors.ts';
-import type { Marker, NodeTransaction, TransactionReplicas } from '#features/transactions/manager/port.ts';
+import { abortReasonOf, failureOf } from '#features/transactions/protocol/errors.ts';
+import type { Marker, NodeTransaction, TransactionReplicas } from '#features/transactions/protocol/port.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';

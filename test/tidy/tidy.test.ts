@@ -105,7 +105,7 @@ test('writes, reads by id and transactions stand above the port, and load no fil
     'quorum/writes/quorum-replicator.ts',
     'quorum/reads/reader.ts',
     'quorum/reads/level-reader.ts',
-    'features/transactions/manager/manager.ts',
+    'features/transactions/protocol/transactions.ts',
     'two-phase/recovery.ts',
   ];
   expect(loadedBy(...above).filter(talksToPostgres)).toEqual([]);

@@ -3,7 +3,7 @@
  * gateway, and retries by the same rules as libs/client. It starts no replicator.
  */
 import { fenceText } from '#core/topology/index.ts';
-import type { CommitCall } from '#features/transactions/manager/manager.ts';
+import type { CommitCall } from '#features/transactions/protocol/transactions.ts';
 import { anonymous } from '#core/platform/access/rights.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';

@@ -3,7 +3,7 @@ import { parseInput } from '#api/input.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { api, type Input } from '#features/transactions/contract.ts';
-import { TransactionManager } from '#features/transactions/manager/manager.ts';
+import { TransactionManager } from '#features/transactions/protocol/transactions.ts';
 import { openOperations as openAll } from '../../gateway/src/embedded.ts';
 
 export async function openOperations(settings: Settings, logger: Logger) {

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { TopologyStore } from '#core/topology/control/store.pg.ts';
-import { parseTransactionId, type TransactionManager } from '#features/transactions/manager/manager.ts';
+import { parseTransactionId, type TransactionManager } from '#features/transactions/protocol/transactions.ts';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { collectGarbage } from '#testing/garbage.ts';

@@ -1,5 +1,5 @@
 /** Ways to hold a transaction at a chosen step while the topology changes. */
-import type { TransactionManager } from '#features/transactions/manager/manager.ts';
+import type { TransactionManager } from '#features/transactions/protocol/transactions.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { loadSettings } from '#testing/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';

@@ -7,9 +7,9 @@
  * - A **count** takes no lock, and adds one to two counters. It is sent as a whole, or step by step.
  */
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
-import { parseTransactionId, type TransactionManager } from '#features/transactions/manager/manager.ts';
-import type { OperationResult } from '#features/transactions/manager/operations.ts';
-import type { CommitAnswer } from '#features/transactions/manager/outcome.ts';
+import { parseTransactionId, type TransactionManager } from '#features/transactions/protocol/transactions.ts';
+import type { OperationResult } from '#features/transactions/protocol/operations.ts';
+import type { CommitAnswer } from '#features/transactions/protocol/outcome.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
 import { retry, until } from '#core/platform/loops.ts';
 import { sleep } from '#core/platform/runtime.ts';

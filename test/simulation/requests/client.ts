@@ -19,13 +19,13 @@ export type Send = (
 
 /** The result of a batch is that of its worst item. */
 export function upsert(ids: readonly string[], name: string): Send {
-  return async ({ writer }, context) => {
+  return async ({ executor }, context) => {
     const items = ids.map((id) => ({
       ...itemOf(context.collection, id),
       embedding: null,
       metadata: metadataOf(name),
     }));
-    const { results, token } = await writer.upsert(
+    const { results, token } = await executor.upsert(
       context,
       items.map((item) => ({ ok: true, item })),
     );
@@ -37,9 +37,9 @@ export function upsert(ids: readonly string[], name: string): Send {
 }
 
 export function remove(id: string): Send {
-  return async ({ writer, reader }, context) => {
+  return async ({ executor, reader }, context) => {
     const parsed = [{ ok: true, item: itemOf(context.collection, id) }] as const;
-    const { results, token } = await writer.remove(context, parsed, (missed) =>
+    const { results, token } = await executor.remove(context, parsed, (missed) =>
       reader.locate(context, missed),
     );
     return { result: results[0]!, token };
@@ -50,9 +50,9 @@ export function patch(
   id: string,
   change: { metadata?: string; operations?: string; ifMatch?: string },
 ): Send {
-  return async ({ writer }, context) => {
+  return async ({ executor }, context) => {
     const empty = { metadata: null, embedding: undefined, operations: null, ifMatch: null };
-    const result = await writer.patch(
+    const result = await executor.patch(
       { ...context, coordinator: 'primary' },
       { ...itemOf(context.collection, id), ...empty, ...change },
     );

@@ -27,11 +27,11 @@ import type { Replicas } from '#core/quorum/replica/port.ts';
 import { newestOf, type NodeTopology } from '#core/topology/topology.ts';
 import type { DecisionReplicas, TransactionEvent } from '#core/two-phase/port.ts';
 import { runRecovery } from '#core/two-phase/recovery.ts';
-import { TransactionManager } from '#features/transactions/manager/manager.ts';
-import type { MemoryNode } from '#features/transactions/manager/memory-node.testing.ts';
-import { memoryDecisions, memoryTransactions } from '#features/transactions/manager/memory.testing.ts';
-import type { TransactionReplicas } from '#features/transactions/manager/port.ts';
-import type { TransactionSettings } from '#features/transactions/manager/transaction.ts';
+import { TransactionManager } from '#features/transactions/protocol/transactions.ts';
+import type { MemoryNode } from '#features/transactions/protocol/memory-node.testing.ts';
+import { memoryDecisions, memoryTransactions } from '#features/transactions/protocol/memory.testing.ts';
+import type { TransactionReplicas } from '#features/transactions/protocol/port.ts';
+import type { TransactionSettings } from '#features/transactions/protocol/transaction.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { failureTimeoutMs, MemoryControl } from './control.ts';
 

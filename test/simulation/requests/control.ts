@@ -19,7 +19,7 @@ import { TransactionDecisions, type TransactionCommand } from '#core/topology/tr
 import { sharesOf } from '#core/two-phase/part-progress.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { groupText, neededGroupsSetting, shardLease, transactionGroup } from '#core/tables/writers.ts';
-import { MemoryNode, type LogState } from '#features/transactions/manager/memory-node.testing.ts';
+import { MemoryNode, type LogState } from '#features/transactions/protocol/memory-node.testing.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
 import { monotonicMs, random, setTimer, sleep } from '#core/platform/runtime.ts';

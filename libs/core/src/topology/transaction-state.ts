@@ -45,7 +45,7 @@ export interface CommitCommand {
   readonly key: TransactionKey | null;
   readonly parts: readonly TransactionPart[];
   readonly leases: readonly NeededLease[];
-  /** A redo stores it for a repeated commit (features/transactions/manager/outcome.ts). */
+  /** A redo stores it for a repeated commit (features/transactions/protocol/outcome.ts). */
   readonly redoAnswer?: string;
 }
 

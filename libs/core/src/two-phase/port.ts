@@ -1,7 +1,7 @@
 /**
  * The interface to a node for deciding and recovering two-phase transactions. decide.ts, round.ts and recovery.ts ask a
  * node only through this interface. replica.pg.ts implements it with Postgres. The other calls to a node are in
- * quorum/replica/port.ts, which also lists the errors, and in features/transactions/manager/port.ts.
+ * quorum/replica/port.ts, which also lists the errors, and in features/transactions/protocol/port.ts.
  */
 import type { WriteChange } from '../model/changes/change.ts';
 import type { Deadline } from '../postgres/deadline.ts';

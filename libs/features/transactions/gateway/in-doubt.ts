@@ -3,7 +3,7 @@ import { Controller, Inject } from '@nestjs/common';
 import { api, type Input, type Result } from '../contract.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
 import { resolveTransaction } from '#core/two-phase/index.pg.ts';
-import { TransactionManager } from '../manager/manager.ts';
+import { TransactionManager } from '../protocol/transactions.ts';
 import { listInDoubt, StatusBoard } from '#core/health/index.pg.ts';
 import type { Call } from '#host/gateway/serving/caller.ts';
 import { Serves } from '#host/gateway/serving/decorators.ts';

@@ -10,9 +10,9 @@ import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { Counter, Gauge, Histogram, latencyBuckets } from '#core/platform/observability/metrics.ts';
 import { InDoubtController } from './in-doubt.ts';
 import { abandon, TransactionsController } from './transactions.ts';
-import { postgresTransactions } from '../manager/replica.pg.ts';
-import { Relay } from '../manager/relay.ts';
-import { TransactionManager, type TransactionEnd } from '../manager/manager.ts';
+import { postgresTransactions } from '../protocol/replica.pg.ts';
+import { Relay } from '../protocol/relay.ts';
+import { TransactionManager, type TransactionEnd } from '../protocol/transactions.ts';
 
 @Module({
   controllers: [TransactionsController, InDoubtController],

@@ -4,9 +4,9 @@
  * collection.
  */
 import { z } from 'zod';
-import { operationNames, type TransactionVector } from '../manager/operations.ts';
-import { operationsMax, transactionMsMax, type Begun } from '../manager/manager.ts';
-import type { CommitAnswer } from '../manager/outcome.ts';
+import { operationNames, type TransactionVector } from '../protocol/operations.ts';
+import { operationsMax, transactionMsMax, type Begun } from '../protocol/transactions.ts';
+import type { CommitAnswer } from '../protocol/outcome.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '#api/input.ts';

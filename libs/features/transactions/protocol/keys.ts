@@ -160,6 +160,6 @@ export async function replicateCommit(
   const stored =
     visibleOn?.length === 0 && committed.rows.length === 0
       ? await storeRecord(replicas, nodes.anyOrder(), deadline, record)
-      : { record, holders: visibleOn ?? [] };
+      : { record, acked: visibleOn ?? [] };
   return replicateRecord(replicas, stored, { level, deadline });
 }

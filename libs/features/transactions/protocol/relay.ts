@@ -32,7 +32,7 @@ import {
   type RollbackCall,
   type RunAnswer,
   type RunCall,
-} from './manager.ts';
+} from './transactions.ts';
 import { aborted } from './errors.ts';
 import { Mailbox } from './mailbox.pg.ts';
 import type { OperationResult } from './operations.ts';

@@ -25,10 +25,10 @@ function closed({ name, details }: ExaminedNode, all: readonly ExaminedNode[]): 
 }
 
 function whyClosed(name: string, all: readonly ExaminedNode[]): ReturnType<typeof otherwise> {
-  const migrating = all.find((node) => node.details?.schemas?.hasPermit === true);
-  if (migrating !== undefined)
+  const found = all.find((node) => node.details?.schemas?.hasPermit === true);
+  if (found !== undefined)
     return otherwise(
-      `a transaction or pgquorum migrate is changing the schema on node ${migrating.name}, which alone takes these writes`,
+      `a transaction or pgquorum migrate is changing the schema on node ${found.name}, which alone takes these writes`,
       'wait until it has ended, or end it',
     );
   const down = downSchemaNode(all);

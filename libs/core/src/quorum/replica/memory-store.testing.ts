@@ -1,7 +1,7 @@
 /**
  * The data of one node in memory, for memory.testing.ts. It uses the product's rules for local writes and for merging.
  * Each method is one transaction. It has no embeddings, and only the strategies `lww` and `crdt`. Only transactions
- * take locks (features/transactions/manager/memory-node.testing.ts). Merges and plain writes wait for these locks.
+ * take locks (features/transactions/protocol/memory-node.testing.ts). Merges and plain writes wait for these locks.
  *
  * As in Postgres, a local commit waits for the disk, and the apply of the change log does not.
  */

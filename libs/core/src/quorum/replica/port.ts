@@ -2,7 +2,7 @@
  * The port (interface) to the keys and the log position of one node. Writes, reads by id and routing ask a node only
  * through this interface. So their code has no SQL, and the simulation runs it unchanged
  * (docs/internals/simulation.md). Transactions have their part of the port in
- * features/transactions/manager/port.ts.
+ * features/transactions/protocol/port.ts.
  *
  * postgres/replica.pg.ts implements it with Postgres, and memory.testing.ts in memory. Both pass the same contract
  * (test/replica/contract.ts). Each call takes one round trip, unless it has to wait for a lock, or finds an earlier try

@@ -244,7 +244,7 @@ export interface Reservation {
   readonly untilMs: number;
   /** False if the gateway has chosen the writer only because another gateway uses it. */
   readonly leads: boolean;
-  /** True for the patch of a transaction (features/transactions/manager/patch-claims.ts). */
+  /** True for the patch of a transaction (features/transactions/protocol/patch-claims.ts). */
   readonly isClaim?: boolean;
   /** True if that transaction runs under the transaction lease of the shard. */
   readonly isLocking?: boolean;

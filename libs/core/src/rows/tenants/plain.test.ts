@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { patchContested } from '#features/transactions/manager/errors.ts';
+import { patchContested } from '#features/transactions/protocol/errors.ts';
 import { plainError, plainRow } from './plain.ts';
 
 test('the receipt of a write that too few replicas have names the plain id', () => {
