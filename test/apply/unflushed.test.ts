@@ -119,7 +119,7 @@ test.each([
         id,
         shard: version!.shard,
         dots: [dotOf(version!)],
-        holders: new Set<string>(),
+        acked: new Set<string>(),
         sets: [],
       };
       const collection = await directory.get('docs', deadlineIn(5000));
@@ -134,7 +134,7 @@ test.each([
           level: 'quorum',
           deadline: deadlineIn(5000),
         });
-        expect([...key.holders]).toContain('n2');
+        expect([...key.acked]).toContain('n2');
       }
       expect((await lsn('flush')) >= written).toBe(true);
       if (!wasFlushed) return;
