@@ -1,5 +1,5 @@
 /** The routes, and the methods that follow from them. `npm run generate` makes this file from libs/api. */
-import { Calls, requestTo, type Transport } from './transport.ts';
+import { Calls, requestTo, type CallOptions, type Transport } from './transport.ts';
 import type * as Api from './types.ts';
 
 export const routes = {

@@ -1,7 +1,10 @@
 /**
  * Types of requests and answers. Answers may have more fields than listed here, and callers without `topology:read`
- * get no fields that name nodes. 64-bit integers are texts. `npm run generate` makes this file from libs/api.
+ * get no fields that name nodes. 64-bit integers are texts. `npm run generate` makes this file from libs/api,
+ * and from the contracts of the features.
  */
+import type { Embedding, EmbeddingInput } from './embedding.ts';
+import type { Problem } from './error.ts';
 
 export interface CollectionPage {
   readonly items: readonly Collection[];

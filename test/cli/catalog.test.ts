@@ -7,7 +7,6 @@ import { nameOf, type Command } from '#host/cli/command.ts';
 import { commandHelp, firstSteps, programHelp } from '../../apps/cli/src/help.ts';
 import { parse } from '../../apps/cli/src/program.ts';
 import { closest, forTerminal } from '#host/cli/text.ts';
-import { features } from '#features/index.ts';
 import { projectFiles, withoutComments } from '../tidy/tree.ts';
 
 const files = projectFiles(projectRoot);

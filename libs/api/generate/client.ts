@@ -48,8 +48,11 @@ export function clientTypes(operations: readonly Operation[]): string {
   const schemas = Object.entries(namedSchemas(operations) as Record<string, Schema>);
   return `/**
  * Types of requests and answers. Answers may have more fields than listed here, and callers without \`topology:read\`
- * get no fields that name nodes. 64-bit integers are texts. \`npm run generate\` makes this file from libs/api.
+ * get no fields that name nodes. 64-bit integers are texts. \`npm run generate\` makes this file from libs/api,
+ * and from the contracts of the features.
  */
+import type { Embedding, EmbeddingInput } from './embedding.ts';
+import type { Problem } from './error.ts';
 
 ${schemas
   .filter(([name]) => ownTypes[name] === undefined)
@@ -78,7 +81,7 @@ export function clientCalls(operations: readonly Operation[]): string {
       `${id}: { method: '${method.toUpperCase()}', path: '${path}', repeatable: ${repeatable} },`,
   );
   return `/** The routes, and the methods that follow from them. \`npm run generate\` makes this file from libs/api. */
-import { Calls, requestTo, type Transport } from './transport.ts';
+import { Calls, requestTo, type CallOptions, type Transport } from './transport.ts';
 import type * as Api from './types.ts';
 
 export const routes = {\n${routes.join('\n')}} as const;
