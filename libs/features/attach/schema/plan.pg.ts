@@ -372,5 +372,5 @@ async function rowRefusals(
   return refusals.toSorted((a, b) => (a.reason < b.reason ? -1 : 1));
 }
 
-/** How many tables are processed at once. Each of them takes one connection to each node. */
+/** How many tables are processed at once. Each of them takes one connection to each node, and two to verify. */
 export const tablesAtOnce = 6;

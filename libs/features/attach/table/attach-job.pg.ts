@@ -15,7 +15,7 @@ import {
   withNodes,
   type OpenNode,
 } from '#core/ddl/index.pg.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { describeTable } from '#core/postgres/columns.pg.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import { hasCondition } from '#core/postgres/sqlstate.ts';
@@ -105,7 +105,8 @@ class Attaching {
         const change = await this.#change();
         if (change !== null) throw change;
         renames += 1;
-        if (!hasCondition(cause, 'undefined_column') || renames > renamesMax) throw cause;
+        const isAboutColumns = hasCondition(cause, 'undefined_column') || hasCode(cause, 'schema_drift');
+        if (!isAboutColumns || renames > renamesMax) throw cause;
         await this.#awaitColumns(cause as Error);
       }
     }

@@ -26,7 +26,7 @@ export interface Progress {
   readonly after: readonly string[] | null;
   /** Number of rows that were locked by others, and are left for the next round of the backfill. */
   readonly left: number;
-  /** The shard that is being copied. */
+  /** The shard that is being copied or verified. */
   readonly shard: number;
   /** Number of open conflicts before the attach. */
   readonly conflicts: number | null;

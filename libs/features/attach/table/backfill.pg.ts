@@ -69,7 +69,7 @@ interface Stamped {
 const givesWay = { settings: { lock_timeout: 200 } };
 const roundPauseMs = 500;
 /** The target duration of a batch. Users who write one of its rows wait until it ends. */
-export const batchMs = 500;
+const batchMs = 500;
 /**
  * If a node refuses a directly loaded batch, the batch goes through the change log. After this many refusals in a row,
  * all remaining batches go through the change log.
