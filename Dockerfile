@@ -2,7 +2,8 @@
 # arguments, so that a mirror, a hardened image or one made without any registry can be used:
 # docker build --build-arg NODE_IMAGE=… .
 ARG NODE_IMAGE=node:24-bookworm-slim
-# Backups need its pg_dump, which must be at least as new as the nodes. A trial restore needs its server and pgvector.
+# Backups and attach need its pg_dump, which must be at least as new as the nodes. A trial restore needs its server and
+# pgvector.
 ARG POSTGRES_IMAGE=pgvector/pgvector:pg18
 
 FROM ${NODE_IMAGE} AS manifest

@@ -48,6 +48,7 @@ import { PgquorumClient, type ClientOptions } from '../../libs/client/index.ts';
 import { convergedServers, versionLinesSql } from './checkers/states.ts';
 import { placedExactly } from './checkers/placed.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
+import { pgBin } from '../support/pg-bin.ts';
 import { Edges } from './edges.ts';
 import { startNetwork, type BrokerChoice, type Endpoint, type Network } from './network.ts';
 import { Program, type Env } from './program.ts';
@@ -328,6 +329,7 @@ export class Cluster implements AsyncDisposable {
       PGQUORUM_CLUSTER: this.name,
       PGQUORUM_HTTP_PORT: '0',
       PGQUORUM_GRPC_PORT: '0',
+      PGQUORUM_PG_BIN: pgBin,
       // Many tests make conflicts on purpose, and expect a healthy cluster afterwards.
       PGQUORUM_LOST_WRITES_MAX: '1000000000',
       ...(this.#knowsBrokers && brokers.length > 0 && { PGQUORUM_KAFKA_BROKERS: brokers.join(',') }),

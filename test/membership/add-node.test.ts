@@ -35,10 +35,10 @@ test('what is in the way is told before anything is registered', async () => {
     /on n3, constraint "fine" of "public"."lines" cannot be created .*function public.fine\(text\) does not exist/,
   );
   const [, statement] =
-    /does not have the attached table "My App"."notes": (create schema "My App"; create table .*?\(id\)\))/.exec(
+    /does not have the attached table "My App"."notes": (create schema "My App"; CREATE TABLE .*?\(id\))/s.exec(
       failed.error!.detail,
     ) ?? [];
-  expect(statement).toContain('"id" bigint');
+  expect(statement).toContain('id bigint');
   expect(failed.error!.detail).not.toContain('hnsw');
   expect(await cluster.query(2, `select to_regnamespace('pgquorum') as found`)).toEqual([{ found: null }]);
   expect(await cluster.query(0, `select from pgquorum.member where name = 'n3'`)).toEqual([]);

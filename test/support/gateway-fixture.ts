@@ -8,6 +8,7 @@ import { exchangeProblem } from '#testing/openapi-exchange.ts';
 import { query } from '#testing/query.pg.ts';
 import { noteSeen } from '#testing/wait.ts';
 import { createGateway, type Gateway } from '../../apps/gateway/src/gateway.ts';
+import { pgBin } from './pg-bin.ts';
 
 export interface NodeUrl {
   readonly name: string;
@@ -50,6 +51,7 @@ export function settingsFor(
     PGQUORUM_CLUSTER: cluster,
     PGQUORUM_HTTP_PORT: '0',
     PGQUORUM_GRPC_PORT: '0',
+    PGQUORUM_PG_BIN: pgBin,
     // Many tests make conflicts on purpose, and expect a healthy cluster afterwards.
     PGQUORUM_LOST_WRITES_MAX: '1000000000',
     ...extra,

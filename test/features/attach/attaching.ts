@@ -9,11 +9,13 @@ import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { parseWith } from '#core/platform/requests/fields.ts';
 import type { Cluster } from '../../harness/cluster.ts';
+import { pgBin } from '../../support/pg-bin.ts';
 
 export const attach = (cluster: Cluster, name: string, body: object): Promise<AttachOutcome> =>
   attachCollection({
     nodes: cluster.numbered.map((node) => node.address),
     name,
+    pgBin,
     request: parseAttach(parseWith(attachRequest, body), { shards: 8, strategy: 'lww' }),
   });
 

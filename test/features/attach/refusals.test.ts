@@ -3,6 +3,8 @@
  * behind. Detach leaves a table as it was before.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { attachCollection, previewAttach } from '#features/attach/table/attach.pg.ts';
+import { parseAttach } from '#core/ddl/existing/attach-request.ts';
 import { detachCollection } from '#features/attach/table/detach.pg.ts';
 import { correctSequences } from '#core/ddl/tables/correct-sequences.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
@@ -171,6 +173,13 @@ const cases: readonly Case[] = [
     wayOut: /timestamptz/,
   },
   {
+    what: 'a table that needs a function that another node lacks',
+    sql: `create function touch() returns integer return 1;
+      create table t (id integer primary key, n integer default touch())`,
+    reason: /cannot be created here: function public.touch\(\) does not exist/,
+    wayOut: /create what is missing first/,
+  },
+  {
     what: 'a table that is nowhere',
     sql: 'select 1',
     reason: /there is no table "public"\."t"/,
@@ -215,6 +224,57 @@ test.each(cases)(
     }
   },
 );
+
+test('without pg_dump, only a table that every node has can be attached, and nothing is changed', async () => {
+  const create = 'create table undumped (id integer primary key)';
+  const nodes = cluster.addresses();
+  const request = parseAttach({ table: 'public.undumped' }, { shards: 4, strategy: 'lww' });
+  const options = { nodes, name: 'undumped', request, pgBin: cluster.folder };
+  await cluster.query(0, create);
+  const before = await dumpSchemas(cluster);
+  for (const call of [previewAttach, attachCollection])
+    await expect(call(options)).rejects.toMatchObject({
+      code: 'pg_dump_missing',
+      detail: expect.stringMatching(/Install pg_dump \d+ or newer.*PGQUORUM_PG_BIN/),
+    });
+  expect(await dumpSchemas(cluster)).toEqual(before);
+  await cluster.query(1, create);
+  expect(await attachCollection(options)).toMatchObject({ attached: true, created: [] });
+  await detachCollection({ nodes, name: 'undumped' });
+  await cluster.everywhere('drop table undumped');
+});
+
+test('a missing table is created with its triggers and policies', async () => {
+  await cluster.everywhere(
+    `create function pass() returns trigger language plpgsql as 'begin return new; end'`,
+  );
+  await cluster.query(
+    0,
+    `create table guarded (id integer primary key); alter table guarded enable row level security;
+      create policy even on guarded using (id % 2 = 0);
+      create trigger pass before update on guarded for each row execute function pass()`,
+  );
+  const [before] = await dumpSchemas(cluster);
+  await attachAll(cluster, 'guarded', { table: 'public.guarded', allow: { triggers: ['pass'] } });
+  await detachCollection({ nodes: cluster.addresses(), name: 'guarded' });
+  expect(await dumpSchemas(cluster)).toEqual([before, before]);
+  await cluster.everywhere('drop table guarded; drop function pass');
+});
+
+test('the job fails if a row has the same version on all nodes, but other values', async () => {
+  await cluster.query(
+    0,
+    `create table forged (id integer primary key, word text); insert into forged values (1, 'a')`,
+  );
+  await attachAll(cluster, 'forged', { table: 'public.forged' });
+  await cluster.query(1, `begin; set local pgquorum.apply = 'on'; update forged set word = 'b'; commit`);
+  expect(await runAttachJob(cluster, await startAttachJob(cluster, 'forged'))).toMatchObject({
+    state: 'failed',
+    error: { code: 'attach_incomplete', detail: expect.stringContaining('(row 1)') },
+  });
+  await detachCollection({ nodes: cluster.addresses(), name: 'forged', force: true });
+  await cluster.everywhere('drop table forged');
+});
 
 test('a table that a native subscription writes is refused, and can be attached once that is gone', async () => {
   await cluster.everywhere('create table fed (id integer primary key, v vector(2))');

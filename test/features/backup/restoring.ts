@@ -6,6 +6,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { attachCollection } from '#features/attach/table/attach.pg.ts';
 import { parseAttach } from '#core/ddl/existing/attach-request.ts';
 import type { Cluster } from '../../harness/cluster.ts';
+import { pgBin } from '../../support/pg-bin.ts';
 
 export const crdtRules = {
   strategy: 'crdt',
@@ -32,7 +33,7 @@ export async function restoreInto(
 export async function attach(cluster: Cluster, name: string, table: string, triggers: string[] = []) {
   const allow = { uniqueConstraints: true, sequences: true, triggers };
   const request = parseAttach({ table, allow }, { shards: 4, strategy: 'lww' });
-  await attachCollection({ nodes: cluster.numbered.map(({ address }) => address), name, request });
+  await attachCollection({ nodes: cluster.numbered.map(({ address }) => address), name, request, pgBin });
 }
 
 export async function lines(cluster: Cluster, place: number, select: string): Promise<string[]> {

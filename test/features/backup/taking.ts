@@ -19,11 +19,11 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withClient } from '#local-cluster/database.pg.ts';
 import { throwAwayNodes } from '#local-cluster/throw-away.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { testInstallation } from '#testing/template.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../../harness/cluster.ts';
+import { pgBin } from '../../support/pg-bin.ts';
 
-export const pgBin = (await testInstallation(18)).folder;
+export { pgBin };
 
 export interface TakingOptions {
   readonly settings?: TargetSettings & { readonly pgBin?: string };

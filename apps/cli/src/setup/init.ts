@@ -44,7 +44,7 @@ export async function init(args: Arguments, cli: Cli): Promise<number> {
     const pgDump = await checkPgDump(prepared.nodes, cli);
     if (!cli.options.json) cli.print(null, preparedText(prepared, nodes));
     if (pgDump.problem !== null)
-      cli.warn(`backups, and attaching a whole database, will not work: ${pgDump.problem}`);
+      cli.warn(`backups, and attaching existing tables, will not work: ${pgDump.problem}`);
     else if (!cli.options.json)
       cli.print(null, `\nThe pg_dump of this machine can back up servers up to Postgres ${pgDump.major}.`);
     const isReady = prepared.nodes.every((node) => node.isReady);

@@ -40,11 +40,13 @@ export { runAsOwners, type OwnedStatement } from './existing/as-owner.pg.ts';
 export { changeDeclared, declareLocal, watchLocalTables } from './existing/local-tables.pg.ts';
 export {
   createMissing,
+  dumpTable,
   findLack,
   readDatabases,
   sessionsOn,
   tryMissing,
   type Creation,
+  type DumpedTable,
   type Place,
 } from './existing/objects.pg.ts';
 export { planSequences, separateSequences, type SequencesOptions } from './existing/sequences.pg.ts';

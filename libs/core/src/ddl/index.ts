@@ -47,13 +47,12 @@ export {
   type NodeTable,
   type ObjectRights,
 } from './tables/existing-table.ts';
-export { keySequences, type KeySequences, type SequenceStart } from './tables/key-sequences.ts';
-export { isRanged, openEnd } from './tables/sequence-ranges.ts';
 export {
-  createLikeStatements,
-  isVectorIndex,
-  notCreatable,
-  ownerSql,
-  vectorIndexesIn,
-} from './tables/table-ddl.ts';
+  keySequences,
+  ownNumbersStatements,
+  whyNotCopied,
+  type KeySequences,
+} from './tables/key-sequences.ts';
+export { isRanged, openEnd } from './tables/sequence-ranges.ts';
+export { isVectorIndex, ownerSql } from './tables/table-ddl.ts';
 export { addVectorColumnSql, dropColumnSql } from './tables/vector-columns.ts';

@@ -31,9 +31,11 @@ export class TablesController {
       shards: this.settings.numShards,
       strategy: this.settings.conflictResolution,
     });
-    if (request.dryRun) return this.directory.changing(name, (place) => previewAttach({ ...place, request }));
+    const { pgBin } = this.settings;
+    if (request.dryRun)
+      return this.directory.changing(name, (place) => previewAttach({ ...place, request, pgBin }));
     const { created, warnings } = await this.directory.changing(name, (place) =>
-      attachCollection({ ...place, request, by }),
+      attachCollection({ ...place, request, pgBin, by }),
     );
     return { job: await this.jobs.startOnce(attachJob.request({ collection: name })), created, warnings };
   }

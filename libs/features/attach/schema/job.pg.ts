@@ -19,13 +19,20 @@ import { readSchemaNumber } from '#core/replication/index.pg.ts';
 import { attachWork, type AttachJobOptions } from '../table/attach-job.pg.ts';
 import type { AttachJob, Progress } from '../table/attach-progress.ts';
 import { parseTableName } from '#core/ddl/index.ts';
-import { installTables, needsAll, refuse, type InstallOptions } from '../table/attach.pg.ts';
+import {
+  installTables,
+  needsAll,
+  refuse,
+  type InstallOptions,
+  type TableToAttach,
+} from '../table/attach.pg.ts';
 import { hasRows } from '../table/refill.pg.ts';
 import {
   changeCollection,
   changeDeclared,
   createMissing,
   deferredIndexes,
+  dumpTable,
   migrationRoleIn,
   replicateSchema,
   runAsMigration,
@@ -79,12 +86,10 @@ async function attach(job: Job, options: PlanOptions): Promise<Copying> {
     const { live } = collectionNamed(topology, collection!);
     return live === null || live.definition.attached !== undefined;
   });
-  const left = tables
-    .filter(
-      (work) =>
-        work.action === 'attach' || work.nodes.some(({ table }) => table?.collection !== work.collection),
-    )
-    .map(({ collection, request }) => ({ name: collection!, request }));
+  const left: TableToAttach[] = [];
+  for (const work of tables)
+    if (work.action === 'attach' || work.nodes.some(({ table }) => table?.collection !== work.collection))
+      left.push({ name: work.collection!, request: work.request, dump: await dumpIfLeftOut(work, options) });
   let done = tables.length - left.length;
   const onInstalled = (count: number): Promise<void> => {
     failpoint('attach-schema-installed');
@@ -107,6 +112,17 @@ async function attach(job: Job, options: PlanOptions): Promise<Copying> {
     schemaNode: planned.schemaNode,
     result: { collections: replicated.length, local, conflicts: 0 },
   };
+}
+
+/** The nodes have got only the tables of the first node. A table that it lacks is dumped on a node that has it. */
+async function dumpIfLeftOut(work: TableWork, options: PlanOptions): Promise<TableToAttach['dump']> {
+  if (work.nodes[0]!.table !== null) return undefined;
+  const holder = work.nodes.find(({ table }) => table !== null)!.node;
+  return dumpTable(
+    options.nodes.find(({ name }) => name === holder)!,
+    work,
+    options,
+  );
 }
 
 function requireReady(planned: Planned): Planned {

@@ -7,6 +7,9 @@
  * commit when the cluster has decided to create the collections. If a crash comes between the commits, repeating the
  * call finishes the work. Rows that already exist get their versions afterwards (backfill.pg.ts).
  *
+ * A node that lacks the table gets it in that transaction, from pg_dump. The dump is taken before the locks, because
+ * it needs many round trips.
+ *
  * If several nodes have rows that differ, nothing is changed until the caller says what to do with them.
  *
  * The same call attaches a table again that was dropped and created again on some nodes (changed-table.ts). Normally
@@ -24,32 +27,30 @@ import {
   changing,
   checkMerged,
   deferIndexes,
+  dumpTable,
   giveRights,
   inspectTable,
   markReconciledSql,
-  missingHere,
   reconcileIndexes,
   runAll,
   type CollectionRequest,
+  type DumpedTable,
   type OpenChange,
 } from '#core/ddl/index.pg.ts';
 import { awaitAll } from '#core/postgres/await-all.ts';
 import type { DecidedCollection } from '#core/topology/index.ts';
 import {
   checkAttachable,
-  createLikeStatements,
   isVectorIndex,
   keySequences,
-  notCreatable,
-  vectorIndexesIn,
+  ownNumbersStatements,
   wantedIndexes,
+  whyNotCopied,
   type AttachRequest,
   type ExistingTable,
-  type KeySequences,
   type Merge,
   type NodeTable,
   type Refusal,
-  type SequenceStart,
 } from '#core/ddl/index.ts';
 import { attachedDefinition, attachedTable } from './attached-definition.ts';
 import { readCollection, type CollectionRow } from '#core/tables/catalog.pg.ts';
@@ -78,9 +79,12 @@ export interface TableToAttach {
   readonly request: AttachRequest;
   /** Nodes on which the caller expects that triggers are dropped or rows deleted. */
   readonly destroysOn?: readonly string[];
+  /** Needed if a node lacks the table. */
+  readonly dump?: DumpedTable | undefined;
 }
 
-export type AttachOptions = CollectionRequest & Pick<TableToAttach, 'request'>;
+export type AttachOptions = CollectionRequest &
+  Pick<TableToAttach, 'request'> & { readonly pgBin?: string | undefined };
 
 export interface InstallOptions extends Pick<CollectionRequest, 'nodes' | 'by'> {
   /** Called after each batch of tables has committed, with the number of tables in the batch. */
@@ -132,10 +136,10 @@ export const needsAll =
 
 export async function attachCollection(options: AttachOptions): Promise<AttachOutcome> {
   const { name, request } = options;
-  const { plan, rows } = await examine(options);
+  const { plan, dump, rows } = await examine(options);
   if (request.merge === null && rows !== null && !isSame(rows))
     throw rowsDiffer(name, plan.definition.attached?.updatedAt ?? null, rows);
-  return (await installTables([{ name, request, destroysOn: plan.destroysOn }], options))[0]!;
+  return (await installTables([{ name, request, dump, destroysOn: plan.destroysOn }], options))[0]!;
 }
 
 /**
@@ -170,19 +174,22 @@ export async function previewAttach(options: AttachOptions): Promise<AttachPrevi
 }
 
 /**
- * Plans the attach and compares the rows, but changes nothing. Locks no table of users, because a request that is
- * refused must not block anybody.
+ * Plans the attach, dumps the table and compares the rows, but changes nothing. Locks out no user, because a request
+ * that is refused must not block anybody.
  */
-async function examine(options: AttachOptions): Promise<{ plan: Plan; rows: RowReport | null }> {
+async function examine(
+  options: AttachOptions,
+): Promise<Pick<TableToAttach, 'dump'> & { plan: Plan; rows: RowReport | null }> {
   const { plan, compared } = await changing({ ...options, needsAll }, async (change) => {
     const [planned] = await planAll(change, [options], options);
     change.discard();
     return { plan: planned!, compared: await comparedNodes(planned!) };
   });
+  const dump = plan.found.some(needsDump) ? await dumpTable(plan.model.node, plan.like, options) : undefined;
   if (compared.length < 2 || (options.request.merge !== null && !options.request.dryRun))
-    return { plan, rows: null };
+    return { plan, dump, rows: null };
   const table = { ...plan.table, updatedAt: plan.definition.attached?.updatedAt ?? null };
-  return { plan, rows: await compareRows(compared, table, plan.like.columns) };
+  return { plan, dump, rows: await compareRows(compared, table, plan.like.columns) };
 }
 
 /**
@@ -295,6 +302,8 @@ interface Plan {
   readonly mode: AttachMode;
   readonly definition: CollectionDefinition;
   readonly table: CollectionTable;
+  /** The node whose table is the model for the others, and that table. */
+  readonly model: Found;
   readonly like: ExistingTable;
   /** Nodes without the table. */
   readonly missing: readonly string[];
@@ -322,10 +331,10 @@ function check({ name, request }: TableToAttach, found: readonly Found[], decide
   if (refusals.length > 0) throw refuse(refusals);
   const mode = modeOf(request.merge, found);
   // Nodes that keep their collection come first, because the tables of all others must match theirs.
-  const tables = found
+  const holders = found
     .toSorted((a, b) => Number(a.changed !== null) - Number(b.changed !== null))
-    .flatMap((onNode) => onNode.inspected.table ?? []);
-  const like = modelOf(tables);
+    .filter((onNode) => onNode.inspected.table !== null);
+  const { model, like } = modelOf(holders);
   const live = mode === 'reset' ? null : decided.live;
   // A request to attach a schema has no options for single tables. So if an attach of this table was decided earlier,
   // keep the definition of that decision.
@@ -339,15 +348,12 @@ function check({ name, request }: TableToAttach, found: readonly Found[], decide
   )
     throw new PgquorumError('collection_exists', `collection ${name} has a different definition`);
   const missing = inspected.filter(({ table }) => table === null).map(({ node }) => node);
-  const isOwn = mode === 'refill' && definition.attached === undefined;
-  const why = missing.length > 0 && !isOwn ? notCreatable(like) : [];
-  if (why.length > 0)
+  const why = found.some(needsDump) ? whyNotCopied(like) : null;
+  if (why !== null)
     throw refuse(
       missing.map((node) => ({
         node,
-        reason:
-          `${quoteTable(like)} is missing here, and pgquorum cannot create it from the table on the other node: ` +
-          `${why.join('; ')}`,
+        reason: `${quoteTable(like)} is missing here, and cannot be copied from another node: ${why}`,
         wayOut: 'create the table here with the same definition, without rows, and repeat the request',
       })),
     );
@@ -358,8 +364,25 @@ function check({ name, request }: TableToAttach, found: readonly Found[], decide
     .filter((onNode) => onNode.existing !== null || losesRows(onNode, request.merge))
     .map(({ node }) => node.name);
   const table = attachedTable(name, like, definition);
-  return { request, found, todo, decided, mode, definition, table, like, missing, destroysOn, warnings };
+  return {
+    request,
+    found,
+    todo,
+    decided,
+    mode,
+    definition,
+    table,
+    model,
+    like,
+    missing,
+    destroysOn,
+    warnings,
+  };
 }
+
+/** The table of a collection that pgquorum has created needs no dump: it is created from its definition. */
+const needsDump = ({ inspected, existing }: Found): boolean =>
+  inspected.table === null && (existing === null || existing.definition.attached !== undefined);
 
 const losesRows = ({ node }: Found, merge: Merge | null): boolean =>
   merge?.kind === 'only' && merge.node !== node.name;
@@ -406,12 +429,13 @@ async function install(
   const plans = await planAll(change, tables, options);
   const outcomes: AttachOutcome[] = [];
   // Handle one table after the other, because creating and emptying a table use savepoints.
-  for (const plan of plans) {
+  for (const [at, plan] of plans.entries()) {
     const { todo, definition, missing: created, warnings } = plan;
     const notes = await awaitAll(
       todo.map(async (onNode) => {
-        if (onNode.inspected.table === null) return createTable(onNode, plan);
-        if (losesRows(onNode, plan.request.merge)) await empty(onNode.client, plan.like);
+        if (needsDump(onNode)) return createFromDump(onNode, plan, tables[at]!);
+        if (onNode.inspected.table === null) await createOwn(onNode, plan);
+        else if (losesRows(onNode, plan.request.merge)) await empty(onNode.client, plan.like);
         return [];
       }),
     );
@@ -472,72 +496,57 @@ async function empty(client: pg.Client, table: ExistingTable): Promise<void> {
   await client.query(`set local pgquorum.apply = 'off'`);
 }
 
-/**
- * Creates the missing table. If pgquorum has created the collection, the table is created from the collection's
- * definition, as for a new collection. Returns warnings about differences from the other nodes.
- */
-async function createTable(
-  { client, node, existing }: Found,
-  { definition, like, found }: Plan,
-): Promise<string[]> {
-  if (existing === null || existing.definition.attached !== undefined)
-    return createLike(client, node, like, keySequences(found.map(({ inspected }) => inspected)));
-  const { table } = existing;
+/** Creates the missing table of a collection that pgquorum has created, as for a new collection. */
+async function createOwn({ client, existing }: Found, { definition }: Plan): Promise<void> {
+  const { table } = existing!;
   await runAll(client, createTableStatements(table, definition));
   await reconcileIndexes(client, tableNameOf(table), wantedIndexes({ table, definition }), {
     inTransaction: true,
   });
-  return [];
 }
 
 /**
  * Chooses the table that serves as the model for other nodes. Prefers one with vector indexes, because a table that an
  * interrupted attach has created may not have them yet. The row estimate is that of the largest table.
  */
-const modelOf = (tables: readonly ExistingTable[]): ExistingTable => ({
-  ...(tables.find(({ indexes }) => indexes.some(isVectorIndex)) ?? tables[0]!),
-  rowsEstimated: Math.max(...tables.map(({ rowsEstimated }) => rowsEstimated)),
-});
+function modelOf(holders: readonly Found[]): Pick<Plan, 'model' | 'like'> {
+  const model = holders.find(({ inspected }) => inspected.table!.indexes.some(isVectorIndex)) ?? holders[0]!;
+  const rowsEstimated = Math.max(...holders.map(({ inspected }) => inspected.table!.rowsEstimated));
+  return { model, like: { ...model.inspected.table!, rowsEstimated } };
+}
 
-/** Creates the table as it is on another node. Returns warnings about differences. */
-async function createLike(
-  client: pg.Client,
-  node: NodeAddress,
-  like: ExistingTable,
-  sequences: KeySequences,
+/** Creates the table as it is on another node. Returns warnings about owners and grants that it could not get. */
+async function createFromDump(
+  { client, node: { name: node } }: Found,
+  { like, model, found }: Plan,
+  { name, request, dump }: TableToAttach,
 ): Promise<string[]> {
-  const others = like.foreignKeys.map(({ to }) => to);
-  const missing = await missingHere(client, {
-    types: like.columns.map(({ type }) => type),
-    tables: others.filter(({ schema, name }) => schema !== like.schema || name !== like.name),
-  });
-  const no = (reason: string, wayOut: string): PgquorumError =>
-    refuse([{ node: node.name, reason: `${quoteTable(like)} cannot be created here: ${reason}`, wayOut }]);
-  if (missing.length > 0)
-    throw no(
-      `there is no ${missing.join(', no ')}`,
-      'create what is missing first (attach the tables that it refers to)',
-    );
-  const starts = new Map<string, SequenceStart>(
-    [...sequences.created].flatMap(([column, places]) => {
-      const start = places.get(node.name);
-      return start === undefined ? [] : [[column, start] as const];
-    }),
-  );
+  const target = quoteTable(like);
+  if (dump === undefined)
+    throw new PgquorumError('not_ready', `${target} was dropped on node ${node} meanwhile: try again`);
+  const sequences = keySequences(found.map(({ inspected }) => inspected));
   const hasSchema =
     (await client.query(`select from pg_namespace where nspname = $1`, [like.schema])).rowCount === 1;
   try {
     if (!hasSchema) await client.query(`create schema ${quoteName(like.schema)}`);
-    await runAll(client, createLikeStatements({ table: like, sequences: starts }));
-    await deferIndexes(client, like, vectorIndexesIn(like));
+    await runAll(client, [...dump.statements, ...ownNumbersStatements(like, sequences, node)]);
+    await deferIndexes(client, like, dump.deferred);
   } catch (cause) {
     const sqlstate = sqlStateOf(cause);
     if (sqlstate === null || isCondition(sqlstate, 'any_connection_exception', 'any_operator_intervention'))
       throw cause;
-    throw no(
-      (cause as Error).message,
-      'create the table here with the same definition, without rows, and repeat the request',
-    );
+    const reason = `${target} cannot be created here: ${(cause as Error).message}`;
+    const wayOut =
+      'create what is missing first (attach the tables that it refers to), or create the table yourself';
+    throw refuse([{ node, reason, wayOut }]);
   }
-  return giveRights({ node: node.name, client }, like.rights.slice(hasSchema ? 1 : 0));
+  // The model may have changed since the dump. And this node may lack the right to switch the table's triggers off.
+  const pair = [model.inspected, await inspectTable(client, node, like)];
+  const { refusals } = checkAttachable(
+    name,
+    { ...request, allow: { ...request.allow, sequences: true } },
+    pair,
+  );
+  if (refusals.length > 0) throw refuse(refusals);
+  return giveRights({ node, client }, like.rights.slice(hasSchema ? 1 : 0));
 }

@@ -1,7 +1,7 @@
 /**
  * Copies the objects of some schemas from one database to another: types, functions, tables, indexes, constraints,
  * views, triggers, policies, comments and grants. Attaching a schema calls this, and so does adding a node. All objects
- * of a database are created in one transaction, each by its owner.
+ * of a database are created in one transaction, each by its owner. `dumpTable` reads a single table.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -9,7 +9,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { readToc } from '../../postgres/dump-toc.ts';
+import { readToc, type TocEntry } from '../../postgres/dump-toc.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import { findProgram, runProgram, usersDumpOptions } from '../../postgres/programs.ts';
 import { mayRunEach } from '../../postgres/rights.pg.ts';
@@ -20,7 +20,18 @@ import { recordsMigrations, type Refusal } from './attach-refusals.ts';
 import { parseTableName } from './attach-request.ts';
 import { runAll } from '../tables/own-tables.pg.ts';
 import { runAsOwners, type OwnedStatement } from './as-owner.pg.ts';
-import { grantSql, lackOf, statementOf, tableOf, type Database, type Lack, type Missing } from './objects.ts';
+import type { PresentIndex } from '../indexes/wanted.ts';
+import {
+  dumpedSql,
+  grantSql,
+  isOurs,
+  lackOf,
+  statementOf,
+  tableOf,
+  type Database,
+  type Lack,
+  type Missing,
+} from './objects.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 
 export interface Place {
@@ -40,12 +51,13 @@ export interface DumpOptions {
 
 const lockWithinMs = 3000;
 const rowsSql = (select: string): string => `(select coalesce(json_agg(found), '[]') from (${select}) found)`;
+const majorSql = `current_setting('server_version_num')::int / 10000`;
 const usersSchema = `n.nspname !~ '^(pg_|information_schema$|pgquorum(_ddl)?$)'`;
 const tablesSql = `select n.nspname as schema, c.relname as name from pg_class c
   join pg_namespace n on n.oid = c.relnamespace where ${usersSchema}`;
 
 const databaseSql = `select current_database() as name, current_user::text as role,
-  current_setting('server_version_num')::int / 10000 as major,
+  ${majorSql} as major,
   ${rowsSql(`select r.rolname as name, quote_ident(r.rolname) as quoted, r.rolsuper as "isSuper",
       ${reachesSuperuserSql('r.oid')} as "reachesSuper", pg_has_role(r.oid, current_user, 'member') as "isOurMember",
       r.rolcanlogin as "canLogIn", pg_has_role(r.oid, 'usage') as "isOurs", used.oid is not null as "isUsed",
@@ -87,6 +99,44 @@ export async function readDatabases(places: readonly Place[], options: DumpOptio
       return { ...found[at]!, node: node.name, entries: readToc(dump).entries };
     }),
   );
+}
+
+export interface DumpedTable {
+  /** They create the table with all that belongs to it, but without its schema, owners and grants. */
+  readonly statements: readonly string[];
+  /** The vector indexes that are left out of `statements`, because they are built when the rows are there. */
+  readonly deferred: readonly PresentIndex[];
+}
+
+/** Reads one table with its partitions, and locks no other table. Throws `pg_dump_missing`. */
+export async function dumpTable(
+  server: NodeAddress,
+  table: TableName,
+  { pgBin, signal }: Partial<Pick<DumpOptions, 'pgBin' | 'signal'>>,
+): Promise<DumpedTable> {
+  const { rows } = await withConnection(server, { application: 'pgquorum attach', signal }, (client) =>
+    client.query<{ major: number }>(`select ${majorSql} as major`),
+  );
+  const program = await findProgram('pg_dump', { pgBin, major: rows[0]!.major });
+  const args = [
+    ...tocOptions,
+    ...usersDumpOptions([], lockWithinMs),
+    `--table-and-children=${quoteTable(table)}`,
+  ];
+  const { entries } = readToc(await runProgram(program, { server, args, signal }));
+  // The entries without a schema set up the session, or create the database.
+  const objects = entries.filter(
+    (entry) => entry.schema && entry.create && entry.kind !== 'ACL' && !isOurs(entry),
+  );
+  const later = vectorIndexes(objects, [table]);
+  return {
+    statements: objects.filter((object) => !later.has(object)).map(dumpedSql),
+    deferred: [...later.keys()].map((index) => ({
+      kind: 'present',
+      name: index.tag,
+      statement: dumpedSql(index),
+    })),
+  };
 }
 
 export async function findLack(
@@ -163,7 +213,7 @@ async function create(
 
 async function run(client: pg.Client, creation: Creation, records: readonly OwnedStatement[]): Promise<void> {
   const { missing, grants } = creation.lack;
-  const later = vectorIndexes(creation);
+  const later = vectorIndexes(missing, creation.replicated);
   const isFirst = ({ kind }: Missing): boolean => kind === 'SCHEMA' || kind === 'EXTENSION';
   await runAll(client, [...missing.filter(isFirst).map(statementOf), ...grants.map(grantSql)]);
   const owned = missing
@@ -172,7 +222,7 @@ async function run(client: pg.Client, creation: Creation, records: readonly Owne
   await runAsOwners(client, [...owned, ...records]);
   const deferred = [...(creation.isJoining === true ? [] : later)].map(
     ([index, table]) => `insert into pgquorum.deferred_index (relation, name, definition)
-      values (${quoteText(table)}::regclass, ${quoteText(index.tag)}, ${quoteText(statementOf(index))})
+      values (${quoteText(table)}::regclass, ${quoteText(index.tag)}, ${quoteText(dumpedSql(index))})
       on conflict (relation, name) do update set definition = excluded.definition`,
   );
   const revoked = grants
@@ -190,7 +240,10 @@ const vectorIndex = new RegExp(
  * Returns the vector indexes that can be built after the rows, each with its table. An index with a comment is left
  * out, because the comment needs the index at once.
  */
-function vectorIndexes({ lack: { missing }, replicated }: Creation): Map<Missing, string> {
+function vectorIndexes(
+  missing: readonly TocEntry[],
+  replicated: readonly TableName[],
+): Map<TocEntry, string> {
   const tables = new Set(replicated.map(quoteTable));
   return new Map(
     missing.flatMap((object) => {

@@ -72,7 +72,7 @@ const nameOf = ({ kind, schema, tag }: TocEntry): string =>
   `${kind.toLowerCase()} ${tag}${schema === null ? '' : ` in schema ${schema}`}`;
 export const tableOf = ({ schema, tag }: TocEntry): TableName => ({ schema: schema!, name: tag });
 
-const isOurs = ({ kind, create }: TocEntry): boolean =>
+export const isOurs = ({ kind, create }: TocEntry): boolean =>
   kind === 'TRIGGER' && / EXECUTE FUNCTION pgquorum(_ddl)?\./.test(create!);
 const isAbout = (kind: string, entry: TocEntry): boolean =>
   ['ACL', 'COMMENT'].includes(entry.kind) && entry.tag.startsWith(`${kind} `);
@@ -180,8 +180,10 @@ export function lackOf(
 const createSchemaSql = ({ tag, maker }: Missing): string =>
   `create schema ${quoteName(tag)}${maker === null ? '' : ` authorization ${quoteName(maker)}`}`;
 
+export const dumpedSql = ({ create }: TocEntry): string => create!.trim().replace(/;$/, '');
+
 export const statementOf = (object: Missing): string =>
-  object.kind === 'SCHEMA' ? createSchemaSql(object) : object.create!.trim().replace(/;$/, '');
+  object.kind === 'SCHEMA' ? createSchemaSql(object) : dumpedSql(object);
 
 /**
  * Returns the script for the objects that only a superuser can create. The script runs before the job, so these objects

@@ -45,17 +45,12 @@ export interface TableIndex {
 }
 
 export interface Partition extends TableName {
-  readonly parent: TableName;
   /** `FOR VALUES …` or `DEFAULT`. */
   readonly bound: string;
-  /** The partition key as SQL, such as `RANGE (day)`. Null if this partition has no partitions. */
-  readonly partitionKey: string | null;
   readonly persistence: string;
   readonly replicaIdentity: string;
   readonly hidesRows: boolean;
   readonly hasOtherOwner: boolean;
-  /** Whether it has indexes, constraints, triggers or policies that do not come from its parent. */
-  readonly hasOwnObjects: boolean;
 }
 
 export interface ExistingTable extends TableName {
@@ -75,7 +70,6 @@ export interface ExistingTable extends TableName {
   /** The columns of the index that `replica identity using index` has named. Null if there is no such index. */
   readonly identityIndex: readonly string[] | null;
   readonly hidesRows: boolean;
-  readonly policies: number;
   readonly rules: number;
   /** Rules that act when replication writes. */
   readonly activeRules: readonly string[];

@@ -49,24 +49,19 @@ const foreignKeysSql = (side: 'conrelid' | 'confrelid'): string =>
    where k.contype = 'f' and k.conparentid = 0 and k.${side} = r.oid)`;
 
 /** SQL: the table with its partitions. Uses no function of pgquorum, because the database may not be a node yet. */
-const treeSql = `(with recursive tree (oid, parent, level) as (select r.oid, 0::oid, 0
-  union all select i.inhrelid, t.oid, t.level + 1 from tree t join pg_inherits i on i.inhparent = t.oid
+const treeSql = `(with recursive tree (oid, level) as (select r.oid, 0
+  union all select i.inhrelid, t.level + 1 from tree t join pg_inherits i on i.inhparent = t.oid
   where r.relkind = 'p') select * from tree)`;
 const inTree = (relation: string): string => `${relation} = any (array(select t.oid from ${treeSql} t))`;
 
 const partitionsSql = `(select coalesce(jsonb_agg(jsonb_build_object('schema', pn.nspname, 'name', p.relname,
-    'parent', jsonb_build_object('schema', an.nspname, 'name', a.relname), 'bound', pg_get_expr(p.relpartbound, p.oid),
-    'partitionKey', pg_get_partkeydef(p.oid), 'persistence', p.relpersistence, 'replicaIdentity', p.relreplident,
+    'bound', pg_get_expr(p.relpartbound, p.oid), 'persistence', p.relpersistence,
+    'replicaIdentity', p.relreplident,
     'hidesRows', pg_has_role(p.relowner, 'usage') and row_security_active(p.oid),
-    'hasOtherOwner', p.relowner <> r.relowner and not pg_has_role(p.relowner, 'usage'),
-    'hasOwnObjects', p.relrowsecurity
-      or exists (select from pg_index i join pg_class ic on ic.oid = i.indexrelid where i.indrelid = p.oid
-        and not ic.relispartition)
-      or exists (select from pg_constraint k where k.conrelid = p.oid and k.coninhcount = 0 and k.contype in ('c', 'f'))
-      or exists (select from pg_trigger g where g.tgrelid = p.oid and g.tgparentid = 0 and ${isUsersTriggerSql})
+    'hasOtherOwner', p.relowner <> r.relowner and not pg_has_role(p.relowner, 'usage')
   ) order by t.level, p.relname), '[]')
   from ${treeSql} t join pg_class p on p.oid = t.oid join pg_namespace pn on pn.oid = p.relnamespace
-  join pg_class a on a.oid = t.parent join pg_namespace an on an.oid = a.relnamespace)`;
+  where t.level > 0)`;
 
 const rightsSql = `(select jsonb_agg(jsonb_build_object('object', o.object, 'schema', o.schema,
     'owner', nullif(pg_get_userbyid(o.owner), current_user),
@@ -102,8 +97,7 @@ const tableSql = `select jsonb_build_object(
   'partitionKey', pg_get_partkeydef(r.oid), 'partitions', ${partitionsSql},
   'partitionColumns', array(select distinct ${columnNameSql('p.partrelid', 'c.num')}
     from pg_partitioned_table p cross join unnest(p.partattrs) c(num) where ${inTree('p.partrelid')} order by 1),
-  'hidesRows', r.relrowsecurity and row_security_active(r.oid), 'policies',
-  (select count(*) from pg_policy p where p.polrelid = r.oid), 'rules',
+  'hidesRows', r.relrowsecurity and row_security_active(r.oid), 'rules',
   (select count(*) from pg_rewrite w where w.ev_class = r.oid and w.rulename <> '_RETURN'),
   'activeRules', array(select w.rulename from pg_rewrite w where w.ev_class = r.oid and w.rulename <> '_RETURN'
   and w.ev_enabled in ('A', $3) order by 1),

@@ -7,7 +7,7 @@
  * sequence-steps.ts, or the ranges of sequence-ranges.ts. Pure.
  */
 import type { ColumnSequence, ExistingTable, NodeTable } from './existing-table.ts';
-import { quoteTable } from '../../postgres/identifier.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { boundsSql, rangesFor, takesRanges, type BoundedSequence } from './sequence-ranges.ts';
 import { looksStepped, places, remainder, stepsFor, type Steps } from './sequence-steps.ts';
 
@@ -21,7 +21,7 @@ export interface KeySequences {
   readonly created: ReadonlyMap<string, ReadonlyMap<string, SequenceStart>>;
 }
 
-export interface SequenceStart {
+interface SequenceStart {
   readonly start: bigint;
   readonly increment: bigint;
   readonly min?: bigint;
@@ -97,6 +97,28 @@ export function keySequences(
     if (isReady) created.set(column, new Map(missing.map((node, place) => [node, starts[place]!])));
   }
   return { statements: statements.size === 0 ? null : [...statements.values()], created };
+}
+
+/** Returns the statements that give a node its own numbers, after the table was created there as a copy of `like`. */
+export const ownNumbersStatements = (
+  like: ExistingTable,
+  { created }: KeySequences,
+  node: string,
+): string[] =>
+  like.columns.flatMap(({ name, sequence }) => {
+    const own = created.get(name)?.get(node);
+    if (sequence === null || own === undefined) return [];
+    const { increment, start, min = sequence.min, max = sequence.max } = own;
+    const options = `increment by ${increment} minvalue ${min} maxvalue ${max} start with ${start}`;
+    return `alter sequence ${quoteTable(sequence)} ${options} restart`;
+  });
+
+/** A sequence that belongs to no column of the table may be in use on the other node, so it must not be restarted. */
+export function whyNotCopied({ columns }: ExistingTable): string | null {
+  const column = columns.find(({ sequence }) => sequence?.tie === 'used');
+  return column === undefined
+    ? null
+    : `column ${quoteName(column.name)} uses sequence ${quoteTable(column.sequence!)}, which does not belong to it`;
 }
 
 /** Returns one sequence for each node. The nodes without the table come last, and get a copy of the first sequence. */

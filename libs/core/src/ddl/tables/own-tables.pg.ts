@@ -13,7 +13,7 @@ import { isBuiltSeparately } from '../../tables/indexes.ts';
 import { inspectTable } from './inspect-table.pg.ts';
 import { deferredIndexes } from '../indexes/deferred.pg.ts';
 import { reconcileIndexes, type ReconcileOptions } from '../indexes/reconcile.pg.ts';
-import { createLikeStatements, vectorIndexesIn } from './table-ddl.ts';
+import { createLikeStatements, isVectorIndex } from './table-ddl.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
@@ -31,9 +31,7 @@ export interface Addition {
  * node that has the table.
  */
 export async function tableLike(like: pg.Client, table: CollectionTable): Promise<string[]> {
-  const found = await inspect(like, table);
-  const bare = { ...found, constraints: [], indexes: [], foreignKeys: [] };
-  return createLikeStatements({ table: bare, sequences: new Map() });
+  return createLikeStatements(await inspect(like, table));
 }
 
 /**
@@ -83,8 +81,11 @@ export async function vectorIndexesOf(
   for (const { table } of collections) {
     const { table: found } = await inspectTable(peer, '', { schema: table.schema, name: table.table });
     if (found === null) continue; // the owner has dropped the table there
+    // A partitioned table is created with its indexes, because Postgres cannot build them concurrently there.
+    const built = found.kind === 'p' ? [] : found.indexes.filter(isVectorIndex);
+    const indexes = built.map(({ name, definition }) => ({ name, statement: definition }));
     // If attach has created the table, some indexes may not be built yet.
-    for (const { name, statement } of [...vectorIndexesIn(found), ...(await deferredIndexes(peer, found))])
+    for (const { name, statement } of [...indexes, ...(await deferredIndexes(peer, found))])
       additions.push({ kind: 'index', table: tableNameOf(table), name, statement });
   }
   return additions;

@@ -10,6 +10,7 @@ import { tableNameOf } from '../../tables/definition.ts';
 import { readTopology } from '../../topology/index.pg.ts';
 import { schemaChangesOf } from '../../topology/index.ts';
 import {
+  dumpTable,
   inspectTable,
   migrationRoleIn,
   missingHere,
@@ -17,16 +18,16 @@ import {
   whyNoSchemaChanges,
 } from '../../ddl/index.pg.ts';
 import {
-  createLikeStatements,
   keySequences,
-  notCreatable,
   ownerSql,
+  ownNumbersStatements,
   tableDifferences,
+  whyNotCopied,
   type ExistingTable,
   type KeySequences,
   type NodeTable,
 } from '../../ddl/index.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
@@ -106,12 +107,7 @@ async function databaseProblems(options: JoinableOptions, isServerFit: boolean):
     const tables = inspected.map((ofNode) => ofNode[at]!);
     const isCopied = replicates.includes(collection.table.schema) && tables.at(-1)!.table !== null;
     const isOwn = collection.definition.attached === undefined && !isCopied;
-    const problems = await tableProblems(collection, tables, {
-      client,
-      nodesEver,
-      isOwn,
-      allow: options.allow,
-    });
+    const problems = await tableProblems(collection, tables, { ...options, client, nodesEver, isOwn });
     found.push(...problems);
     if (isOwn && problems.length === 0) own.push(collection);
   }
@@ -181,13 +177,9 @@ const inspectAll = ({ name, client }: Place, collections: readonly CollectionRow
 async function tableProblems(
   { table }: CollectionRow,
   inspected: readonly NodeTable[],
-  {
-    client,
-    nodesEver,
-    allow,
-    isOwn,
-  }: Pick<JoinableOptions, 'allow'> & { client: pg.Client; nodesEver: number; isOwn: boolean },
+  options: JoinableOptions & { client: pg.Client; nodesEver: number; isOwn: boolean },
 ): Promise<string[]> {
+  const { client, nodesEver, allow, isOwn } = options;
   const here = inspected.at(-1)!;
   const target = quoteTable({ schema: table.schema, name: table.table });
   if (isOwn && here.table !== null && here.table.collection !== table.collection)
@@ -205,7 +197,7 @@ async function tableProblems(
       (object) => `${here.node} has no ${object}, which ${target} needs: create it on ${here.node}`,
     );
     const before = schema ? `create schema ${quoteName(like.schema)}; ` : '';
-    const statements = before + creation(like, sequences, here.node);
+    const statements = before + (await creation(like, sequences, options));
     return [...first, `${here.node} does not have the attached table ${target}: ${statements}`];
   }
   if (here.table.collection === table.collection) return []; // its registration was interrupted
@@ -242,23 +234,32 @@ async function missingFor(
   };
 }
 
-function creation(like: ExistingTable, { created: starts }: KeySequences, node: string): string {
-  const why = notCreatable(like);
-  if (why.length > 0)
-    return `create it as it is elsewhere, without rows, with pg_dump --schema-only (${why.join('; ')})`;
-  const sequences = new Map(
-    [...starts].flatMap(([column, places]) => {
-      const start = places.get(node);
-      return start === undefined ? [] : [[column, start] as const];
-    }),
-  );
+/** Returns the statements with which the owner can create the table. `like` is the table of the first node. */
+async function creation(
+  like: ExistingTable,
+  sequences: KeySequences,
+  options: JoinableOptions,
+): Promise<string> {
+  const byHand = (why: string): string =>
+    `create it as it is elsewhere, without rows, with pg_dump --schema-only (${why})`;
+  const why = whyNotCopied(like);
+  if (why !== null) return byHand(why);
   const rights = like.rights
     .slice(1)
     .flatMap(({ object, owner, grants }) => [
       ...(owner === null ? [] : [ownerSql(object, owner)]),
       ...grants,
     ]);
-  return [...createLikeStatements({ table: like, sequences }), ...rights].join('; ');
+  try {
+    const { statements } = await dumpTable(options.nodes[0]!.address, like, options);
+    return [...statements, ...ownNumbersStatements(like, sequences, options.joiner.name), ...rights].join(
+      '; ',
+    );
+  } catch (cause) {
+    // The join itself needs no pg_dump, and the other problems must be reported too.
+    if (!hasCode(cause, 'pg_dump_missing')) throw cause;
+    return byHand(cause.detail);
+  }
 }
 
 function sequenceProblems(target: string, { statements }: KeySequences): string[] {

@@ -618,7 +618,7 @@ export const settingsTable = {
     'PGQUORUM_PG_BIN',
     text(),
     undefined,
-    'Folder with the Postgres programs: pg_dump for backups and whole schemas, and initdb and postgres for ' +
+    'Folder with the Postgres programs: pg_dump for backups and for attach, and initdb and postgres for ' +
       'embedded and throw-away nodes, unless PGQUORUM_PG_SOURCE names another source than `machine`.',
   ),
   pgMajor: setting(
