@@ -195,8 +195,8 @@ const placedSql = `select c.name as collection, coalesce(o.revision, 0) as revis
 const lostCountedMax = 5000;
 
 /** The old writer finds these conflicts too, and has no record of its late commits. So the timestamps decide. */
-const isLateLoserSql = `exists (select from pgquorum.cut u where u.number = k.loser_origin and k.loser_request is null
-  and k.loser_hlc >> 16 < u.ceiling_ms and k.winner_hlc >> 16 >= u.ceiling_ms)`;
+const isLateLoserSql = `exists (select from pgquorum.cut u where u.number = r.loser_origin and r.loser_request is null
+  and r.loser_hlc >> 16 < u.ceiling_ms and r.winner_hlc >> 16 >= u.ceiling_ms)`;
 
 /**
  * `LostWritesFacts`. Reads only the newest conflict records of each collection, up to a limit. Four kinds of losers do
@@ -215,10 +215,10 @@ export const lostWritesSql = `select c.name as collection,
       sum(g.read) as read, min(g.oldest) as oldest
     from (
       select r.shard, r.loser_origin, count(*) as read, min(r.found_at) as oldest,
-        count(*) filter (where r.loser_hlc >> 16 >= ${msSql('c.created_at')}
+        count(*) filter (where r.loser_hlc >> 16 >= ${msSql('c.created_at')} and not ${isLateLoserSql}
           and (r.state = 'superseded' or c.definition #>> '{conflicts,strategy}' <> 'custom')) as lost
-      from (select k.shard, k.loser_origin, k.loser_hlc, k.state, k.found_at from pgquorum.conflict k
-        where k.collection = c.name and k.lost and not ${isLateLoserSql}
+      from (select k.shard, k.loser_origin, k.loser_hlc, k.loser_request, k.winner_hlc, k.state, k.found_at
+        from pgquorum.conflict k where k.collection = c.name and k.lost
           and k.found_at between statement_timestamp() - interval '${lostWritesWindowMs} ms' and statement_timestamp()
         order by k.found_at desc limit ${lostCountedMax}) r
       group by r.shard, r.loser_origin) g) l
