@@ -13,7 +13,7 @@ import {
   slotsHaveReaders,
 } from './checkers/cluster.ts';
 import type { Choice } from './choice.ts';
-import { startCluster, type Cluster, type ClusterOptions } from './cluster.ts';
+import { hasFeature, startCluster, type Cluster, type ClusterOptions } from './cluster.ts';
 import { publicationRemade, sessionsEnded, slotDropped } from './faults/database.ts';
 import {
   allRegionsCutOff,
@@ -154,6 +154,8 @@ export function actsOf({ cluster, choice, initialNodes }: Run, round = 0): Act[]
 export interface Tempo {
   /** The kinds of work that must still succeed during each act. */
   readonly available: readonly string[];
+  /** The same, while the only broker is away. Default: the contended writes. */
+  readonly availableWithoutBroker?: readonly string[];
   /** Returns the minimum duration of an act, and of the pause after it. */
   readonly timesMs?: (choice: Choice) => readonly [number, number];
   /** The index of a replicator that is never killed, because a restart would hide a memory leak. */
@@ -174,6 +176,7 @@ export const available = [
  * begins when all kinds of work succeed again. So an act takes longer on a slow machine, but tests the same things.
  */
 export async function play(run: Run, acts: readonly Act[], tempo: Tempo): Promise<void> {
+  const { availableWithoutBroker = ['contended writes'] } = tempo;
   let place = run.choice.of(run.initialNodes);
   const endSeconds = run.seconds + (tempo.seconds ?? Infinity);
   for (const act of acts) {
@@ -195,7 +198,7 @@ export async function play(run: Run, acts: readonly Act[], tempo: Tempo): Promis
         // If there is only one broker, its failure stops all replication. Then only writes at ONE can succeed.
         const isStalled = run.cluster.ownBrokers.length === 1 && act.faults[0]!.startsWith('broker');
         await Promise.all([
-          run.goesOn(isStalled ? ['contended writes'] : tempo.available, 2),
+          run.goesOn(isStalled ? availableWithoutBroker : tempo.available, 2),
           sleep(lastsMs),
         ]);
         run.say('  the clients have gone on');
@@ -219,7 +222,11 @@ export async function startChaosCluster(options: ClusterOptions): Promise<Cluste
     servers: { settings: { max_connections: '300' } },
     clockLibrary: 'library' in fakeClock ? fakeClock.library : undefined,
     ...options,
-    env: { PGQUORUM_BACKUP_TARGET: target, PGQUORUM_PG_BIN: pgBin, ...options.env },
+    env: {
+      ...(hasFeature(options, 'backup') && { PGQUORUM_BACKUP_TARGET: target }),
+      PGQUORUM_PG_BIN: pgBin,
+      ...options.env,
+    },
   });
   cluster.outlasting({ [Symbol.asyncDispose]: () => Promise.resolve(rmSync(target, { recursive: true })) });
   if (options.started === undefined) await cluster.ready();

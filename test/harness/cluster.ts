@@ -32,6 +32,7 @@ import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { edgesIndexSql, hasAppliedSql } from '#core/replication/apply/reached.ts';
 import { createCollection } from '#core/ddl/create/change.pg.ts';
+import type { Feature } from '#host/feature.ts';
 import { withClient } from '#local-cluster/database.pg.ts';
 import type { Regions } from '#local-cluster/regions.ts';
 import type { KafkaBroker } from '#testing/broker.kafka.ts';
@@ -92,6 +93,8 @@ export interface ClusterOptions extends FreshNodesOptions {
   readonly replicatorEnv?: Env;
   /** Other values for the limits and intervals that users cannot set, in all programs. */
   readonly tuning?: Partial<Tuning>;
+  /** The features of all programs. Default: all. Child processes can only have all or none. */
+  readonly features?: readonly Feature[];
   /**
    * How much is started. The test can start the rest itself. Default: everything.
    * - `gateways`: all but the replicators.
@@ -102,6 +105,9 @@ export interface ClusterOptions extends FreshNodesOptions {
   /** Databases that the test has prepared, instead of new ones. */
   readonly nodes?: readonly TestNode[];
 }
+
+export const hasFeature = ({ features }: ClusterOptions, name: string): boolean =>
+  features?.some((feature) => feature.name === name) ?? true;
 
 export interface ProgramChoice {
   /** The node that a replicator serves. Default: all. With regions, the program runs in the region of this node. */
@@ -269,6 +275,11 @@ export class Cluster implements AsyncDisposable {
     return this.#programs.flatMap(({ crashes }) => crashes);
   }
 
+  /** What each collection must have in its definition. Without the feature search, nobody would build an index. */
+  get requiredFields(): Partial<Pick<CollectionDefinition, 'index'>> {
+    return hasFeature(this.#options, 'search') ? {} : { index: { type: 'none' } };
+  }
+
   /** Initializes the cluster, creates the collections of the options, and starts the programs. */
   async start(): Promise<void> {
     await this.initialize();
@@ -356,6 +367,7 @@ export class Cluster implements AsyncDisposable {
       name,
       env: () => ({ ...this.env(beside), ...clock?.environment, ...own, ...env }),
       tuning: { ...this.#options.tuning, ...tuning },
+      features: this.#options.features,
       logFile: join(this.folder, `${name}.log`),
       isChild: isChild ?? (children === 'all' || children === `${app}s`),
       isSupervised: supervised,
@@ -479,7 +491,7 @@ export class Cluster implements AsyncDisposable {
 
   /** Creates a collection. With a replication factor, the replicas of shard n begin at the nth node. */
   async create(name: string, more: Partial<CollectionDefinition> = {}): Promise<void> {
-    const definition = { ...testDefinition, ...more };
+    const definition = { ...testDefinition, ...this.requiredFields, ...more };
     const nodes = this.addresses();
     const { shards, replicationFactor } = definition;
     const replicas = Array.from({ length: replicationFactor === undefined ? 0 : shards }, (_, shard) =>

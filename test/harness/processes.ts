@@ -8,11 +8,19 @@ import { on, once } from 'node:events';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
+import type { Feature } from '#host/feature.ts';
 
 const node = join(projectRoot, 'node_modules/.bin/node');
 const tunedMain = join(projectRoot, 'dist/libs/testing/tuned-main.js');
 
 type App = 'replicator' | 'gateway' | 'cli';
+
+interface Build {
+  /** Runs the program from the build in this folder, instead of the current build. */
+  readonly root?: string | undefined;
+  /** Default: all. The only other list for a child is the empty one, because its features are in its bundle. */
+  readonly features?: readonly Feature[] | undefined;
+}
 
 interface Message {
   readonly kind: string;
@@ -40,14 +48,19 @@ export class AppProcess {
   #thawer: ChildProcess | undefined;
   #messages: Message[] = [];
   readonly #root: string;
+  readonly #hasFeatures: boolean;
 
-  /** With `root`, the program runs from the build in that folder, instead of the current build. */
   constructor(
     app: App,
     env: Readonly<Record<string, string>>,
     logFile: string,
-    { root = projectRoot }: { readonly root?: string | undefined } = {},
+    { root = projectRoot, features }: Build = {},
   ) {
+    if (features !== undefined && features.length > 0)
+      throw new Error(
+        'a child process has all features or none: run this program in the process of the test',
+      );
+    this.#hasFeatures = features === undefined;
     this.#app = app;
     this.#env = env;
     this.#logFile = logFile;
@@ -69,10 +82,11 @@ export class AppProcess {
     flags: readonly string[] = [],
   ): void {
     const folder = join(this.#root, `dist/apps/${this.#app}/src`);
+    const mode = this.#hasFeatures ? [] : ['without-features'];
     const entry =
-      Object.keys(tuning).length === 0
+      Object.keys(tuning).length === 0 && this.#hasFeatures
         ? [join(folder, 'main.js')]
-        : [tunedMain, join(folder, 'process.js'), JSON.stringify(tuning)];
+        : [tunedMain, join(folder, 'process.js'), JSON.stringify(tuning), ...mode];
     const args = this.#app === 'cli' ? ['up', ...flags] : [];
     const child = spawn(node, [...entry, ...args], {
       env: cleanEnvironment({ ...this.#env, ...more }),

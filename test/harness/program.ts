@@ -5,10 +5,13 @@
  */
 import { appendFileSync, existsSync, readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { readSettings } from '#testing/settings.ts';
+import { settingsTableWith } from '#core/platform/config/settings.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
+import { readSettings } from '#core/platform/secrets/secrets.ts';
+import { features as allFeatures } from '#features/index.ts';
+import type { Feature } from '#host/feature.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/embedded.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
@@ -22,6 +25,8 @@ export interface ProgramOptions {
   /** Called at each start, because the nodes of the cluster may have changed. */
   readonly env: () => Env;
   readonly tuning?: Partial<Tuning>;
+  /** Default: all. */
+  readonly features?: readonly Feature[] | undefined;
   readonly logFile: string;
   readonly isChild: boolean;
   /** Starts the child again if it crashes, or if it cannot start because a node is down. */
@@ -156,9 +161,16 @@ export class Program {
 
   async #startEmbedded(more: Env, tuning: Partial<Tuning>): Promise<AsyncDisposable> {
     const env = { ...this.#options.env(), ...more };
-    const settings = readSettings(env, { tuning, file: null });
+    const { features = allFeatures } = this.#options;
+    const settings = readSettings(settingsTableWith(features), env, { tuning, file: null });
     if (this.#options.app === 'gateway') {
-      this.#gateway = await startGateway({ nodes: settings.nodes!, cluster: settings.cluster, env, tuning });
+      this.#gateway = await startGateway({
+        nodes: settings.nodes!,
+        cluster: settings.cluster,
+        env,
+        tuning,
+        features,
+      });
       this.url = `http://127.0.0.1:${this.#gateway.gateway.httpPort}`;
       this.sqlPort = this.#gateway.gateway.sqlPort;
       return this.#gateway;
@@ -167,6 +179,7 @@ export class Program {
     const loops = await startReplicator(
       settings,
       createLogger({ app: 'replicator', level: settings.logLevel, write }),
+      features,
     );
     return { [Symbol.asyncDispose]: () => loops.close() };
   }
@@ -188,8 +201,8 @@ export class Program {
   }
 
   #spawn(more: Env, tuning: Partial<Tuning> = {}): AppProcess {
-    const { app, env, logFile, root } = this.#options;
-    this.#child = new AppProcess(app, env(), logFile, { root });
+    const { app, env, logFile, root, features } = this.#options;
+    this.#child = new AppProcess(app, env(), logFile, { root, features });
     this.#child.start(more, { ...this.#options.tuning, ...tuning });
     return this.#child;
   }

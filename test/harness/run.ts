@@ -67,6 +67,15 @@ export interface Client {
   readonly choice: Choice;
 }
 
+/** Returns the workload without one kind of work. */
+export const without =
+  (workload: Workload, kind: string): Workload =>
+  async (run) => {
+    const load = await workload(run);
+    const { [kind]: _, ...steps } = load.steps;
+    return { ...load, steps };
+  };
+
 /** The definitions of the collections that the workloads share. Each workload uses its own keys. */
 const layouts = {
   everywhere: {},
@@ -214,7 +223,7 @@ export class Run implements AsyncDisposable {
 
   /** Creates a collection through a gateway. A field of `more` that is undefined gets the default of pgquorum. */
   async create(name: string, more: object): Promise<void> {
-    const definition = { dimension: 3, shards: 4, ...more };
+    const definition = { dimension: 3, shards: 4, ...this.cluster.requiredFields, ...more };
     await surely(`${name} is created`, () => this.client().api.collections.put(name, definition));
     this.#collections.add(name);
   }

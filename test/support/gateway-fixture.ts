@@ -1,9 +1,11 @@
 /** Runs a gateway inside the test's process, with a client that knows only HTTP. */
 import type pg from 'pg';
-import { readSettings } from '#testing/settings.ts';
-import type { Settings } from '#core/platform/config/settings.ts';
+import { settingsTableWith, type Settings } from '#core/platform/config/settings.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
+import { readSettings } from '#core/platform/secrets/secrets.ts';
+import { features as allFeatures } from '#features/index.ts';
+import type { Feature } from '#host/feature.ts';
 import { exchangeProblem } from '#testing/openapi-exchange.ts';
 import { query } from '#testing/query.pg.ts';
 import { noteSeen } from '#testing/wait.ts';
@@ -45,6 +47,7 @@ export function settingsFor(
   cluster: string,
   extra: Record<string, string> = {},
   tuning: Partial<Tuning> = {},
+  features = allFeatures,
 ): Settings {
   const env = {
     PGQUORUM_NODES: JSON.stringify(nodes.map(({ name, url, zone, weight }) => ({ name, url, zone, weight }))),
@@ -56,7 +59,7 @@ export function settingsFor(
     PGQUORUM_LOST_WRITES_MAX: '1000000000',
     ...extra,
   };
-  return readSettings(env, { tuning, file: null });
+  return readSettings(settingsTableWith(features), env, { tuning, file: null });
 }
 
 export interface GatewayOptions {
@@ -64,13 +67,22 @@ export interface GatewayOptions {
   readonly cluster: string;
   readonly env?: Record<string, string>;
   readonly tuning?: Partial<Tuning>;
+  /** Default: all. */
+  readonly features?: readonly Feature[];
 }
 
-export async function startGateway({ nodes, cluster, env, tuning }: GatewayOptions): Promise<TestGateway> {
+export async function startGateway({
+  nodes,
+  cluster,
+  env,
+  tuning,
+  features,
+}: GatewayOptions): Promise<TestGateway> {
   const log: string[] = [];
   const gateway = await createGateway(
-    settingsFor(nodes, cluster, env, tuning),
+    settingsFor(nodes, cluster, env, tuning, features),
     createLogger({ app: 'test', level: 'debug', write: (line) => log.push(line) }),
+    { features },
   );
   const base = `http://127.0.0.1:${gateway.httpPort}`;
   return {

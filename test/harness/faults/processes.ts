@@ -38,6 +38,12 @@ export const gatewayFrozen: Fault<'run' | 'cluster'> = ({ run, cluster }) => {
   return () => [thaw(), run.avoided.delete(gateway)];
 };
 
+export const gatewayKilled: Fault<'cluster'> = async ({ cluster }) => {
+  const gateway = cluster.gateways.at(-1)!;
+  await gateway.kill();
+  return () => gateway.start();
+};
+
 export const coordinatorPoints = failpoints.filter((point) => point.startsWith('transaction-'));
 
 /** Kills the last gateway, and restarts it with a failpoint, so that it dies again during a two-phase commit. */
