@@ -173,6 +173,7 @@ const suffixes: readonly (readonly [where: RegExp, allowed: RegExp])[] = [
   [/^libs\//, /^(d|pg|kafka|s3|testing|property)$/],
   [/^apps\//, /^(d|pg|controller|filter|guard|module|runner|server)$/],
   [/^bench\//, /^bench$/],
+  [/^test\/features\/sample\//, /^pg$/],
   [/^test\//, /^(slow|property)$/],
 ];
 
