@@ -309,10 +309,11 @@ export class ClusterWriter {
     held: Held,
     context: Omit<PositionContext, 'signal'>,
   ): void {
-    if (held.outcome?.of === state) return;
+    // The lease may have been passed on or lost while this poll waited for the server. The next poll sees that.
+    const own = this.#bid?.granted?.own;
+    if (own === undefined || held.outcome?.of === state) return;
     const end = (value: Outcome): void => void (held.outcome = { of: state, value });
     const { to } = state;
-    const { own } = this.#bid!.granted!;
     let hasClosed = false;
     const pass = (): Promise<void> => {
       context.logger.info({ to }, 'passing the writer lease on');
