@@ -12,7 +12,7 @@ import {
   type WriteContext,
 } from '#core/quorum/index.ts';
 import { tenantFilter, throwPlain } from '#core/rows/index.ts';
-import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { isPgquorumError, type PgquorumError } from '#core/platform/errors/error.ts';
 import { unknownField } from '#core/platform/requests/fields.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import type { Deadline } from '#core/postgres/deadline.ts';
