@@ -1,6 +1,6 @@
 /**
- * Takes one write request from its items to their results. It runs in the gateway. writer.ts calls it for every kind of
- * write (write-kind.ts): upserts, deletes, patches, changes by filter, and decisions about conflicts.
+ * Takes one write request from its items to their results. It runs in the gateway. write-executor.ts calls it for every
+ * kind of write (write-kind.ts): upserts, deletes, patches, changes by filter, and decisions about conflicts.
  *
  * An item is the write of one key. One replica of its shard, the coordinator, commits it without asking the others for
  * a vote. The gateway then waits until enough replicas have it (quorum-replicator.ts): at QUORUM, a majority. If two
