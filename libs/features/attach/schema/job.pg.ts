@@ -117,9 +117,9 @@ async function attach(job: Job, options: PlanOptions): Promise<Copying> {
 /** The nodes have got only the tables of the first node. A table that it lacks is dumped on a node that has it. */
 async function dumpIfLeftOut(work: TableWork, options: PlanOptions): Promise<TableToAttach['dump']> {
   if (work.nodes[0]!.table !== null) return undefined;
-  const holder = work.nodes.find(({ table }) => table !== null)!.node;
+  const source = work.nodes.find(({ table }) => table !== null)!.node;
   return dumpTable(
-    options.nodes.find(({ name }) => name === holder)!,
+    options.nodes.find(({ name }) => name === source)!,
     work,
     options,
   );

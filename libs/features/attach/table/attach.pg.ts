@@ -331,10 +331,10 @@ function check({ name, request }: TableToAttach, found: readonly Found[], decide
   if (refusals.length > 0) throw refuse(refusals);
   const mode = modeOf(request.merge, found);
   // Nodes that keep their collection come first, because the tables of all others must match theirs.
-  const holders = found
+  const withTable = found
     .toSorted((a, b) => Number(a.changed !== null) - Number(b.changed !== null))
     .filter((onNode) => onNode.inspected.table !== null);
-  const { model, like } = modelOf(holders);
+  const { model, like } = modelOf(withTable);
   const live = mode === 'reset' ? null : decided.live;
   // A request to attach a schema has no options for single tables. So if an attach of this table was decided earlier,
   // keep the definition of that decision.
@@ -509,9 +509,10 @@ async function createOwn({ client, existing }: Found, { definition }: Plan): Pro
  * Chooses the table that serves as the model for other nodes. Prefers one with vector indexes, because a table that an
  * interrupted attach has created may not have them yet. The row estimate is that of the largest table.
  */
-function modelOf(holders: readonly Found[]): Pick<Plan, 'model' | 'like'> {
-  const model = holders.find(({ inspected }) => inspected.table!.indexes.some(isVectorIndex)) ?? holders[0]!;
-  const rowsEstimated = Math.max(...holders.map(({ inspected }) => inspected.table!.rowsEstimated));
+function modelOf(withTable: readonly Found[]): Pick<Plan, 'model' | 'like'> {
+  const model =
+    withTable.find(({ inspected }) => inspected.table!.indexes.some(isVectorIndex)) ?? withTable[0]!;
+  const rowsEstimated = Math.max(...withTable.map(({ inspected }) => inspected.table!.rowsEstimated));
   return { model, like: { ...model.inspected.table!, rowsEstimated } };
 }
 

@@ -262,10 +262,10 @@ export class Drain {
 
   /** The node on which the table was written last. */
   async lastWriter(): Promise<string> {
-    const holders = await this.#ask('select from pgquorum.collection c where c.name = $1');
+    const registered = await this.#ask('select from pgquorum.collection c where c.name = $1');
     const times = await awaitAll(
       this.#nodes.map(async ({ client }, at) => {
-        if (holders[at]!.length === 0) return 0;
+        if (registered[at]!.length === 0) return 0;
         const { rows } = await client.query<{ ms: number }>(
           `select coalesce(max(v.hlc) >> 16, 0)::float8 as ms from ${versionTable(this.#table)} v
             where not v.applied`,

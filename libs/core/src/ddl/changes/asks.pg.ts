@@ -15,7 +15,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
 import { problemText } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { holdersSql, SchemaCluster, type Waiting } from './cluster.pg.ts';
+import { lockOwnersSql, SchemaCluster, type Waiting } from './cluster.pg.ts';
 import { quiesceForStatements } from './quiesce.pg.ts';
 import { moveSchemaNode } from './schema-node.pg.ts';
 
@@ -34,7 +34,7 @@ const ticketSql = (name: string): string => `pg_sequence_last_value(to_regclass(
 const isAskedSql = `case when not pg_is_in_recovery() then
   ${ticketSql('asked')} <> coalesce(${ticketSql('answered')}, 0) end`;
 const isWantedSql = (need: Need): string =>
-  `exists (${holdersSql(`pgquorum_ddl.wants_${need}`, 'ShareLock')})`;
+  `exists (${lockOwnersSql(`pgquorum_ddl.wants_${need}`, 'ShareLock')})`;
 
 const answerWithinMs = 20_000;
 /** Statements that follow each other more closely than this often share one permit. */

@@ -34,7 +34,7 @@ interface OpenOptions {
 }
 
 /** SQL: the transactions that hold this lock. */
-export const holdersSql = (
+export const lockOwnersSql = (
   table: string,
   mode: string,
 ): string => `select l.virtualtransaction from pg_locks l
@@ -137,11 +137,11 @@ export class SchemaCluster implements AsyncDisposable {
     if (!(await until(poll, { ...this.waiting, everyMs: 100 }))) throw refused(text());
   }
 
-  /** Waits for the transactions that `holders` lists now, and not for later ones. This blocks nobody. */
-  async outwait({ client }: Session, holders: string, obstacle: string): Promise<void> {
+  /** Waits for the transactions that `ownersSql` lists now, and not for later ones. This blocks nobody. */
+  async outwait({ client }: Session, ownersSql: string, obstacle: string): Promise<void> {
     let left: string[] | undefined;
     await this.wait(obstacle, async () => {
-      const { rows } = await client.query<{ virtualtransaction: string }>(holders);
+      const { rows } = await client.query<{ virtualtransaction: string }>(ownersSql);
       left = rows.map((row) => row.virtualtransaction).filter((id) => left?.includes(id) ?? true);
       return left.length === 0;
     });

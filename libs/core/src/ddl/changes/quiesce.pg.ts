@@ -31,7 +31,7 @@ import { sqlState } from '../../postgres/sqlstate.ts';
 import { logsOf, reachedOn, readSchemaNumber, schemaNumberSql } from '../../replication/index.pg.ts';
 import { drain, drainsOfMerges, type Lag } from '../../replication/index.ts';
 import { commitBriefly, placeWaitTriggers } from './place.pg.ts';
-import { getsLocks, holdersSql, refused, SchemaCluster } from './cluster.pg.ts';
+import { getsLocks, lockOwnersSql, refused, SchemaCluster } from './cluster.pg.ts';
 import { defaultSchemaNode, ensureSchemaNode } from './schema-node.pg.ts';
 import { renewTriggers } from '../../tables/renew-triggers.pg.ts';
 
@@ -123,8 +123,8 @@ export async function quiesceForStatements(
   const run: Run = { ...(await takingPart(cluster, node, [])), isAsked: true };
   await cluster.place(run.peers);
   // Close nobody while a long transaction is in the way. One that asks for the schema node fails when its node closes.
-  const writersSql = `${holdersSql('pgquorum.open_gate', 'RowShareLock')}
-    except ${holdersSql('pgquorum_ddl.wants_role', 'ShareLock')}`;
+  const writersSql = `${lockOwnersSql('pgquorum.open_gate', 'RowShareLock')}
+    except ${lockOwnersSql('pgquorum_ddl.wants_role', 'ShareLock')}`;
   await awaitAll(run.peers.map((peer) => cluster.outwait(peer, writersSql, longWriter(peer))));
   try {
     await quiesce(run, work);
@@ -498,7 +498,7 @@ const placedSql = 'select s.schema_node as node from pgquorum_ddl.replicated_sch
 /** Deletes the permits that meet a condition. By default, those that are abandoned and that no transaction uses. */
 async function endPermits(client: pg.Client, condition?: string): Promise<void> {
   const unusedSql = `case when not ${isAbandonedSql} then false
-    when q.is_asked then q.state = 'closing' or not exists (${holdersSql('pgquorum_ddl.wants_permit', 'ShareLock')})
+    when q.is_asked then q.state = 'closing' or not exists (${lockOwnersSql('pgquorum_ddl.wants_permit', 'ShareLock')})
     when pg_try_advisory_xact_lock(${locks.collections})
     then exists (select from pgquorum.quiesce same where same.id = q.id for update skip locked) end`;
   const { rows } = await client.query<{ hasOldTriggers: boolean }>(

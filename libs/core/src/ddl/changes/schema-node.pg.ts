@@ -24,7 +24,7 @@ import { locks } from '../../postgres/locks.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { logsOf, reachedOn, readSchemaNumber } from '../../replication/index.pg.ts';
 import { drain } from '../../replication/index.ts';
-import { holdersSql, refused, SchemaCluster } from './cluster.pg.ts';
+import { lockOwnersSql, refused, SchemaCluster } from './cluster.pg.ts';
 import { placeSchemaNode } from './place.pg.ts';
 
 interface Move {
@@ -126,8 +126,8 @@ async function tryMove(cluster: SchemaCluster, { node, by, ...move }: Move): Pro
 }
 
 /** Transactions that ask for the schema node count too. Otherwise two nodes could replace each other for ever. */
-const usersSql = `${holdersSql('pgquorum_ddl.wants_role', 'ShareLock')}
-  union ${holdersSql('pgquorum_ddl.replicated_schema', 'RowShareLock')}`;
+const usersSql = `${lockOwnersSql('pgquorum_ddl.wants_role', 'ShareLock')}
+  union ${lockOwnersSql('pgquorum_ddl.replicated_schema', 'RowShareLock')}`;
 
 /** Returns when no node accepts schema changes. */
 async function stepDown(cluster: SchemaCluster, old: Session, by: string | undefined): Promise<void> {

@@ -47,19 +47,19 @@ export function keySequences(
   nodes: readonly NodeTable[],
   { nodesEver, wasCollection = false }: KeySequenceOptions = {},
 ): KeySequences {
-  const holders = nodes.flatMap(({ node, table }) => (table === null ? [] : [{ node, table }]));
+  const withTable = nodes.flatMap(({ node, table }) => (table === null ? [] : [{ node, table }]));
   const missing = nodes.filter(({ table }) => table === null).map(({ node }) => node);
-  const isKnown = wasCollection || holders.some(({ table }) => table.collection !== null);
+  const isKnown = wasCollection || withTable.some(({ table }) => table.collection !== null);
   const statements = new Map<string, { node: string; statement: string }>();
   const created = new Map<string, Map<string, SequenceStart>>();
-  for (const { name: column } of holders[0]?.table.columns ?? []) {
-    const drawn = holders.flatMap(({ node, table }) => {
+  for (const { name: column } of withTable[0]?.table.columns ?? []) {
+    const drawn = withTable.flatMap(({ node, table }) => {
       const sequence = sequenceOf(table, column);
       return sequence === null ? [] : [{ node, sequence }];
     });
     const sequences = drawn.map(({ sequence }) => sequence);
     if (drawn.length === 0 || nodes.length < 2 || (missing.length === 0 && apartByRange(sequences))) continue;
-    const isKey = holders[0]!.table.key?.columns.includes(column) === true;
+    const isKey = withTable[0]!.table.key?.columns.includes(column) === true;
     if (!isKey && !sequences.every(isUpwards)) continue;
     const all = withCopies(sequences, missing.length);
     if (sequences.every(isUpwards) && takesRanges(all, isKnown || looksStepped(all[0]!))) {

@@ -1,10 +1,10 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { decodeToken, encodeToken, fitsInToken, joinTokens, tokenText, type Token } from './token.ts';
 
-test('a token says again what it was made of, whatever the keys are', () => {
-  fc.assert(
+test('a token says again what it was made of, whatever the keys are', async () => {
+  await fc.assert(
     fc.property(
       fc.array(
         fc.tuple(

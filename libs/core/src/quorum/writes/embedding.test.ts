@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import {
   embeddingBytes,
   embeddingOfText,
@@ -20,8 +20,8 @@ const base64 = (numbers: readonly number[]) => ({
   base64: Buffer.from(new Float32Array(numbers).buffer).toString('base64'),
 });
 
-test('numbers, floats, base64 and bytes of one vector are the same vector', () => {
-  fc.assert(
+test('numbers, floats, base64 and bytes of one vector are the same vector', async () => {
+  await fc.assert(
     fc.property(floats(5), (numbers) => {
       const shape = { dimension: 5, vectorType: 'vector' as const };
       const expected = Float32Array.from(numbers);
@@ -97,8 +97,8 @@ test('a half takes up to 65504, and what rounds to it', () => {
   expect(() => parseEmbedding([65_520], shape)).toThrow('half precision');
 });
 
-test('an embedding of any type comes back from its text', () => {
-  fc.assert(
+test('an embedding of any type comes back from its text', async () => {
+  await fc.assert(
     fc.property(floats(3), (numbers) => {
       // JSON.stringify drops the sign of zero.
       const floats = Float32Array.from(numbers, (number) => number + 0);

@@ -270,7 +270,7 @@ async function askForGrants(
 }
 
 /** A claim may get a later end and a higher generation than these. */
-export type ClaimTerms = Required<
+export type PatchClaimOptions = Required<
   Pick<ReservationRequest, 'untilMs' | 'generation' | 'isLocking' | 'includesEnded'>
 >;
 
@@ -282,7 +282,7 @@ export function askForClaims(
   router: Router,
   context: LevelContext,
   lagging: Lagging,
-  terms: ClaimTerms,
+  terms: PatchClaimOptions,
 ): Promise<Granted & { readonly generation: number }> {
   const { node, items } = lagging;
   const keys = { ...context, items, expected: null };

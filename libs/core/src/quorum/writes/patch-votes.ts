@@ -180,9 +180,9 @@ export class PatchVotes {
         ? isMet('quorum', this.#setsOf(candidate), new Set(this.#votes.get(candidate)!.keys()))
         : this.#verdictOn(candidate) === 'outvoted';
     // Each vote costs a commit. The replicas that are known to have the patches usually suffice.
-    const holders = new Set(ids.flatMap((id) => acknowledgements.get(id)?.acks ?? []));
+    const acked = new Set(ids.flatMap((id) => acknowledgements.get(id)?.acks ?? []));
     if (unsafe().length > 0 && this.#early.length === 0) {
-      this.#early = this.#ask(unsafe(), 0, holders);
+      this.#early = this.#ask(unsafe(), 0, acked);
       // After this time, the other replicas are asked too.
       await within(
         deadlineIn(askAgainMs),

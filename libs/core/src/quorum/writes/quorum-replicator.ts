@@ -4,11 +4,11 @@
  * While a shard moves, it has two sets of replicas, and the level must be met in both. coordination.ts calls
  * `replicate`, transactions call `awaitLog`, and reads that repair replicas call `replicateFrom`.
  *
- * A replica that counts towards the level is a "holder". Invariant: a holder's state of the key includes the write and
- * is on disk, and the holder has checked in its own transaction that it expects the same replicas as the gateway. (The
+ * A replica that counts towards the level has "acked" the write. Invariant: its state of the key includes the write and
+ * is on disk, and it has checked in its own transaction that it expects the same replicas as the gateway. (The
  * state of a key is its row, its version and its conflicts. Merging a state twice does no harm.)
  *
- * There are three ways in which another replica becomes a holder:
+ * There are three ways in which another replica acks:
  *
  *   by the log               The change log brings every write to every replica anyway. If it has been fast lately, the
  *                            gateway only waits a short time for the nearest replicas. This is the usual way.
@@ -17,7 +17,7 @@
  *   by a state read later    If neither has met the level, or the write is from an earlier try, the gateway reads the
  *                            state from the coordinator or from another replica, and sends it. Only this is retried.
  *
- * Then the leases of the write are confirmed, if it has any. Nothing here undoes a write. If there are too few holders
+ * Then the leases of the write are confirmed, if it has any. Nothing here undoes a write. If there are too few acks
  * at the deadline, the acknowledgement says so, and the change log still brings the write to the other replicas.
  */
 import { roundTripTo, type RoutedNode } from '../../nodes/index.ts';
@@ -56,9 +56,9 @@ const doubtPollMs = 10;
 const logRound = { ms: 500, roundTrips: 4, pauseMs: 50 };
 
 interface ReplicateOptions {
-  /** Whether the holders must report it if another version of the key wins against the write. */
+  /** Whether the replicas must report it if another version of the key wins against the write. */
   readonly wantsWinners?: boolean;
-  /** A request id that the holders must remember, so that a retry finds the write on any majority. */
+  /** A request id that the replicas must remember, so that a retry finds the write on any majority. */
   readonly request?: string | undefined;
 }
 
@@ -90,7 +90,7 @@ interface SendPlan {
 
 /** Each round of sending passes this state to the next. */
 interface SendProgress {
-  /** The keys that have too few holders. */
+  /** The keys that have too few acks. */
   pending: readonly PendingKey[];
   /** Has the newest shard map that was read. */
   context: TransferContext;
@@ -275,7 +275,7 @@ export class QuorumReplicator {
 
   // By the log.
 
-  /** Waits for the change log until the deadline at most, and adds the replicas that it has reached to the holders. */
+  /** Waits for the change log until the deadline at most, and adds the replicas that it has reached to the acks. */
   async #waitForLog(
     { collection, deadline }: Pick<LevelContext, 'collection' | 'deadline'>,
     waits: readonly LogWait[],
@@ -372,7 +372,7 @@ export class QuorumReplicator {
 
   // By the committed state, and by a state read later. They differ only in the source of the state.
 
-  /** Sends the states of those keys of a group that still have too few holders. `write` is any write of the group. */
+  /** Sends the states of those keys of a group that still have too few acks. `write` is any write of the group. */
   async #sendStates(
     context: LevelContext,
     write: CommittedWrite,
@@ -430,7 +430,7 @@ export class QuorumReplicator {
 
   /**
    * One round. A transfer takes the states from one source, and sends them in parallel to all replicas that are up and
-   * are not holders yet. The source, if it has the write, and each replica that merges the state become holders.
+   * have not acked yet. The source acks if it has the write, and so does each replica that merges the state.
    *
    * Returns `finished` if another round cannot help: the level is met, the time is over, or the refusals are final.
    */

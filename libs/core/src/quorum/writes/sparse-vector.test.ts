@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { encodeSparse, parseSparse, sparseOfText, textOfSparse } from './sparse-vector.ts';
 
 const shape = { dimension: 100_000, indexed: false };
@@ -14,8 +14,8 @@ const elements = fc.uniqueArray(
   { selector: ({ index }) => index, maxLength: 30 },
 );
 
-test('what was parsed is in order, has no zeros, and comes back from its text', () => {
-  fc.assert(
+test('what was parsed is in order, has no zeros, and comes back from its text', async () => {
+  await fc.assert(
     fc.property(elements, (entries) => {
       const { kind: _, ...parsed } = parseSparse(
         { indices: entries.map(({ index }) => index), values: entries.map(({ value }) => value) },

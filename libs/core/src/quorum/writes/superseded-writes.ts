@@ -91,8 +91,8 @@ function verdictOf(
   if (!fulfils(top, write, request)) return 'superseded';
   if (all.every(({ seen }) => includes(knownTo(write), seen))) return 'unopposed';
   const having = [...winners].flatMap(([name, { version }]) => (sameDot(version.dot, top.dot) ? name : []));
-  const holders = new Set([nodes.nameOf(top.dot.origin), ...having]);
-  return isMet('quorum', replicaLists(collection, write.shard, nodes), holders) ? 'fulfilled' : 'followed';
+  const acked = new Set([nodes.nameOf(top.dot.origin), ...having]);
+  return isMet('quorum', replicaLists(collection, write.shard, nodes), acked) ? 'fulfilled' : 'followed';
 }
 
 interface Judgement {

@@ -15,7 +15,7 @@ import { patching } from './patches.ts';
 import { recordTooLate, replicateRecord, storeRecord } from './records.ts';
 import { identify, isNotFound, hashOf, type WriteContext, type ItemResult, type Written } from './request.ts';
 import { upserting, deleting } from './row-writes.ts';
-import type { Attempt, WriteKind, WriterParts } from './write-kind.ts';
+import type { Attempt, WriteKind, ExecutorParts } from './write-kind.ts';
 import { writeOrder } from './write-order.ts';
 
 export interface WriteResults {
@@ -37,11 +37,11 @@ export type Locate = (missed: readonly ParsedItem<KeyItem>[]) => Promise<{
 type Results = WriteResults & { readonly records: ReadonlyMap<string, UnchangedKey> };
 
 export class WriteExecutor {
-  readonly #parts: WriterParts;
+  readonly #parts: ExecutorParts;
   readonly #groups = new GroupCommit();
   readonly #counting = new Set<string>();
 
-  constructor(parts: WriterParts) {
+  constructor(parts: ExecutorParts) {
     this.#parts = parts;
   }
 

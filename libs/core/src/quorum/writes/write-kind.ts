@@ -16,13 +16,13 @@ import type { QuorumReplicator } from './quorum-replicator.ts';
 import type { WriteContext, Written } from './request.ts';
 import type { writeOrder } from './write-order.ts';
 
-export interface WriterParts {
+export interface ExecutorParts {
   readonly router: Router;
   readonly replicator: QuorumReplicator;
 }
 
 /** A request while it is being coordinated. Its collection has the newest shard map that was read for it. */
-export interface Attempt extends WriteContext, WriterParts {
+export interface Attempt extends WriteContext, ExecutorParts {
   readonly request: RequestIdentity;
   /** Shared by all kinds of writes, so that the writes of one key keep their order. */
   readonly groups: GroupCommit;

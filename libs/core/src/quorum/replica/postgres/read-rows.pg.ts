@@ -99,21 +99,7 @@ const digestsSql = (table: CollectionTable, isChosen: IsChosen): string =>
   `select ${idSql(inVersions(table), 'v')} as id, v.origin, v.counter::text as counter,
     coalesce(v.seen, v.clock) as seen from ${versionTable(table)} v where ${isChosen(inVersions(table), 'v')}`;
 
-/** Reads only the versions of keys. */
-export async function readDigests(
-  client: Querying,
-  { table }: CollectionRow,
-  ids: readonly string[],
-): Promise<Digests> {
-  const { isChosen, value } = chosenByIds(ids);
-  const { rows } = await runPrepared<Digest>(client, {
-    ...statement(digestsSql(table, isChosen)),
-    values: [value],
-  });
-  return new Map(rows.map((row) => [row.id, row]));
-}
-
-/** Like `readDigests` and `checkConfirmed`, in one statement. */
+/** Reads only the versions of keys, and does the work of `checkConfirmed` in the same statement. */
 export async function readConfirmedDigests(
   client: Querying,
   node: Node,
