@@ -21,7 +21,7 @@ const mainPaths = pathsOf(
 );
 
 /** These files check the generated files and the registries. Like those in test/tidy, they are house rules. */
-const houseRules = pathsOf('documents/docs', 'api/error-codes', 'health/problem-codes');
+const houseRules = pathsOf('documents/docs', 'api/error-codes', 'health/problem-codes', 'features/names');
 
 /** These files measure short times, where a wait for the processor would count too. */
 const timed = pathsOf(
