@@ -1,7 +1,7 @@
 # One image for the gateway, the replicators and every other command: `docker run <image> status`. The bases are
 # arguments, so that a mirror, a hardened image or one made without any registry can be used:
 # docker build --build-arg NODE_IMAGE=… .
-ARG NODE_IMAGE=node:24-bookworm-slim
+ARG NODE_IMAGE=node:26-bookworm-slim
 # Backups and attach need its pg_dump, which must be at least as new as the nodes. A trial restore needs its server and
 # pgvector.
 ARG POSTGRES_IMAGE=pgvector/pgvector:pg18

@@ -118,7 +118,7 @@ services:
     build:
       context: .
       args:
-        NODE_IMAGE: ${NODE_IMAGE:-node:24-bookworm-slim}
+        NODE_IMAGE: ${NODE_IMAGE:-node:26-bookworm-slim}
         POSTGRES_IMAGE: ${POSTGRES_IMAGE:-pgvector/pgvector:pg18}
     entrypoint: [node, /app/docker/setup.ts]
     command: [secrets]

@@ -3,7 +3,7 @@
  * Makes `pgquorum` a command, in the checkout and in the packed package.
  *
  * The package.json of the checkout has no `bin`. With one, each `npx pgquorum` would read all of node_modules twice, to
- * install the checkout into the cache of npx. That takes three times as long, and warns on Node 20. So the checkout
+ * install the checkout into the cache of npx. That takes three times as long. So the checkout
  * has a link in node_modules/.bin, and package.json has its `bin` only while `npm pack` runs.
  *
  * Publish the tarball, not the folder: `npm publish` reads the folder's package.json again after packing.

@@ -86,7 +86,7 @@ const common = {
   bundle: true,
   platform: 'node',
   format: 'esm',
-  target: 'node22',
+  target: 'node26',
   external: [...withFiles, ...optional, ...loadedLater.map(({ file }) => `*/${file}`)],
   // CommonJS packages in the bundle need `require` for Node's own modules.
   banner: {

@@ -6,11 +6,11 @@
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
-import { buildIfStale, projectNode, projectRoot, requireInstalled, runHere } from './prepare.mjs';
+import { buildIfStale, projectRoot, requireInstalled, runHere } from './prepare.mjs';
 import { runPgquorum } from './run.mjs';
 import { runWatching } from './watch.mjs';
 
-const tool = (path, ...args) => runHere(projectNode, [join('node_modules', path), ...args]);
+const tool = (path, ...args) => runHere(process.execPath, [join('node_modules', path), ...args]);
 /** Checks only files that changed since the last run. */
 const prettier = (...args) =>
   tool(
@@ -52,7 +52,7 @@ const commands = {
   check: async () => {
     const codes = [];
     for (const name of ['lint', 'typecheck', 'format:check']) codes.push(await announced(name));
-    codes.push(await runHere(projectNode, ['scripts/test.mjs', 'tidy']));
+    codes.push(await runHere(process.execPath, ['scripts/test.mjs', 'tidy']));
     return Math.max(...codes);
   },
   bench,
@@ -62,7 +62,7 @@ const commands = {
   'soak:applications': async (args) => {
     await buildIfStale();
     return runHere(
-      projectNode,
+      process.execPath,
       ['node_modules/jest/bin/jest.js', '--runInBand', 'test/soak/applications', ...args],
       { env: { PGQUORUM_TEST_WAIT_MS: String(5 * 60_000), ...process.env } },
     );
@@ -95,7 +95,7 @@ async function bench(names) {
       process.stderr.write(`\n=== ${name}\n`);
       const args = ['--enable-source-maps', `dist/bench/${name}.bench.js`];
       const env = { PGQUORUM_TEST_WAIT_MS: String(5 * 60_000), ...process.env, BENCH_INDEX: index };
-      if ((await runHere(projectNode, args, { env })) !== 0)
+      if ((await runHere(process.execPath, args, { env })) !== 0)
         failed.push(index === 'none' ? `${name}.no-index` : name);
     }
   }
@@ -122,7 +122,7 @@ async function soak(args) {
     PGQUORUM_TEST_SECONDS: String(60 * values.minutes),
     PGQUORUM_TEST_SEED: values.seed,
   };
-  return runHere(projectNode, ['node_modules/jest/bin/jest.js', 'test/soak/soak.test.ts'], { env });
+  return runHere(process.execPath, ['node_modules/jest/bin/jest.js', 'test/soak/soak.test.ts'], { env });
 }
 
 /** Plays the regression suites of Postgres and pgvector through the SQL port: docs/internals/testing.md. */
@@ -160,7 +160,7 @@ async function regress(args) {
   };
   const jest = ['node_modules/jest/bin/jest.js', '--runInBand', '--reporters=summary'];
   // Without the usual setup, which would raise the priority of this run for hours.
-  return runHere(projectNode, [...jest, '--globalSetup=', 'test/soak/regress.test.ts'], { env });
+  return runHere(process.execPath, [...jest, '--globalSetup=', 'test/soak/regress.test.ts'], { env });
 }
 
 async function announced(name) {

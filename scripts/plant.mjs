@@ -25,7 +25,7 @@ import { tmpdir } from 'node:os';
 import { basename, join, relative } from 'node:path';
 import { stripVTControlCharacters } from 'node:util';
 import { mistakes } from './mistakes.mjs';
-import { buildIfStale, installIfMissing, projectNode, projectRoot, requireNode } from './prepare.mjs';
+import { buildIfStale, installIfMissing, projectRoot, requireNode } from './prepare.mjs';
 
 const notCopied = new Set(['node_modules', '.git', '.pgquorum', '.cache', 'coverage']);
 /** How the failures of `expect` and of `eventually` begin. */
@@ -145,7 +145,7 @@ async function runTests(selected, env = {}) {
 
 async function inCopy(args, env = {}) {
   const options = { cwd: copy, env: { ...process.env, ...env }, stdio: ['ignore', 'pipe', 'pipe'] };
-  running = spawn(projectNode, args, options);
+  running = spawn(process.execPath, args, options);
   let output = '';
   for (const stream of [running.stdout, running.stderr]) stream.on('data', (data) => (output += data));
   const [code] = await once(running, 'close');

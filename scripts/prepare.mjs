@@ -1,6 +1,6 @@
 /**
  * Prepares everything that has to exist before a command runs: the packages from package-lock.json, and dist/ built
- * from the current sources. It runs on the Node of the system (20 or newer) before anything is installed, so it is
+ * from the current sources. It runs before anything is installed, so it is
  * plain JavaScript without dependencies. If nothing has to be done, both checks take a few milliseconds.
  */
 import { spawn } from 'node:child_process';
@@ -19,8 +19,6 @@ import { basename, dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
 export const projectRoot = dirname(dirname(fileURLToPath(import.meta.url)));
-/** The Node version that runs pgquorum. It is a dev dependency. */
-export const projectNode = join(projectRoot, 'node_modules/.bin/node');
 
 /** Runs a program in the folder of the project, with the same terminal. Returns its exit code. */
 export function runHere(file, args, options = {}) {
@@ -37,9 +35,9 @@ export function runHere(file, args, options = {}) {
 /** Ends the process with a message if the current Node version is too old. */
 export function requireNode() {
   const [major] = process.versions.node.split('.').map(Number);
-  if (major >= 20) return;
+  if (major >= 26) return;
   process.stderr.write(
-    `pgquorum needs Node 20 or newer to start, but this is ${process.versions.node}. ` +
+    `pgquorum needs Node 26 or newer, but this is ${process.versions.node}. ` +
       "Install a newer one from nodejs.org or from your system's packages.\n",
   );
   process.exit(1);
@@ -63,6 +61,9 @@ function hasPackages() {
 export async function installIfMissing() {
   if (!hasPackages()) {
     process.stderr.write('installing packages (npm ci)\n');
+    // Install scripts of packages do not run, because some of them compile for a long time and the results are not used
+    // here. `allowScripts` in package.json sets the same rule for a plain `npm ci`. `ignore-scripts` in .npmrc is not
+    // used, because it would also keep `npm pack` from building.
     await npm(
       'ci',
       '--include=dev',
@@ -73,12 +74,6 @@ export async function installIfMissing() {
       '--loglevel=error',
     );
   }
-  // Install scripts of packages do not run, because some of them compile for a long time and the results are not used
-  // here. Only the install script of Node is needed, which downloads the program. `allowScripts` in package.json sets
-  // the same rule for a plain `npm ci`. `ignore-scripts` in .npmrc is not used, because it would also keep `npm pack`
-  // from building.
-  if (!existsSync(projectNode))
-    await npm('rebuild', 'node', '--ignore-scripts=false', '--prefer-offline', '--loglevel=error');
   linkCommand();
 }
 
@@ -95,9 +90,8 @@ export function linkCommand() {
 
 async function npm(...args) {
   const npmScript = process.env.npm_execpath;
-  // Under `npm run`, this process may be the Node of node_modules, which `npm ci` has just deleted.
-  const viaNode = /npm-cli\.c?js$/.test(npmScript ?? '') && [npmScript, process.execPath].every(existsSync);
-  const stdio = ['ignore', args[0] === 'ci' ? 2 : 'ignore', 2];
+  const viaNode = /npm-cli\.c?js$/.test(npmScript ?? '');
+  const stdio = ['ignore', 2, 2];
   const code = viaNode
     ? await runHere(process.execPath, [npmScript, ...args], { stdio })
     : await runHere('npm', args, { stdio });
@@ -164,7 +158,7 @@ async function ifChanged(record, inputs, build) {
 }
 
 async function buildStep(...args) {
-  const code = await runHere(projectNode, args, { stdio: ['ignore', 2, 2] });
+  const code = await runHere(process.execPath, args, { stdio: ['ignore', 2, 2] });
   if (code === 0) return;
   process.stderr.write('the build failed, see above\n');
   process.exit(code);

@@ -7,9 +7,8 @@ import { existsSync, readFileSync, realpathSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
 
-// prepare.mjs has these paths too, but it takes time to load, and every command waits for that.
+// prepare.mjs has this path too, but it takes time to load, and every command waits for that.
 const projectRoot = dirname(dirname(fileURLToPath(import.meta.url)));
-const projectNode = join(projectRoot, 'node_modules/.bin/node');
 const program = join(projectRoot, 'dist/apps/cli/src/main.js');
 const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'];
 
@@ -18,10 +17,10 @@ const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'];
  * Ctrl-C twice and treats both as one. If this process is killed, the command sees its channel close, and ends too.
  * Resolves with the exit code.
  */
-export async function runPgquorum(args, { node = projectNode, ...options } = {}) {
+export async function runPgquorum(args, options = {}) {
   const { spawn } = await import('node:child_process');
   return new Promise((resolve) => {
-    const child = spawn(node, [program, ...args], {
+    const child = spawn(process.execPath, [program, ...args], {
       stdio: ['inherit', 'inherit', 'inherit', 'ipc'],
       ...options,
     });
@@ -86,12 +85,5 @@ if (process.argv[1] !== undefined && realpathSync(process.argv[1]) === fileURLTo
     await buildIfStale();
   }
   endWithNpx();
-  // The command runs in this process, unless it needs a newer Node. A child process would double the start time.
-  const [major] = process.versions.node.split('.').map(Number);
-  if (major < 24 && existsSync(projectNode)) process.exitCode = await runPgquorum(process.argv.slice(2));
-  else if (major >= 24) await import(pathToFileURL(program).href);
-  else {
-    const { fetchNode } = await import('./fetch-node.mjs');
-    process.exitCode = await runPgquorum(process.argv.slice(2), { node: fetchNode() });
-  }
+  await import(pathToFileURL(program).href);
 }

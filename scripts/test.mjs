@@ -9,14 +9,7 @@ import { availableParallelism, tmpdir } from 'node:os';
 import { delimiter, join, relative } from 'node:path';
 import { parseArgs, stripVTControlCharacters } from 'node:util';
 import { currentRun, recordPassedRun } from './ci-runs.mjs';
-import {
-  buildIfStale,
-  installIfMissing,
-  projectNode,
-  projectRoot,
-  requireNode,
-  runHere,
-} from './prepare.mjs';
+import { buildIfStale, installIfMissing, projectRoot, requireNode, runHere } from './prepare.mjs';
 import { allJobs, groups, jobsOfRun, partOf, tooLate } from './suite.mjs';
 import { runWatching } from './watch.mjs';
 
@@ -189,7 +182,7 @@ async function runGroup(name, ownJobs, ownEnv) {
     ...ownEnv,
   };
   const beganSeconds = process.uptime();
-  const code = await runHere(projectNode, args, { env, stdio: ['ignore', 2, 2] });
+  const code = await runHere(process.execPath, args, { env, stdio: ['ignore', 2, 2] });
   const files = existsSync(output) ? JSON.parse(readFileSync(output, 'utf8')).testResults : [];
   const results = files.map(resultOf);
   printTimes(name, process.uptime() - beganSeconds, results);
@@ -229,7 +222,7 @@ function missingTools() {
           ],
           ['chromium', chromiumProblem()],
           ['jdbc', noJava ?? javaCompilerProblem()],
-          ['pgx', programProblem(['go', 'version'], 'Go', 'Debian: apt-get install golang-go')],
+          ['pgx', programProblem(['go', 'version'], 'Go', 'conda-forge: go')],
         ]),
     ...named.map((name) => [name, 'PGQUORUM_TEST_SKIP names it']),
   ]);
@@ -254,17 +247,16 @@ function chromiumProblem() {
   return 'Chromium is not installed (Debian: apt-get install chromium-headless-shell)';
 }
 
-/** Debian's JRE has the compiler too, but others do not. */
+/** A JRE has no compiler. */
 function javaCompilerProblem() {
   const command = ['java', '--describe-module', 'jdk.compiler'];
-  return programProblem(command, "Java's compiler", 'Debian: apt-get install openjdk-17-jdk-headless');
+  return programProblem(command, "Java's compiler", 'conda-forge: openjdk');
 }
 
 function javaProblem() {
   const java = spawnSync('java', ['-version'], { encoding: 'utf8' });
   const major = Number(/version "(\d+)/.exec(java.stderr ?? '')?.[1] ?? 0);
-  if (java.status !== 0 || major < 17)
-    return 'Java 17 or newer is not installed (Debian: apt-get install openjdk-17-jre-headless)';
+  if (java.status !== 0 || major < 25) return 'Java 25 or newer is not installed (conda-forge: openjdk)';
   return programProblem(
     ['mvn', '--version'],
     'Maven, which downloads the jars,',

@@ -36,7 +36,18 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-go@v5
+        with:
+          go-version: '1.27'
+          cache: false
       # The script takes what Ubuntu does not have from conda-forge: grpcurl, Helm and SeaweedFS.
       - uses: mamba-org/setup-micromamba@v2
         with:

@@ -222,7 +222,7 @@ export class FaultProxy implements AsyncDisposable {
       }
       regulate();
     };
-    from.on('data', (piece) => {
+    from.on('data', (piece: Buffer) => {
       if (faults.swallow || faults.swallowFrom?.(piece) === true) connection.silent = true;
       if (connection.silent) return;
       if (direction === 'toServer') meter.sent(piece);

@@ -32,11 +32,11 @@ export const kafkaJars = (options?: DownloadOptions): Promise<Jars> =>
 /** Returns why the Java of this machine cannot run Kafka, or undefined if it can. */
 export async function javaProblem(): Promise<string | undefined> {
   const { code, stderr } = await run('java', ['-version']);
-  if (code !== 0) return 'Kafka needs Java 17 or newer (Debian: apt-get install openjdk-17-jre-headless)';
+  if (code !== 0) return 'Kafka needs Java 25 or newer (conda-forge: openjdk)';
   const major = Number(/version "(\d+)/.exec(stderr)?.[1]);
-  return major >= 17
+  return major >= 25
     ? undefined
-    : `Kafka ${kafkaVersion} needs Java 17 or newer, and this is ${stderr.split('\n')[0]}`;
+    : `Kafka ${kafkaVersion} needs Java 25 or newer, and this is ${stderr.split('\n')[0]}`;
 }
 
 export interface Listener {

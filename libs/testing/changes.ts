@@ -1,5 +1,5 @@
 /** Random changes and commits for property tests of the code that transports them. */
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';

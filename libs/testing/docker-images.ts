@@ -37,7 +37,7 @@ export type ImageKind = 'postgres' | 'kafka' | 'node';
 export const officialImages: Readonly<Record<ImageKind, string>> = {
   postgres: `pgvector/pgvector:pg${postgresMajor}`,
   kafka: `apache/kafka:${kafkaVersion}`,
-  node: 'node:24-bookworm-slim',
+  node: 'node:26-bookworm-slim',
 };
 
 /** Adds the files that the recipe's Dockerfile copies to the build folder, and returns the build arguments. */

@@ -14,8 +14,8 @@ export type PythonAvailability =
 
 /**
  * Returns an interpreter with these packages, which are installed on first use, or why there is none. Each list of
- * packages has its own folder. Also lets the programs that this process starts keep their compiled modules. `base` is
- * the interpreter from which the new one is made.
+ * packages has its own folder for each Python. Also lets the programs that this process starts keep their compiled
+ * modules. `base` is the interpreter from which the new one is made.
  */
 export async function pythonWith(
   name: string,
@@ -24,7 +24,11 @@ export async function pythonWith(
 ): Promise<PythonAvailability> {
   // Many container images set this variable. Each run would then compile all packages again.
   delete process.env['PYTHONDONTWRITEBYTECODE'];
-  const hash = createHash('sha256').update(packages.join('\n')).digest('hex').slice(0, 8);
+  const { stdout: version } = await run(base, ['--version']);
+  const hash = createHash('sha256')
+    .update([version, ...packages].join('\n'))
+    .digest('hex')
+    .slice(0, 8);
   const folder = join(machineCacheDir(), `python-${name}-${hash}`);
   const available = { kind: 'available', python: join(folder, 'bin/python') } as const;
   mkdirSync(machineCacheDir(), { recursive: true, mode: 0o755 });

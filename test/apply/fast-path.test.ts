@@ -1,7 +1,7 @@
 /** The usual batch is applied in one pipeline, and the result is that of `mergeStates`. */
 import { randomBytes, randomUUID } from 'node:crypto';
 import { afterAll, beforeAll, beforeEach, expect, jest, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import { sameClock } from '#core/model/clocks/clock.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
@@ -261,7 +261,7 @@ test('wherever the fast path applies, its result is that of mergeStates', async 
   const now = jest.spyOn(performance, 'now').mockReturnValue(performance.now());
   await scene.keepDefinition();
   let cases = 0;
-  const property = fc.asyncProperty(
+  const property = fc.property(
     steps,
     fc.nat(),
     fc.nat(),

@@ -3,7 +3,7 @@
  * (model/versioning/local-write.ts).
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { goldenKeyHashes } from '#core/model/placement/golden-key-hashes.testing.ts';
 import { isLong } from '#testing/variables.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -78,7 +78,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('random statements give the versions that the model predicts', async () => {
     await fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.boolean(),
         fc.array(steps, { minLength: 4, maxLength: 14 }),
         async (hasIncarnations, history) => {

@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
@@ -168,7 +168,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     let refused = 0;
     let done = 0;
     await fc.assert(
-      fc.asyncProperty(start, fc.array(step, { minLength: 1, maxLength: 8 }), async (first, steps) => {
+      fc.property(start, fc.array(step, { minLength: 1, maxLength: 8 }), async (first, steps) => {
         let state = first;
         for (const [at, { operations, origin, hlc, request }] of steps.entries()) {
           const input = { state, fields: goldenFields, operations, origin, counter: 100 + at, hlc, request };

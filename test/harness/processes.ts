@@ -10,7 +10,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { Tuning } from '#core/platform/config/tuning.ts';
 import type { Feature } from '#host/feature.ts';
 
-const node = join(projectRoot, 'node_modules/.bin/node');
+const node = process.execPath;
 const tunedMain = join(projectRoot, 'dist/libs/testing/tuned-main.js');
 
 type App = 'replicator' | 'gateway' | 'cli';

@@ -397,7 +397,7 @@ test('pgquorum status prints each problem with its cause, and fails while there 
   const run = (...args: string[]): Promise<{ code: number; out: string }> =>
     new Promise((resolve) => {
       execFile(
-        join(projectRoot, 'node_modules/.bin/node'),
+        process.execPath,
         [join(projectRoot, 'dist/apps/cli/src/main.js'), 'status', ...args],
         {
           cwd: tmpdir(),

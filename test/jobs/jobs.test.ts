@@ -398,7 +398,7 @@ async function expectResumed(id: string, to: number, processes: number): Promise
 
 async function startProcess(): Promise<ChildProcess> {
   const child = spawn(
-    join(projectRoot, 'node_modules/.bin/node'),
+    process.execPath,
     [join(projectRoot, 'test/jobs/runner.ts'), JSON.stringify(cluster.numbered[0]!.address)],
     { stdio: ['ignore', 'inherit', 'inherit', 'ipc'], env: { PATH: process.env['PATH'] } },
   );

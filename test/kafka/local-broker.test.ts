@@ -69,7 +69,7 @@ test('without Java, it says what to install, and the data folder gets no broker'
   start(['--kafka'], { PATH: `${folder.path}:${process.env['PATH']}` });
   await up.endedBy();
   await eventually('it names the way out', () => output().includes('or start without --kafka'));
-  expect(output()).toContain('Kafka needs Java 17 or newer');
+  expect(output()).toContain('Kafka needs Java 25 or newer');
   expect(existsSync(paths.kafka)).toBe(false);
 });
 

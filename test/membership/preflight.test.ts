@@ -296,7 +296,7 @@ test('pgquorum doctor prints the findings with their statements, and fails while
   const run = (...args: string[]): Promise<{ code: number; out: string }> =>
     new Promise((resolve) => {
       execFile(
-        join(projectRoot, 'node_modules/.bin/node'),
+        process.execPath,
         [join(projectRoot, 'dist/apps/cli/src/main.js'), 'doctor', ...args],
         { cwd: tmpdir(), env: { PATH: process.env['PATH'], PGQUORUM_NODES: JSON.stringify(nodes) } },
         (error, out) => resolve({ code: error === null ? 0 : Number(error.code), out }),

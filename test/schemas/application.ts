@@ -181,9 +181,9 @@ export const healthSays = (cluster: Cluster, pattern: RegExp): Promise<string> =
   );
 
 export const frameworkPackages = [
-  'django==5.2.20',
+  'django==6.1.4',
   'wagtail==8.1.1',
-  'alembic==1.20.1',
-  'sqlalchemy==2.1.9',
-  'psycopg[binary]==3.3.9',
+  'alembic==1.21.0',
+  'sqlalchemy==2.1.11',
+  'psycopg[binary]==3.3.11',
 ];

@@ -32,9 +32,9 @@ const testMs = 1_200_000;
 
 const storePackages = [
   'langchain-postgres==0.0.19',
-  'llama-index-vector-stores-postgres==0.9.0',
+  'llama-index-vector-stores-postgres==0.10.0',
   'llama-index-core==0.14.26',
-  'psycopg[binary]==3.3.9',
+  'psycopg[binary]==3.3.11',
 ];
 
 let cluster: Cluster;

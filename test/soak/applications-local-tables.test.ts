@@ -63,7 +63,7 @@ test(
 
 const liquibaseArtifacts = [
   'org.liquibase:liquibase-core:4.33.0',
-  'org.postgresql:postgresql:42.7.7',
+  'org.postgresql:postgresql:42.7.15',
   'info.picocli:picocli:4.7.7',
   'com.opencsv:opencsv:5.11.2',
   'commons-io:commons-io:2.19.0',

@@ -20,10 +20,10 @@ import { Authority } from '../security/authority.ts';
 
 const programs = join(import.meta.dirname, 'drivers');
 const pgBin = (await testInstallation(18)).folder;
-const jdbc = { group: 'org.postgresql', name: 'postgresql', version: '42.7.8' };
+const jdbc = { group: 'org.postgresql', name: 'postgresql', version: '42.7.15' };
 /** The test command names what this machine lacks, and says why. */
 const available = (driver: string): boolean => !skipped.has(driver);
-const python = await pythonWith('psycopg', ['psycopg[binary]==3.3.9']);
+const python = await pythonWith('psycopg', ['psycopg[binary]==3.3.11']);
 if (python.kind === 'unavailable') process.stderr.write(`skipped: psycopg (${python.reason})\n`);
 
 /** This message of the application shows that a program would print the messages of our triggers too. */

@@ -5,7 +5,7 @@ import { connect } from 'node:net';
 import { networkInterfaces } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { frame, int32, requestCodes } from '#core/writer/sql-port/frames.ts';
 import { portRole } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -234,7 +234,7 @@ test('bad frames end their session and nothing else', async () => {
     await closed;
   };
   await fc.assert(
-    fc.asyncProperty(
+    fc.property(
       fc.constantFrom(...beginnings),
       fc.array(piece, { minLength: 1, maxLength: 5 }),
       fc.boolean(),

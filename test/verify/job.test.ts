@@ -51,7 +51,7 @@ test('a runner that is killed half-way leaves the job to the next, which continu
   const client = await cluster.session(0);
   const { id } = await startJob(client, { kind: 'verify', arguments: { repair: 'merge' } });
   const child = spawn(
-    join(projectRoot, 'node_modules/.bin/node'),
+    process.execPath,
     [
       join(projectRoot, 'test/verify/runner.ts'),
       JSON.stringify({ cluster: cluster.name, nodes: cluster.numbered }),

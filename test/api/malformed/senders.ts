@@ -65,7 +65,7 @@ export function sendBytes(port: number, bytes: Buffer): Promise<Buffer> {
       socket.destroy();
       reject(new Error(`hung after ${JSON.stringify(bytes.toString('latin1'))}`));
     });
-    socket.on('data', (part) => parts.push(part));
+    socket.on('data', (part: Buffer) => parts.push(part));
     // A reset also ends the connection.
     socket.on('error', () => undefined);
     socket.on('close', () => resolve(Buffer.concat(parts)));

@@ -2,7 +2,7 @@
 import { readdirSync, utimesSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { listBackups } from '#features/backup/format/backups.ts';
 import { backupId, manifestName, type Manifest } from '#features/backup/format/manifest.ts';
 import {
@@ -18,7 +18,7 @@ import { namesIn, temporaryFolder } from './target-contract.ts';
 
 const daysAgo = (days: number): Date => new Date(Date.now() - days * 86_400_000);
 
-test('retention keeps every moment within the age and so many good backups, and nothing older than it must', () => {
+test('retention keeps every moment within the age and so many good backups, and nothing older than it must', async () => {
   const nowMs = 100;
   const backups = fc
     .uniqueArray(fc.record({ fromMs: fc.nat(nowMs), isCounted: fc.boolean() }), {
@@ -31,7 +31,7 @@ test('retention keeps every moment within the age and so many good backups, and 
     { count: fc.integer({ min: 1, max: 4 }), ageMs: fc.nat(nowMs) },
     { requiredKeys: [] },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(backups, keep, (all, { count = 1, ageMs = 0 }) => {
       const good = all.filter(({ isCounted }) => isCounted);
       // A restore to a given time needs the last good backup before that time, and the archives of all later backups.

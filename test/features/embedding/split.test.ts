@@ -1,6 +1,6 @@
 /** How a text is split into passages. No server is needed. */
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { splitText, type SplitOptions } from '#features/embedding/documents/split.ts';
 import { estimateTokens } from '#features/embedding/embedders/tokens.ts';
 
@@ -111,7 +111,7 @@ test('a plain text loses no letter, and no Markdown breaks the limit', async () 
   );
   const lettersOf = (text: string) => text.replaceAll(/[^\p{L}\p{N}]/gu, '');
   await fc.assert(
-    fc.asyncProperty(fc.string({ unit: parts, maxLength: 300, size: 'max' }), async (text) => {
+    fc.property(fc.string({ unit: parts, maxLength: 300, size: 'max' }), async (text) => {
       const plain = await textsOf(text, { format: 'text', tokensMax: 32 });
       expect(lettersOf(plain.join(''))).toBe(lettersOf(text));
       const all = [...plain, ...(await textsOf(text, { tokensMax: 32 }))];

@@ -5,8 +5,9 @@ import { languageOf } from '../../../libs/files/language.ts';
 import { fileOfBlob } from '../../../libs/files/table.ts';
 import { pdfOf, type PdfLine } from './pdf-sample.ts';
 
-const read = (name: string, content: string | Buffer) => readDocument(fileOfBlob(name, new Blob([content])));
-const blocksOf = async (name: string, content: string | Buffer): Promise<string[]> =>
+const read = (name: string, content: string | Buffer<ArrayBuffer>) =>
+  readDocument(fileOfBlob(name, new Blob([content])));
+const blocksOf = async (name: string, content: string | Buffer<ArrayBuffer>): Promise<string[]> =>
   (await read(name, content)).text.split('\n\n');
 
 describe('HTML', () => {

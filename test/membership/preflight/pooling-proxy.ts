@@ -89,7 +89,7 @@ export class PoolingProxy implements AsyncDisposable {
       mine = null;
     };
     socket.on('close', release);
-    socket.on('data', (data) => {
+    socket.on('data', (data: Buffer) => {
       if (!started) {
         const parameters = data.subarray(8).toString().split('\0');
         if (parameters.includes('replication'))

@@ -23,7 +23,7 @@ export const up = command({
   options: {
     nodes: integer('How many embedded nodes (default: 3, or as many as the data folder has)', 3, 12),
     kafka: flag(
-      'Also run a Kafka broker, and replicate through it. It needs Java 17, and Maven for one download',
+      'Also run a Kafka broker, and replicate through it. It needs Java 25, and Maven for one download',
     ),
     localModel: flag('Also serve small models that embed texts and rerank matches, for a trial'),
     modelFolder: text('folder', 'Read these models from this folder, and not from the model hub'),

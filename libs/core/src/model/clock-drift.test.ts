@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import {
   bestSample,
   drifts,
@@ -18,9 +18,9 @@ const view = (offsets: Readonly<Record<number, number>>): ClockView =>
     Object.entries(offsets).map(([node, offsetMs]) => [Number(node), { offsetMs, roundTripMs: 1 }] as const),
   );
 
-test('a sample is wrong by half the round trip at most, however the two ways share it', () => {
+test('a sample is wrong by half the round trip at most, however the two ways share it', async () => {
   const ms = fc.double({ min: 0, max: 1000, noNaN: true });
-  fc.assert(
+  await fc.assert(
     fc.property(ms, ms, fc.integer({ min: -1e8, max: 1e8 }), (there, back, offset) => {
       const sent = 5000;
       const { offsetMs, roundTripMs } = takeSample(sent + there + offset, sent, sent + there + back);

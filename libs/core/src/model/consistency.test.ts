@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { isMet, reachedBy, requiredOf } from './consistency.ts';
 
 const names = (count: number): string[] => Array.from({ length: count }, (_, at) => `n${at + 1}`);
@@ -36,8 +36,8 @@ test('a node that is no replica counts for nothing', () => {
   expect(isMet('quorum', [['a', 'b', 'c']], new Set(['x', 'y', 'a']))).toBe(false);
 });
 
-test('quorums of sets that differ by one node always meet', () => {
-  fc.assert(
+test('quorums of sets that differ by one node always meet', async () => {
+  await fc.assert(
     fc.property(
       fc.integer({ min: 1, max: 7 }),
       fc.array(fc.boolean(), { minLength: 8, maxLength: 8 }),

@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { testDefinition } from '#testing/definition.ts';
 import { ownTable } from '../tables/definition.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
@@ -212,8 +212,8 @@ const anyCommand: fc.Arbitrary<(topology: Topology) => Command> = fc.oneof(
   })),
 );
 
-test('no number is used twice, a node stays, and snapshots and tables give the same topology', () => {
-  fc.assert(
+test('no number is used twice, a node stays, and snapshots and tables give the same topology', async () => {
+  await fc.assert(
     fc.property(fc.array(anyCommand, { maxLength: 40, size: 'max' }), (commands) => {
       let topology = initialized;
       const rows = new Map(allParts(initialized).map((part) => [`${part.kind} ${part.name}`, part]));

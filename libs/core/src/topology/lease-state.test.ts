@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { shardLease } from '../tables/writers.ts';
 import {
   decideLeases,
@@ -145,7 +145,7 @@ describe('any log', () => {
     }
     return log;
   });
-  const always = (check: (entry: Entry) => void): void =>
+  const always = (check: (entry: Entry) => void): Promise<void> =>
     fc.assert(fc.property(logs, (log) => log.forEach(check)));
 
   /**
@@ -201,8 +201,8 @@ describe('any log', () => {
     }
   }
 
-  test('holders, epochs and those who wait are as in a naive model', () => {
-    fc.assert(
+  test('holders, epochs and those who wait are as in a naive model', async () => {
+    await fc.assert(
       fc.property(logs, (log) => {
         const model = new Model();
         for (const { command, index, state } of log) {
@@ -217,21 +217,23 @@ describe('any log', () => {
     );
   });
 
-  test('a command that comes again changes nothing', () => {
-    always(({ command, index, state }) => expect(decideLeases(state, command, index + 1)).toBe(state));
+  test('a command that comes again changes nothing', async () => {
+    await always(({ command, index, state }) => expect(decideLeases(state, command, index + 1)).toBe(state));
   });
 
-  test('the index names the last command that has changed something', () => {
-    always(({ index, before, state }) => expect(state.index).toBe(state === before ? before.index : index));
+  test('the index names the last command that has changed something', async () => {
+    await always(({ index, before, state }) =>
+      expect(state.index).toBe(state === before ? before.index : index),
+    );
   });
 
-  test('a session can tell when another one has given it a lease or taken one', () => {
+  test('a session can tell when another one has given it a lease or taken one', async () => {
     const heldBy = ({ leases }: LeaseState, id: string): string =>
       resources
         .map((resource) => leases.get(resource))
         .map((lease) => (lease?.session === id ? `${lease.epoch} ${lease.ticket}` : ''))
         .join();
-    always(({ command, index, before, state }) => {
+    await always(({ command, index, before, state }) => {
       const author = command.kind === 'lease-steps' ? command.session : null;
       const changed = [...state.sessions.values()].filter(
         ({ id }) => id !== author && heldBy(before, id) !== heldBy(state, id),
@@ -240,8 +242,8 @@ describe('any log', () => {
     });
   });
 
-  test('a node that begins with a snapshot decides the same', () => {
-    always(({ command, index, before, state }) => {
+  test('a node that begins with a snapshot decides the same', async () => {
+    await always(({ command, index, before, state }) => {
       const restored = restoredLeases(JSON.parse(JSON.stringify(storedLeases(before))) as StoredLeases);
       expect(decideLeases(restored, command, index)).toEqual(state);
     });

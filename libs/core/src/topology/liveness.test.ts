@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { decide } from './decide.ts';
 import { LivenessWatch, silenceLimitMs } from './liveness.ts';
 import { newNode } from './node-commands.ts';
@@ -148,8 +148,8 @@ test('a verdict that was overtaken by another one changes nothing', () => {
   });
 });
 
-test('the limit is never below the failure timeout, never without bound, and allows for rare heartbeats', () => {
-  fc.assert(
+test('the limit is never below the failure timeout, never without bound, and allows for rare heartbeats', async () => {
+  await fc.assert(
     fc.property(fc.array(fc.nat(1_000_000), { maxLength: 100 }), (gaps) => {
       expect(silenceLimitMs(gaps, settings)).toBeGreaterThanOrEqual(5000);
       expect(silenceLimitMs(gaps, settings)).toBeLessThanOrEqual(30_000);
@@ -158,14 +158,14 @@ test('the limit is never below the failure timeout, never without bound, and all
   expect(silenceLimitMs([], { failureTimeoutMs: 200, heartbeatIntervalMs: 500 })).toBe(2500);
 });
 
-test('whatever happens: no node is blamed early, states come in order, and in the end they are true', () => {
+test('whatever happens: no node is blamed early, states come in order, and in the end they are true', async () => {
   const phase = fc.record({
     before: fc.constantFrom('nothing', 'nothing', 'freeze', 'election'),
     ms: fc.integer({ min: 1, max: 40 }).map((beats) => beats * 500),
     answering: fc.subarray([2, 3]),
   });
   const order = /^(suspect (down )?(returning down )*(returning (up |$)|$))*$/;
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(phase, { maxLength: 20 }), (phases) => {
       const scene = new Scene();
       /** How long node 3 has been silent, counted only while the leader runs and has a majority. */

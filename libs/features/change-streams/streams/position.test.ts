@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import {
   checkHeld,
@@ -22,8 +22,8 @@ const place: fc.Arbitrary<StreamPosition> = fc
   })
   .map((entries) => new Map(entries));
 
-test('a place survives the way through its text, which is safe in URLs and headers', () => {
-  fc.assert(
+test('a place survives the way through its text, which is safe in URLs and headers', async () => {
+  await fc.assert(
     fc.property(place, (position) => {
       const text = positionText(position);
       expect(encodeURIComponent(text)).toBe(text);

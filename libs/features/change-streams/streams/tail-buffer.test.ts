@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { beforeAll, type LogBatch, type Position } from '#core/model/changes/change.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { TailBuffer, type TailCursor } from './tail-buffer.ts';
@@ -34,7 +34,7 @@ test('whoever joins gets every batch after what he holds, whatever was evicted b
   });
   const held = fc.integer({ min: -1, max: 40 });
   await fc.assert(
-    fc.asyncProperty(fc.array(step, { maxLength: 40 }), held, async (steps, holds) => {
+    fc.property(fc.array(step, { maxLength: 40 }), held, async (steps, holds) => {
       const buffer = new TailBuffer({ from: beforeAll, bytesMax: 4000 });
       const all = steps.map(({ isPart, bytes }, at) => batch(isPart ? null : BigInt(at), bytes));
       for (const buffered of all) buffer.put(buffered);

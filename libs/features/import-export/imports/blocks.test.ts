@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { BlockCutter, blockDigest, lineBytesMax, type Block } from './blocks.ts';
 
 function cut(body: Buffer, sizes: readonly number[]): Block[] {
@@ -16,12 +16,12 @@ function cut(body: Buffer, sizes: readonly number[]): Block[] {
 const textsOf = (blocks: readonly Block[]): (string | null)[] =>
   blocks.flatMap(({ lines }) => lines.map((line) => line && line.toString()));
 
-test('a body has the same lines in the same blocks, however it comes in parts', () => {
+test('a body has the same lines in the same blocks, however it comes in parts', async () => {
   const sizes = fc.array(fc.integer({ min: 1, max: 5000 }), { minLength: 1, maxLength: 5 });
   const lines = fc.array(fc.string({ unit: fc.constantFrom('a', 'é', ' '), maxLength: 20 }), {
     maxLength: 1200,
   });
-  fc.assert(
+  await fc.assert(
     fc.property(lines, sizes, fc.boolean(), (texts, parts, ends) => {
       const body = Buffer.from(texts.join('\n') + (ends ? '\n' : ''));
       const blocks = cut(body, parts);

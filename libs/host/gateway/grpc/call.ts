@@ -1,5 +1,5 @@
 /** One gRPC call, from its admission to its status: its deadline, its answer, its metrics and its audit lines. */
-import { once } from 'node:events';
+import { once, type EventEmitter } from 'node:events';
 import {
   Metadata,
   status as grpcStatus,
@@ -88,7 +88,7 @@ export class RpcCall {
     this.#parts = parts;
     this.#isStream = 'write' in call;
     if (call.cancelled) this.#gone.abort(callEnded);
-    call.on('cancelled', () => this.#gone.abort(callEnded));
+    (call as EventEmitter).on('cancelled', () => this.#gone.abort(callEnded));
   }
 
   /** `path` is `<full service name>/<method>`. */

@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { readFileSync } from 'node:fs';
 import protobuf from 'protobufjs';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
@@ -22,7 +22,7 @@ const written = (write: (into: BackwardBytes) => void, capacity: number): string
 };
 
 describe('the encoder of common changes', () => {
-  test("writes what the schema's writer writes, byte for byte, whatever it has written before", () => {
+  test("writes what the schema's writer writes, byte for byte, whatever it has written before", async () => {
     const encoder = new FastChangeEncoder(schema, encoders, messages);
     const list = fc.array(
       fc.record({
@@ -34,7 +34,7 @@ describe('the encoder of common changes', () => {
       }),
       { minLength: 1, maxLength: 5 },
     );
-    fc.assert(
+    await fc.assert(
       fc.property(list, fc.tuple(commits, commits), fc.constantFrom(1, 4096), (all, two, capacity) => {
         for (const testCase of all) {
           const commit: Commit = two[testCase.commit]!;
@@ -48,10 +48,10 @@ describe('the encoder of common changes', () => {
     );
   });
 
-  test('writes the rows of a table by what stands in each', () => {
+  test('writes the rows of a table by what stands in each', async () => {
     const encoder = new FastChangeEncoder(schema, encoders, messages);
     const table = { collection: 'docs', columns: [{ name: 'v', type: 'vector', isKey: false }] };
-    const [sample] = fc.sample(change, 1);
+    const [sample] = await fc.sample(change, { numRuns: 1 });
     const commit = { origin: 1 as NodeNumber, commitTimeMs: 1, commitLsn: 1n };
     const about = { id: 'a', originName: 'eu' };
     for (const found of [
@@ -70,8 +70,8 @@ describe('the encoder of common changes', () => {
     }
   });
 
-  test('leaves whole states to it', () => {
-    const [sample] = fc.sample(change, 1);
+  test('leaves whole states to it', async () => {
+    const [sample] = await fc.sample(change, { numRuns: 1 });
     expect(FastChangeEncoder.canWrite(sample!)).toBe(true);
     expect(FastChangeEncoder.canWrite({ ...sample!, seen: { 1: 2 } })).toBe(false);
   });

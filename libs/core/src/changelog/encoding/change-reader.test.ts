@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { readFileSync } from 'node:fs';
 import protobuf from 'protobufjs';
 import { commits, places, writeChanges } from '#testing/changes.ts';
@@ -49,8 +49,8 @@ const readerOf = (change: WriteChange): ChangeReader => {
 };
 
 describe('the reader of common changes', () => {
-  test("reads what the schema's reader reads, and rows share the table that it was told of", () => {
-    fc.assert(
+  test("reads what the schema's reader reads, and rows share the table that it was told of", async () => {
+    await fc.assert(
       fc.property(writeChanges, commits, places, (change, commit, place) => {
         const bytes = encoded(change, commit, place);
         expect(plain(bytes).place).toEqual(place);
@@ -68,13 +68,13 @@ describe('the reader of common changes', () => {
     );
   });
 
-  test('answers nothing of its own about bytes that were changed, cut or added to', () => {
+  test('answers nothing of its own about bytes that were changed, cut or added to', async () => {
     const damage = fc.oneof(
       fc.record({ kind: fc.constant('set'), at: fc.nat(), byte: fc.nat({ max: 255 }) }),
       fc.record({ kind: fc.constant('cut'), at: fc.nat(), byte: fc.constant(0) }),
       fc.record({ kind: fc.constant('put'), at: fc.nat(), byte: fc.nat({ max: 255 }) }),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(writeChanges, commits, damage, (change, commit, { kind, at, byte }) => {
         const bytes = encoded(change, commit);
         const place = at % bytes.length;
@@ -88,8 +88,8 @@ describe('the reader of common changes', () => {
     );
   });
 
-  test('takes rows of the types that most have', () => {
-    const [sample] = fc.sample(writeChanges, 1);
+  test('takes rows of the types that most have', async () => {
+    const [sample] = await fc.sample(writeChanges, { numRuns: 1 });
     const columns = ['text', 'vector', 'jsonb', 'timestamptz', 'text'].map((name, at) => ({
       name: `c${at}`,
       type: name,
@@ -103,16 +103,16 @@ describe('the reader of common changes', () => {
       version: { ...sample!.version, crdt: null },
       row: { table: { collection: sample!.collection, columns }, values },
     };
-    const bytes = encoded(change, fc.sample(commits, 1)[0]!);
+    const bytes = encoded(change, (await fc.sample(commits, { numRuns: 1 }))[0]!);
     expect(readerOf(change).read(bytes)).toEqual(plain(bytes));
   });
 
-  test('leaves whole states, and tables that it does not know, to the other', () => {
-    const [change] = fc.sample(
+  test('leaves whole states, and tables that it does not know, to the other', async () => {
+    const [change] = await fc.sample(
       writeChanges.filter((candidate) => candidate.row !== null && candidate.version.crdt === null),
-      1,
+      { numRuns: 1 },
     );
-    const [commit] = fc.sample(commits, 1);
+    const [commit] = await fc.sample(commits, { numRuns: 1 });
     const unknown = new ChangeReader(schema, encoders, messages);
     expect(unknown.read(encoded(change!, commit!))).toBeNull();
     expect(readerOf(change!).read(encoded({ ...change!, seen: { 3: 4 } }, commit!))).toBeNull();

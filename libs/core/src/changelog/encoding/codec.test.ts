@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { readFileSync } from 'node:fs';
 import protobuf from 'protobufjs';
 import type { CrdtState } from '../../model/crdt/state.ts';
@@ -150,7 +150,7 @@ const versions: fc.Arbitrary<Version> = fc.record({
   deleted: fc.boolean(),
   request: fc.option(fc.uuid()),
   crdt: fc
-    .option(fc.jsonValue({ noUnicodeString: false }).filter((found) => JSON.stringify(found) !== 'null'))
+    .option(fc.jsonValue({ stringUnit: 'binary' }).filter((found) => JSON.stringify(found) !== 'null'))
     .map((found) => (found === null ? null : (JSON.parse(JSON.stringify(found)) as CrdtState))),
 });
 const key = fc.array(fc.string(), { minLength: 1, maxLength: 3 });
@@ -212,8 +212,8 @@ const changes: fc.Arbitrary<Change> = fc.oneof(
 );
 
 describe('the change codec', () => {
-  test('gives back every change as it was', () => {
-    fc.assert(
+  test('gives back every change as it was', async () => {
+    await fc.assert(
       fc.property(changes, (change) => {
         expect(roundTrip(change)).toEqual(change);
       }),
@@ -221,8 +221,8 @@ describe('the change codec', () => {
     );
   });
 
-  test('keeps every value of every type byte for byte, also when it means nothing to the type', () => {
-    fc.assert(
+  test('keeps every value of every type byte for byte, also when it means nothing to the type', async () => {
+    await fc.assert(
       fc.property(typed, ([type, value]) => {
         expect(column(type, value)).toEqual(value);
       }),

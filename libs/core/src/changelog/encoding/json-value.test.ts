@@ -1,9 +1,9 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { jsonValue, numericText, singleText } from './json-value.ts';
 
-test('a single-precision number is the same after its text, which is short', () => {
-  fc.assert(
+test('a single-precision number is the same after its text, which is short', async () => {
+  await fc.assert(
     fc.property(fc.float({ noNaN: true, noDefaultInfinity: true }), (number) => {
       const text = singleText(number);
       expect(Object.is(Math.fround(JSON.parse(text) as number), number)).toBe(true);

@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { readFileSync } from 'node:fs';
 import protobuf, { type Field, type Type } from 'protobufjs';
 import { BackwardBytes, SwappedElements } from './backward-bytes.ts';
@@ -68,8 +68,8 @@ function single({ type, resolvedType }: Field, depth: number): fc.Arbitrary<unkn
 }
 
 describe('the encoder of protobuf messages', () => {
-  test('writes what protobufjs writes, byte for byte, also when its memory has to grow', () => {
-    fc.assert(
+  test('writes what protobufjs writes, byte for byte, also when its memory has to grow', async () => {
+    await fc.assert(
       fc.property(messages(change), fc.constantFrom(1, 16, 4096), (message, capacity) => {
         expect(written(message, capacity).toString('hex')).toBe(
           Buffer.from(change.encode(message).finish()).toString('hex'),

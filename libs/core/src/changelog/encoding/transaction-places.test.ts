@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { GapChange, LogBatch } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { TransactionPlaces } from './transaction-places.ts';
@@ -14,9 +14,9 @@ const batch = (lsn: number, ends: boolean, more: Partial<LogBatch> = {}): Omit<L
   ...more,
 });
 
-test('changes are numbered in their transaction and the final one is last, however empty its batches are', () => {
+test('changes are numbered in their transaction and the final one is last, however empty its batches are', async () => {
   const transactions = fc.array(fc.array(fc.nat({ max: 3 }), { minLength: 1, maxLength: 4 }));
-  fc.assert(
+  await fc.assert(
     fc.property(transactions, (all) => {
       const places = new TransactionPlaces<GapChange>();
       for (const [lsn, sizes] of all.entries()) {

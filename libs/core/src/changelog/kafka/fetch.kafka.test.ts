@@ -1,6 +1,6 @@
 import { describe, expect, test } from '@jest/globals';
 import * as kafka from '@platformatic/kafka';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { BackwardBytes } from '../encoding/backward-bytes.ts';
 import { readBatches } from './fetch.kafka.ts';
 import { messagesOf } from './reader.kafka.ts';
@@ -59,8 +59,8 @@ const hex = (bytes: Uint8Array | null): string | null =>
   bytes === null ? null : Buffer.from(bytes).toString('hex');
 
 describe('a batch of records', () => {
-  test('is what the library reads, whether it is compressed or not', () => {
-    fc.assert(
+  test('is what the library reads, whether it is compressed or not', async () => {
+    await fc.assert(
       fc.property(messages, stamps, fc.constantFrom(...codecs), (sent, sentStamp, codec) => {
         const [found] = readBatches(encode(sent, { codec, stamp: sentStamp }), kafka);
         expect(found).toMatchObject({
@@ -100,8 +100,8 @@ describe('a batch of records', () => {
     expect(batch).toEqual(encode(sent, { stamp: { producerId: 9n, epoch: 0, sequence: 0 } }));
   });
 
-  test('is read back, several after each other, the last one cut off', () => {
-    fc.assert(
+  test('is read back, several after each other, the last one cut off', async () => {
+    await fc.assert(
       fc.property(
         fc.array(fc.tuple(messages, fc.constantFrom(...codecs)), { minLength: 1, maxLength: 3 }),
         fc.nat({ max: 200 }),

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { GapChange, LogBatch, RowByRow } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { TopicTransactions, type Message } from './transactions.ts';
@@ -41,14 +41,14 @@ const namesOf = ({ changes }: LogBatch): string[] =>
 const shapes = (batches: readonly LogBatch[]) =>
   batches.map(({ changes, position, rowByRow }) => [changes.length, position, rowByRow]);
 
-test('whatever feeds repeat and wherever readers stop, each transaction first comes whole and in order', () => {
+test('whatever feeds repeat and wherever readers stop, each transaction first comes whole and in order', async () => {
   const sizes = fc.array(fc.integer({ min: 1, max: 5 }), { minLength: 1, maxLength: 8 });
   // A feed goes back some transactions, sends requests, some of them twice, and crashes.
   const request = fc.record({ size: fc.integer({ min: 1, max: 6 }), twice: fc.boolean() });
   const feeds = fc.array(
     fc.record({ back: fc.nat({ max: 3 }), requests: fc.array(request, { maxLength: 4 }) }),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(sizes, feeds, fc.integer({ min: 1, max: 7 }), fc.nat(), (all, crashing, fetched, stop) => {
       const whole = all.map((size, lsn) => transaction(lsn, size));
       const topic: Sent[] = [];

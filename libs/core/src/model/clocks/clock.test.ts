@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { compareClocks, covers, emptyClock, includes, join, sameClock, type Clock } from './clock.ts';
 import type { NodeNumber } from './dot.ts';
 
@@ -17,8 +17,8 @@ test('a clock covers the counters of a node up to its entry', () => {
   expect(covers({ 1: 5 }, dot(2, 1))).toBe(false);
 });
 
-test('joining is commutative, associative and idempotent, and changes neither side', () => {
-  fc.assert(
+test('joining is commutative, associative and idempotent, and changes neither side', async () => {
+  await fc.assert(
     fc.property(clock, clock, clock, (a, b, c) => {
       const before = JSON.stringify([a, b, c]);
       expect(sameClock(join(a, b), join(b, a))).toBe(true);
@@ -29,8 +29,8 @@ test('joining is commutative, associative and idempotent, and changes neither si
   );
 });
 
-test('a join is the least clock that includes both', () => {
-  fc.assert(
+test('a join is the least clock that includes both', async () => {
+  await fc.assert(
     fc.property(clock, clock, clock, (a, b, other) => {
       const both = join(a, b);
       expect(includes(both, a) && includes(both, b)).toBe(true);
@@ -39,8 +39,8 @@ test('a join is the least clock that includes both', () => {
   );
 });
 
-test('a join that adds nothing is the same object, so that callers can tell cheaply', () => {
-  fc.assert(fc.property(clock, clock, (a, b) => expect(join(a, b) === a).toBe(includes(a, b))));
+test('a join that adds nothing is the same object, so that callers can tell cheaply', async () => {
+  await fc.assert(fc.property(clock, clock, (a, b) => expect(join(a, b) === a).toBe(includes(a, b))));
 });
 
 test('clocks compare as what has been seen', () => {

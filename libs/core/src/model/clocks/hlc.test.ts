@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { HlcValue } from './dot.ts';
 import { Hlc, hlcFromMs, hlcMs, nextHlc } from './hlc.ts';
 
@@ -15,8 +15,8 @@ test('the largest time that 48 bits hold fits a bigint column', () => {
   expect(hlcFromMs(2 ** 47 - 1) as bigint).toBeLessThan(1n << 63n);
 });
 
-test('the next value is at least the wall clock and above what it replaces', () => {
-  fc.assert(
+test('the next value is at least the wall clock and above what it replaces', async () => {
+  await fc.assert(
     fc.property(hlc, fc.option(hlc), (now, previous) => {
       const next = nextHlc(now, previous);
       expect(next >= now).toBe(true);
@@ -34,9 +34,9 @@ test('65,536 writes within a millisecond flow over into the next one', () => {
   expect(hlcMs(value)).toBe(1001);
 });
 
-test('a chain of writes only grows, however the clocks of their nodes jump', () => {
+test('a chain of writes only grows, however the clocks of their nodes jump', async () => {
   const clockMs = fc.integer({ min: 0, max: 2 ** 47 - 2 });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(clockMs, { minLength: 2, maxLength: 50 }), (clocks) => {
       const chain = clocks.reduce<HlcValue[]>(
         (values, ms) => [...values, nextHlc(hlcFromMs(ms), values.at(-1) ?? null)],
@@ -54,8 +54,8 @@ test('a chain of writes only grows, however the clocks of their nodes jump', () 
 
 const wall = fc.oneof(fc.nat({ max: 5 }), fc.nat({ max: 2_000_000_000_000 }));
 
-test('every event is after the one before it, whatever the wall clock does, and never before the wall clock', () => {
-  fc.assert(
+test('every event is after the one before it, whatever the wall clock does, and never before the wall clock', async () => {
+  await fc.assert(
     fc.property(fc.array(wall, { minLength: 2, maxLength: 30 }), (walls) => {
       let clock = new Hlc();
       for (const ms of walls) {
@@ -68,8 +68,8 @@ test('every event is after the one before it, whatever the wall clock does, and 
   );
 });
 
-test('what is received is before what follows it, on both sides', () => {
-  fc.assert(
+test('what is received is before what follows it, on both sides', async () => {
+  await fc.assert(
     fc.property(wall, wall, wall, (a, b, now) => {
       const here = Hlc.fromMs(a);
       const there = Hlc.fromMs(b);
@@ -97,8 +97,8 @@ test('more than 65,536 events in a millisecond flow over into the next one', () 
   expect(clock.next(1001).logical).toBe(1);
 });
 
-test('comes back out of its text, and what is no time is refused', () => {
-  fc.assert(
+test('comes back out of its text, and what is no time is refused', async () => {
+  await fc.assert(
     fc.property(wall, (ms) =>
       expect(Hlc.parse(JSON.parse(JSON.stringify(Hlc.fromMs(ms).next(0))) as string).ms).toBe(ms),
     ),

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import protobuf from 'protobufjs';
@@ -23,8 +23,8 @@ test('an event is after all that its node had seen, and concurrent with what it 
   expect(first.compare(new VectorClock({ 1: 1, 2: 0 }))).toBe('equal');
 });
 
-test('merging is commutative, associative and idempotent, and the least that is after both', () => {
-  fc.assert(
+test('merging is commutative, associative and idempotent, and the least that is after both', async () => {
+  await fc.assert(
     fc.property(clock, clock, clock, (a, b, c) => {
       const both = a.merge(b);
       expect(both.compare(b.merge(a))).toBe('equal');
@@ -39,13 +39,13 @@ test('merging is commutative, associative and idempotent, and the least that is 
   );
 });
 
-test('comparing one way round is the opposite of the other', () => {
+test('comparing one way round is the opposite of the other', async () => {
   const opposite = { before: 'after', after: 'before', equal: 'equal', concurrent: 'concurrent' };
-  fc.assert(fc.property(clock, clock, (a, b) => expect(b.compare(a)).toBe(opposite[a.compare(b)])));
+  await fc.assert(fc.property(clock, clock, (a, b) => expect(b.compare(a)).toBe(opposite[a.compare(b)])));
 });
 
-test('incrementing changes only the copy, and is after', () => {
-  fc.assert(
+test('incrementing changes only the copy, and is after', async () => {
+  await fc.assert(
     fc.property(clock, fc.integer({ min: 1, max: 5 }), (a, node) => {
       const before = JSON.stringify(a);
       const next = a.increment(node);
@@ -56,8 +56,8 @@ test('incrementing changes only the copy, and is after', () => {
   );
 });
 
-test('the dotted form is the event and what came before; events that have not seen each other are concurrent', () => {
-  fc.assert(
+test('the dotted form is the event and what came before; events that have not seen each other are concurrent', async () => {
+  await fc.assert(
     fc.property(clock, clock, (x, y) => {
       const a = x.increment(1);
       const b = y.increment(2);
@@ -74,8 +74,8 @@ test('the dotted form is the event and what came before; events that have not se
   expect(() => new VectorClock().dotted(1)).toThrow(expect.objectContaining({ code: 'invalid_request' }));
 });
 
-test('pruning retired nodes keeps the order between clocks that include what all replicas have seen', () => {
-  fc.assert(
+test('pruning retired nodes keeps the order between clocks that include what all replicas have seen', async () => {
+  await fc.assert(
     fc.property(clock, clock, clock, fc.subarray([1, 2, 3, 4]), (stable, x, y, retired) => {
       // Retired nodes no longer write, so no clock has a higher counter for them than `stable`.
       const include = (original: VectorClock) => {

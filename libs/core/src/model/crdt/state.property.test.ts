@@ -3,7 +3,7 @@
  * values of these states with a naive model.
  */
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { covers, includes, type Clock } from '../clocks/clock.ts';
 import type { NodeNumber } from '../clocks/dot.ts';
 import { modelValues } from './history-model.testing.ts';
@@ -83,22 +83,22 @@ const expectSame = (a: NodeState, b: NodeState) => {
 const merge = mergeNodes;
 
 describe('on states that nodes reach', () => {
-  test('merging is commutative', () => {
-    fc.assert(
+  test('merging is commutative', async () => {
+    await fc.assert(
       fc.property(triple, ({ a, b }) => expectSame(merge(a, b), merge(b, a))),
       runs,
     );
   });
 
-  test('merging is associative', () => {
-    fc.assert(
+  test('merging is associative', async () => {
+    await fc.assert(
       fc.property(triple, ({ a, b, c }) => expectSame(merge(merge(a, b), c), merge(a, merge(b, c)))),
       runs,
     );
   });
 
-  test('merging is idempotent, and what is merged in stays in: states only grow', () => {
-    fc.assert(
+  test('merging is idempotent, and what is merged in stays in: states only grow', async () => {
+    await fc.assert(
       fc.property(triple, ({ a, b, c }) => {
         expectSame(merge(a, { ...a, crdt: structuredClone(a.crdt) }), a);
         const both = merge(a, b);
@@ -114,10 +114,10 @@ describe('on states that nodes reach', () => {
     );
   });
 
-  test('a state shows what the model makes of all the events it has seen', () => {
+  test('a state shows what the model makes of all the events it has seen', async () => {
     let folds = 0;
     let shared = 0;
-    fc.assert(
+    await fc.assert(
       fc.property(triple, ({ played, a, b, c }) => {
         for (const state of [a, merge(a, b), merge(merge(a, b), c), played.current.reduce(merge)])
           expect(valuesOf(state.crdt, historyFields)).toEqual(modelValues(played, state.events));
@@ -131,8 +131,8 @@ describe('on states that nodes reach', () => {
     expect(shared).toBeGreaterThan(histories(120));
   });
 
-  test('once all is merged everywhere, every node can fold the rest of its requests, and nothing changes', () => {
-    fc.assert(
+  test('once all is merged everywhere, every node can fold the rest of its requests, and nothing changes', async () => {
+    await fc.assert(
       fc.property(history, (played) => {
         const all = played.current.reduce(merge);
         const before = valuesOf(all.crdt, historyFields);
@@ -146,8 +146,8 @@ describe('on states that nodes reach', () => {
     );
   });
 
-  test('a state holds nothing empty, and no dot that its context does not cover', () => {
-    fc.assert(
+  test('a state holds nothing empty, and no dot that its context does not cover', async () => {
+    await fc.assert(
       fc.property(triple, ({ a, b }) => {
         const { crdt, seen } = merge(a, b);
         const incarnations = incarnationsOf(crdt);
@@ -169,8 +169,8 @@ describe('on states that nodes reach', () => {
     );
   });
 
-  test('the operations that a clock does not cover are found, the last of each origin', () => {
-    fc.assert(
+  test('the operations that a clock does not cover are found, the last of each origin', async () => {
+    await fc.assert(
       fc.property(triple, ({ played, a, b }) => {
         const incarnations = incarnationsOf(a.crdt);
         const expected: Record<string, number> = {};

@@ -1,6 +1,6 @@
 /** GCounter, PNCounter, LwwRegister and OrSet as standalone classes: the laws of merging, and the expected values. */
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { GCounter, PNCounter } from './counters.ts';
 import { LwwRegister } from './lww-register.ts';
 import { OrSet, type Element } from './or-set.ts';
@@ -43,8 +43,8 @@ function laws<T extends Mergeable<T>, D>(
     .tuple(played, fc.nat(), fc.nat(), fc.nat())
     .map(([{ states }, ...at]) => at.map((index) => states[index % states.length]!));
   const same = (a: T, b: T) => expect(a.toJSON()).toEqual(b.toJSON());
-  test(`${name}: merging is commutative, associative and idempotent, and keeps what is in`, () => {
-    fc.assert(
+  test(`${name}: merging is commutative, associative and idempotent, and keeps what is in`, async () => {
+    await fc.assert(
       fc.property(triple, ([a, b, c]) => {
         const before = JSON.stringify([a, b, c]);
         const both = a!.merge(b!);
@@ -71,8 +71,8 @@ describe('GCounter', () => {
   );
   laws('GCounter', played);
 
-  test('shows all that was counted, and never less than before', () => {
-    fc.assert(
+  test('shows all that was counted, and never less than before', async () => {
+    await fc.assert(
       fc.property(played, fc.nat(), fc.nat(), ({ states, done, all }, x, y) => {
         expect(all.value).toBe(sum(done));
         const a = states[x % states.length]!;
@@ -109,8 +109,8 @@ describe('PNCounter', () => {
   );
   laws('PNCounter', played);
 
-  test('shows what was added less what was taken away', () => {
-    fc.assert(fc.property(played, ({ done, all }) => expect(all.value).toBe(sum(done))));
+  test('shows what was added less what was taken away', async () => {
+    await fc.assert(fc.property(played, ({ done, all }) => expect(all.value).toBe(sum(done))));
   });
 
   test('comes back out of its JSON, and refuses what is no amount', () => {
@@ -133,8 +133,8 @@ describe('LwwRegister', () => {
   );
   laws('LwwRegister', played);
 
-  test('shows what was set last, also by a node whose clock is behind', () => {
-    fc.assert(
+  test('shows what was set last, also by a node whose clock is behind', async () => {
+    await fc.assert(
       fc.property(played, fc.nat(), setting, ({ states }, at, { value, ms }) => {
         const register = states[at % states.length]!;
         const set = register.set(value, ms);
@@ -163,8 +163,8 @@ describe('OrSet', () => {
   );
   laws('OrSet', played);
 
-  test('shows what its user did last to what it shows', () => {
-    fc.assert(
+  test('shows what its user did last to what it shows', async () => {
+    await fc.assert(
       fc.property(played, fc.nat(), change, ({ states }, at, { add, value }) => {
         const before = states[at % states.length]!;
         const after = add ? before.add(value) : before.remove(value);

@@ -1,6 +1,6 @@
 /** The golden hashes must never change. Otherwise existing keys would belong to other shards. */
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { goldenKeyHashes } from './golden-key-hashes.testing.ts';
 import { keyHash } from './key-hash.ts';
 import { shardOf } from './partitioning.ts';
@@ -13,8 +13,8 @@ test('shards of a key', () => {
   expect(['', 'a', 'key-1', '42'].map((text) => shardOf(text, { shards: 64 }))).toEqual([2, 18, 20, 52]);
 });
 
-test('every key has a shard within range, and one shard takes all', () => {
-  fc.assert(
+test('every key has a shard within range, and one shard takes all', async () => {
+  await fc.assert(
     fc.property(fc.string({ unit: 'binary' }), fc.integer({ min: 1, max: 4096 }), (text, shards) => {
       expect(shardOf(text, { shards })).toBeLessThan(shards);
       expect(shardOf(text, { shards: 1 })).toBe(0);

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { goldenRangeShards, goldenSplitPoints } from './golden-split-points.testing.ts';
 import { shardOf, splitPointsProblem } from './partitioning.ts';
 
@@ -12,9 +12,9 @@ test.each(goldenRangeShards)('the range of %j is shard %i', (key, shard) => {
   expect(shardOf(key, golden)).toBe(shard);
 });
 
-test('a shard is the number of split points that are not greater than the key as bytes', () => {
+test('a shard is the number of split points that are not greater than the key as bytes', async () => {
   const text = fc.string({ unit: 'grapheme', minLength: 1, maxLength: 4 });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.uniqueArray(text, { minLength: 1, maxLength: 8 }), text, (unsorted, key) => {
       const splitPoints = unsorted.toSorted((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b)));
       const counted = splitPoints.filter(

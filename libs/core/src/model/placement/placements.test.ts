@@ -1,6 +1,6 @@
 /** What all kinds of placement promise. What only the ring promises is in ring.test.ts. */
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { jump } from './jump-hash.ts';
 import { placementKinds, type PlacementKind } from '../../platform/config/choices.ts';
 import { makePlacement } from './replicas.ts';
@@ -14,8 +14,8 @@ const nodeSet = fc.uniqueArray(fc.stringMatching(/^[a-z][a-z0-9_-]{0,12}$/), { m
 const shardKey = fc.string({ maxLength: 20 });
 
 describe.each(placementKinds)('%s', (kind) => {
-  test('names every node once, and shorter answers are the beginning of longer ones', () => {
-    fc.assert(
+  test('names every node once, and shorter answers are the beginning of longer ones', async () => {
+    await fc.assert(
       fc.property(nodeSet, shardKey, fc.nat({ max: 9 }), (set, key, count) => {
         const placement = place(kind, equal(set));
         const preference = placement.preference(key);
@@ -80,8 +80,8 @@ describe.each(placementKinds)('%s', (kind) => {
 });
 
 describe('rendezvous', () => {
-  test('neither the order of the nodes nor one that leaves changes the order of the others', () => {
-    fc.assert(
+  test('neither the order of the nodes nor one that leaves changes the order of the others', async () => {
+    await fc.assert(
       fc.property(nodeSet, shardKey, fc.nat(), (set, key, at) => {
         const gone = set[at % set.length]!;
         const before = place('rendezvous', equal(set)).preference(key);
@@ -112,8 +112,8 @@ describe('jump', () => {
     expect(jump(key, buckets)).toBe(expected);
   });
 
-  test('a bucket that is added at the end only takes', () => {
-    fc.assert(
+  test('a bucket that is added at the end only takes', async () => {
+    await fc.assert(
       fc.property(
         fc.bigInt({ min: 0n, max: 2n ** 64n - 1n }),
         fc.integer({ min: 1, max: 500 }),

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { replicasOf } from './replicas.ts';
 
 const zones = ['eu', 'us', 'ap'];
@@ -7,8 +7,8 @@ const preference = fc.uniqueArray(fc.integer({ min: 0, max: 20 }), { minLength: 
 /** The zone is in the name. */
 const zoneOf = (node: string) => node.split('-')[0]!;
 
-test('the first stays first, each zone is used once before any is used twice, best node first', () => {
-  fc.assert(
+test('the first stays first, each zone is used once before any is used twice, best node first', async () => {
+  await fc.assert(
     fc.property(preference, fc.integer({ min: 1, max: 9 }), (numbers, count) => {
       const nodes = numbers.map((number) => `${zones[number % zones.length]}-${number}`);
       const chosen = replicasOf(nodes, { count, zoneOf });
@@ -29,8 +29,8 @@ test('the first stays first, each zone is used once before any is used twice, be
   );
 });
 
-test('a shorter choice is the beginning of a longer one', () => {
-  fc.assert(
+test('a shorter choice is the beginning of a longer one', async () => {
+  await fc.assert(
     fc.property(preference, fc.nat({ max: 9 }), (numbers, count) => {
       const nodes = numbers.map((number) => `${zones[number % zones.length]}-${number}`);
       const all = replicasOf(nodes, { count: nodes.length, zoneOf });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { PlacementNode } from './placement.ts';
 import { HashRing } from './ring.ts';
 
@@ -23,9 +23,9 @@ test('the places of shards are the same for ever', () => {
   ).toEqual(['a b c', 'c a b', 'a c b', 'a b c', 'b a c']);
 });
 
-test('a preference names every node once, whatever the order in which the ring was given its nodes', () => {
-  fc.assert(
-    fc.property(nodeSet, key, fc.infiniteStream(fc.nat()), (set, shard, order) => {
+test('a preference names every node once, whatever the order in which the ring was given its nodes', async () => {
+  await fc.assert(
+    fc.property(nodeSet, key, fc.iterator(fc.nat()), (set, shard, order) => {
       const shuffled = set.map((name) => ({ name, at: order.next().value! })).sort((x, y) => x.at - y.at);
       const preference = ringOf(equal(set)).preference(shard);
       expect([...preference].sort()).toEqual([...set].sort());
@@ -34,8 +34,8 @@ test('a preference names every node once, whatever the order in which the ring w
   );
 });
 
-test('a shorter preference is the beginning of the longer one', () => {
-  fc.assert(
+test('a shorter preference is the beginning of the longer one', async () => {
+  await fc.assert(
     fc.property(nodeSet, key, fc.nat({ max: 9 }), (set, shard, count) => {
       const ring = ringOf(equal(set));
       expect(ring.preference(shard, count)).toEqual(ring.preference(shard).slice(0, count));
@@ -44,8 +44,8 @@ test('a shorter preference is the beginning of the longer one', () => {
   );
 });
 
-test('a node that joins or leaves changes no preference among the others', () => {
-  fc.assert(
+test('a node that joins or leaves changes no preference among the others', async () => {
+  await fc.assert(
     fc.property(nodeSet, key, fc.nat(), (set, shard, at) => {
       const gone = set[at % set.length]!;
       const before = ringOf(equal(set)).preference(shard);

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { WeightedNode } from './parts.ts';
 import { arrangeSets, type ReplicaSet } from './sets.ts';
 
@@ -48,10 +48,10 @@ test('a set is as heavy as its nodes allow', () => {
   expect(after(3, 'abcabca').map(({ weight }) => weight)).toEqual([1, 1]);
 });
 
-test('after any history, each node is in one set, and arranging again changes nothing', () => {
+test('after any history, each node is in one set, and arranging again changes nothing', async () => {
   const zones = fc.array(fc.constantFrom('a', 'b', 'c', 'd'), { minLength: 1, maxLength: 16 });
   const absences = fc.array(fc.array(fc.boolean(), { minLength: 16, maxLength: 16 }), { maxLength: 4 });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.integer({ min: 1, max: 4 }), zones, absences, (factor, all, absent) => {
       const steps = absent.map((gone) => all.map((zone, at) => (gone[at] ? '.' : zone)).join(''));
       const sets = after(factor, ...steps, all.join(''));

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { ShardNumber } from '../versioning/version.ts';
 import { coverShards } from './cover.ts';
 import type { ShardMap } from './entry.ts';
@@ -36,12 +36,12 @@ test('of equally small sets the one with the first nodes of the order is taken',
   expect([...coverShards(map, ['a', 'b']).nodes.keys()]).toEqual(['a']);
 });
 
-test('every shard that has a replica in the order is asked for once, of a replica, and the others are told', () => {
+test('every shard that has a replica in the order is asked for once, of a replica, and the others are told', async () => {
   const names = ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h', 'i', 'j', 'k', 'l'];
   const replicas = fc.array(fc.uniqueArray(fc.constantFrom(...names), { minLength: 1, maxLength: 3 }), {
     maxLength: 30,
   });
-  fc.assert(
+  await fc.assert(
     fc.property(replicas, fc.subarray(names), (lists, order) => {
       const map = mapOf(lists);
       const { nodes, missing } = coverShards(map, order);

@@ -5,7 +5,7 @@
  * the invariants of merge.ts, and check that a merge preserves the invariants.
  */
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { covers, includes, join, type Clock } from '../clocks/clock.ts';
 import type { Operations } from '../crdt/operation.ts';
 import { play, requestsOf, type HistoryStep, type Row } from './key-history.testing.ts';
@@ -103,9 +103,9 @@ function expectInvariants(state: KeyState<Row>): void {
   expect(state.winner === null).toBe(versions.length === 0);
 }
 
-test('each operation on a CRDT field is in a living row, was seen by a write, or is in a record', () => {
+test('each operation on a CRDT field is in a living row, was seen by a write, or is in a record', async () => {
   let lost = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(operationSteps, (list) => {
       const history = play(nodes, list);
       const end = history.published.reduce((state, next) => mergeStates(state, next), absentState);
@@ -144,8 +144,8 @@ describe.each([
     return { a: chosen[0]!, b: chosen[1]!, c: chosen[2]!, requests: history.requests, all };
   });
 
-  test('merging is commutative', () => {
-    fc.assert(
+  test('merging is commutative', async () => {
+    await fc.assert(
       fc.property(triple, ({ a, b, requests }) =>
         expectSame(mergeStates(a, b, requests), mergeStates(b, a, requests)),
       ),
@@ -153,8 +153,8 @@ describe.each([
     );
   });
 
-  test('merging is associative', () => {
-    fc.assert(
+  test('merging is associative', async () => {
+    await fc.assert(
       fc.property(triple, ({ a, b, c, requests }) =>
         expectSame(
           mergeStates(mergeStates(a, b, requests), c, requests),
@@ -165,8 +165,8 @@ describe.each([
     );
   });
 
-  test('merging is idempotent, and merging in again what is already in changes nothing', () => {
-    fc.assert(
+  test('merging is idempotent, and merging in again what is already in changes nothing', async () => {
+    await fc.assert(
       fc.property(triple, ({ a, b, requests }) => {
         expectSame(mergeStates(a, a, requests), a);
         const both = mergeStates(a, b, requests);
@@ -177,8 +177,8 @@ describe.each([
     );
   });
 
-  test('merging only goes forward: what was seen stays seen, what was gone stays gone, the winner only grows', () => {
-    fc.assert(
+  test('merging only goes forward: what was seen stays seen, what was gone stays gone, the winner only grows', async () => {
+    await fc.assert(
       fc.property(triple, ({ a, b, requests }) => {
         const both = mergeStates(a, b, requests);
         expect(includes(both.seen, a.seen)).toBe(true);
@@ -192,8 +192,8 @@ describe.each([
     );
   });
 
-  test('every state keeps the invariants, and its winner is the greatest write that was ever merged into it', () => {
-    fc.assert(
+  test('every state keeps the invariants, and its winner is the greatest write that was ever merged into it', async () => {
+    await fc.assert(
       fc.property(steps, (list) => {
         const history = play(nodes, list);
         for (const state of history.states) {
@@ -208,8 +208,8 @@ describe.each([
     );
   });
 
-  test('a local write dominates all that its node had seen, whatever the wall clocks say', () => {
-    fc.assert(
+  test('a local write dominates all that its node had seen, whatever the wall clocks say', async () => {
+    await fc.assert(
       fc.property(steps, (list) => {
         const history = play(nodes, list);
         for (const { old, write } of history.replaced) {
@@ -227,9 +227,9 @@ describe.each([
     );
   });
 
-  test('all orders of all writes end in one state', () => {
-    fc.assert(
-      fc.property(steps, fc.infiniteStream(pick), (list, order) => {
+  test('all orders of all writes end in one state', async () => {
+    await fc.assert(
+      fc.property(steps, fc.iterator(pick), (list, order) => {
         const history = play(nodes, list);
         const shuffled = [...history.writes, ...history.writes]
           .map((write) => ({ write, at: order.next().value! }))
@@ -276,8 +276,8 @@ describe('derived writes', () => {
     { kind: 'derive', node: 0 },
   ];
 
-  test('leave the winner and the open conflicts that the writes of users have among themselves', () => {
-    fc.assert(
+  test('leave the winner and the open conflicts that the writes of users have among themselves', async () => {
+    await fc.assert(
       fc.property(steps, (list) => {
         const { published, writes } = play(nodes, list);
         const isOpen = (write: Stamped<Row>): boolean =>
@@ -293,9 +293,9 @@ describe('derived writes', () => {
     );
   });
 
-  test('end in one state in every order', () => {
-    fc.assert(
-      fc.property(steps, fc.infiniteStream(pick), (list, order) => {
+  test('end in one state in every order', async () => {
+    await fc.assert(
+      fc.property(steps, fc.iterator(pick), (list, order) => {
         const { published } = play(nodes, list);
         const shuffled = [...published, ...published]
           .map((state) => ({ state, at: order.next().value! }))
@@ -307,9 +307,9 @@ describe('derived writes', () => {
   });
 });
 
-test('one writer never has a conflict, even when others merge its writes in any order', () => {
-  fc.assert(
-    fc.property(plainSteps, fc.infiniteStream(pick), (list, order) => {
+test('one writer never has a conflict, even when others merge its writes in any order', async () => {
+  await fc.assert(
+    fc.property(plainSteps, fc.iterator(pick), (list, order) => {
       const single = list.map((step) => (step.kind === 'write' ? { ...step, node: 0 } : step));
       const history = play(nodes, single);
       for (const state of history.states) expect(state.losers).toEqual([]);
@@ -414,8 +414,8 @@ describe('on states that merely keep the invariants', () => {
     }
   };
 
-  test('merging keeps the invariants, or refuses to go on', () => {
-    fc.assert(
+  test('merging keeps the invariants, or refuses to go on', async () => {
+    await fc.assert(
       fc.property(tripleOf(fc.option(fc.nat({ max: 1 }), { nil: null })), ({ a, b, requests }) => {
         const both = attempt(() => mergeStates(a, b, requests));
         if (both !== 'contradiction') expectInvariants(both);
@@ -424,9 +424,9 @@ describe('on states that merely keep the invariants', () => {
     );
   });
 
-  test('without requests, merging is commutative, associative and idempotent wherever it goes on', () => {
+  test('without requests, merging is commutative, associative and idempotent wherever it goes on', async () => {
     let compared = 0;
-    fc.assert(
+    await fc.assert(
       fc.property(tripleOf(fc.constant(null)), ({ a, b, c }) => {
         expectSame(mergeStates(a, a), mergeStates(mergeStates(a, a), a));
         const ab = attempt(() => mergeStates(a, b));

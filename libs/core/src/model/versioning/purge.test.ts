@@ -1,6 +1,6 @@
 /** Compares purging with a model that forgets nothing: a write knows all that its node had seen, even if purged. */
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { covers, includes, type Clock } from '../clocks/clock.ts';
 import { hlcFromMs } from '../clocks/hlc.ts';
 import { writeLocally } from './local-write.ts';
@@ -193,10 +193,10 @@ const standing = ({ state, horizon }: Pick<Place, 'state' | 'horizon'>) =>
   isPurged(state, horizon) ? null : state.winner;
 const rowsOf = (losers: KeyState<Row>['losers']): Row[] => losers.map(({ row }) => row).sort();
 
-test('no deleted or overwritten row comes back, no later write is held back, and all nodes end alike', () => {
+test('no deleted or overwritten row comes back, no later write is held back, and all nodes end alike', async () => {
   let purges = 0;
   let returned = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(steps, (list) => {
       const { places, purges: done } = play(list);
       purges += done;

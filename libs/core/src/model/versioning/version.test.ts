@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { compareVersions, versionOrder, type Epoch, type Version } from './version.ts';
 import { dotText, sameDot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
 
@@ -26,8 +26,8 @@ const inOrder = (compared: Version) => [
   compared.dot.counter,
 ];
 
-test('versions are ordered by epoch, hlc, node and counter, in that order', () => {
-  fc.assert(
+test('versions are ordered by epoch, hlc, node and counter, in that order', async () => {
+  await fc.assert(
     fc.property(version, version, (a, b) => {
       const left = inOrder(a);
       const right = inOrder(b);
@@ -38,8 +38,8 @@ test('versions are ordered by epoch, hlc, node and counter, in that order', () =
   );
 });
 
-test('the order is total: two versions tie only when their dots are the same', () => {
-  fc.assert(
+test('the order is total: two versions tie only when their dots are the same', async () => {
+  await fc.assert(
     fc.property(version, version, version, (a, b, c) => {
       expect(Math.sign(compareVersions(a, b))).toBe(-Math.sign(compareVersions(b, a)) + 0);
       if (compareVersions(a, b) === 0) expect(sameDot(a.dot, b.dot)).toBe(true);
@@ -50,7 +50,7 @@ test('the order is total: two versions tie only when their dots are the same', (
   );
 });
 
-test('the order as a text is the order of the versions, whatever the number of their digits', () => {
+test('the order as a text is the order of the versions, whatever the number of their digits', async () => {
   const among = <T>(...values: T[]) => fc.constantFrom(...values);
   const long = among(0n, 9n, 10n, 2n ** 63n - 1n);
   const wide = fc
@@ -62,7 +62,7 @@ test('the order as a text is the order of the versions, whatever the number of t
     );
   const text = ({ epoch, hlc, dot }: Version): string =>
     versionOrder([String(epoch), String(hlc), dot.origin, String(dot.counter)]);
-  fc.assert(
+  await fc.assert(
     fc.property(wide, wide, (a, b) => {
       expect(Number(text(a) > text(b)) - Number(text(a) < text(b))).toBe(Math.sign(compareVersions(a, b)));
       expect(text(a)).toMatch(/^\d{64}$/);

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { CallRates } from './call-rates.ts';
 
 test('a burst goes through, then as many as the rate has', () => {
@@ -21,8 +21,8 @@ test('more callers than can be remembered are served all the same', () => {
   expect(rates.take('caller 19999', 0)).toBe(1000);
 });
 
-test('in no time are there more than the rate and one burst, and whoever waits as told may go on', () => {
-  fc.assert(
+test('in no time are there more than the rate and one burst, and whoever waits as told may go on', async () => {
+  await fc.assert(
     fc.property(
       fc.integer({ min: 1, max: 50 }),
       fc.array(fc.integer({ min: 0, max: 300 }), { maxLength: 60 }),

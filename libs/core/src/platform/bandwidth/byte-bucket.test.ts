@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { EdgeLimiter, Limiters } from './limiter.ts';
 import { ByteBucket } from './byte-bucket.ts';
 
@@ -15,8 +15,8 @@ function read(bucket: ByteBucket, messages: readonly number[]): { bytes: number;
   return { bytes, ms: now + bucket.waitMs(now) };
 }
 
-test('over time no more than the rate is read, and no less by whoever wants more, whatever the sizes are', () => {
-  fc.assert(
+test('over time no more than the rate is read, and no less by whoever wants more, whatever the sizes are', async () => {
+  await fc.assert(
     fc.property(
       fc.integer({ min: 1024, max: 100_000_000 }),
       fc.array(fc.integer({ min: 1, max: 5_000_000 }), { minLength: 20, maxLength: 200 }),

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { readJsonBytes, ValueBudget, type JsonOptions } from './bounded-json.ts';
 import { parseLossless } from '../requests/lossless-json.ts';
 
@@ -37,7 +37,7 @@ test('a text that is parsed in pieces has the same value, or the same refusal, a
   const replaced = fc.constantFrom(long, '"__proto__"', '"embedding"', '1e400', '[1,2]', '');
   const edits = (what: fc.Arbitrary<string>) => fc.array(fc.tuple(fc.nat(), what), { maxLength: 3 });
   await fc.assert(
-    fc.asyncProperty(lexemes, edits(inserted), edits(replaced), async (original, inserts, replaces) => {
+    fc.property(lexemes, edits(inserted), edits(replaced), async (original, inserts, replaces) => {
       const parts = [...original];
       for (const [at, part] of replaces)
         if (/\w/.test(parts[at % parts.length]!)) parts[at % parts.length] = part;

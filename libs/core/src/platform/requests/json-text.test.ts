@@ -1,5 +1,5 @@
 import { expect, it } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { JsonText, writeJson } from './json-text.ts';
 
 it('writes texts as they are', () => {
@@ -13,7 +13,7 @@ it('writes texts as they are', () => {
   expect(writeJson(new JsonText('true'))).toBe('true');
 });
 
-it('writes what JSON.stringify writes, whatever strings and texts contain', () => {
+it('writes what JSON.stringify writes, whatever strings and texts contain', async () => {
   const tricky = fc.constantFrom('A', '"', '\\', '\\u0041', '"\\u0041"', '\\"\\u0041\\"', '$&', '\u0000');
   const string = fc.array(fc.oneof(tricky, fc.string()), { maxLength: 4 }).map((parts) => parts.join(''));
   const json = fc.letrec((tie) => ({
@@ -27,7 +27,7 @@ it('writes what JSON.stringify writes, whatever strings and texts contain', () =
     ),
     text: string.map((text) => new JsonText(JSON.stringify({ one: text }))),
   })).value;
-  fc.assert(fc.property(json, (value) => expect(writeJson(value)).toBe(JSON.stringify(value))));
+  await fc.assert(fc.property(json, (value) => expect(writeJson(value)).toBe(JSON.stringify(value))));
 });
 
 it('parses a text only when it is asked to, without changing its numbers', () => {

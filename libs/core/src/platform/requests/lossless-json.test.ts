@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { isRawNumber, parseLossless, repetitionIn } from './lossless-json.ts';
 
 test.each([
@@ -52,8 +52,8 @@ test('a number of a million digits takes no time to speak of', () => {
   expect(performance.now() - began).toBeLessThan(5000);
 });
 
-test('everything else is parsed as JSON.parse does', () => {
-  fc.assert(
+test('everything else is parsed as JSON.parse does', async () => {
+  await fc.assert(
     fc.property(fc.jsonValue(), (value) => {
       const text = JSON.stringify(value);
       expect(JSON.stringify(parseLossless(text))).toBe(text);
@@ -61,8 +61,8 @@ test('everything else is parsed as JSON.parse does', () => {
   );
 });
 
-test('integers of any length survive', () => {
-  fc.assert(
+test('integers of any length survive', async () => {
+  await fc.assert(
     fc.property(fc.bigInt(), (value) => {
       expect(JSON.stringify(parseLossless(`{"n":${value}}`))).toMatch(
         BigInt(Number(value)) === value ? /^\{"n":/ : new RegExp(`^\\{"n":${value}\\}$`),
@@ -71,9 +71,9 @@ test('integers of any length survive', () => {
   );
 });
 
-test('a name is found if one object has it twice, however it is escaped, and only then', () => {
+test('a name is found if one object has it twice, however it is escaped, and only then', async () => {
   for (const text of ['{"a":1,"a":2}', '[{"b":{"a":{"c":"}"},"\\u0061" :2}}]'])
     expect(repetitionIn(text)).toContain('"a" twice');
   expect(repetitionIn('{"a":{"a":"a"},"b":[{"a":"\\"a\\":"},{"a":"\\\\"}]}')).toBeNull();
-  fc.assert(fc.property(fc.json(), (text) => repetitionIn(text) === null));
+  await fc.assert(fc.property(fc.json(), (text) => repetitionIn(text) === null));
 });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { nodeParts, sum } from '../../model/placement/parts.ts';
 import { measures, type PlanNode, type RebalancePlan } from './plan.ts';
 import { planRebalance, replicasAfter, type PlanShard } from './balance.ts';
@@ -66,8 +66,8 @@ const clusters = (nodes: fc.Arbitrary<Partial<PlanNode>>) =>
     });
 
 describe('what a plan moves', () => {
-  test('by count, it is the least that brings each node to within one shard of the average', () => {
-    fc.assert(
+  test('by count, it is the least that brings each node to within one shard of the average', async () => {
+    await fc.assert(
       fc.property(clusters(fc.constant({})), ({ nodes, shards, factor }) => {
         const average = (shards.length * factor) / nodes.length;
         const counts = nodes.map(({ name }) => held(shards, name).length);
@@ -85,8 +85,8 @@ describe('what a plan moves', () => {
     );
   });
 
-  test('by bytes, it is at most 1.2 times what the nodes have too much, and the nodes end close to the average', () => {
-    fc.assert(
+  test('by bytes, it is at most 1.2 times what the nodes have too much, and the nodes end close to the average', async () => {
+    await fc.assert(
       fc.property(clusters(fc.constant({})), ({ nodes, shards, factor }) => {
         const average = (factor * sum(shards, ({ bytes }) => bytes)) / nodes.length;
         const over = (placed: readonly PlanShard[]): number[] =>
@@ -111,8 +111,8 @@ describe('what a plan moves', () => {
 
   test.each(measures)(
     'by %s, with zones, weights and failures, it stays within 1.2 and keeps the rules',
-    (by) => {
-      fc.assert(
+    async (by) => {
+      await fc.assert(
         fc.property(clusters(mixed), ({ nodes, shards }) => {
           const named = (name: string): PlanNode => nodes.find((candidate) => candidate.name === name)!;
           const zones = (names: readonly string[]): number =>

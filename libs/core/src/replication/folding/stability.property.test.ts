@@ -5,7 +5,7 @@
  * also show that this fails without either half of the rule, or if folded requests are not remembered.
  */
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { join, type Clock } from '../../model/clocks/clock.ts';
 import { applyOperations } from '../../model/crdt/apply-operations.ts';
 import { fold, foldable, lowestOrigin } from '../../model/crdt/fold.ts';
@@ -160,9 +160,9 @@ function isRight(played: Play): boolean {
   return played.nodes.every((_, at) => played.value(at) === expected);
 }
 
-test('each request counts once, whatever is repeated where and when, and in the end all are folded', () => {
+test('each request counts once, whatever is repeated where and when, and in the end all are folded', async () => {
   let folds = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(steps, (list) => {
       const played = play(list, rule);
       expect(isRight(played)).toBe(true);
@@ -182,8 +182,8 @@ test('each request counts once, whatever is repeated where and when, and in the 
   expect(folds).toBeGreaterThan(histories(1000));
 });
 
-test('on the way no node shows a request twice', () => {
-  fc.assert(
+test('on the way no node shows a request twice', async () => {
+  await fc.assert(
     fc.property(steps, (list) => {
       const played = new Play(rule);
       const twice = list.some((step) => {
@@ -202,13 +202,13 @@ describe('a rule that lacks', () => {
     ['that others have seen the request', { ...rule, isSeenByAll: all }],
     ['that they were heard', { ...rule, isHeard: all }],
     ['that they remember it', { ...rule, remembers: false }],
-  ])('%s counts a request twice', (_name, used) => {
-    const found = fc.check(
+  ])('%s counts a request twice', async (_name, used) => {
+    const checked = fc.assert(
       fc.property(steps, (list) => isRight(play(list, used))),
       // The seed is fixed because few histories make the last case fail. Another seed may need more runs.
       { numRuns: 20_000, seed: 8 },
     );
-    expect(found.failed).toBe(true);
+    await expect(checked).rejects.toThrow('Property failed');
   });
 });
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { testDefinition } from '#testing/definition.ts';
 import { ownTable } from '../../tables/definition.ts';
 import { decide } from '../../topology/decide.ts';
@@ -138,9 +138,9 @@ describe('what a node wants', () => {
     expect(successorOf('d', order, leaseOf('d', 'c'))).toBe('c');
   });
 
-  test('one hand-over brings a shard to the first node that is up, and there it stays', () => {
+  test('one hand-over brings a shard to the first node that is up, and there it stays', async () => {
     const subset = fc.shuffledSubarray(names, { minLength: 1 });
-    fc.assert(
+    await fc.assert(
       fc.property(subset, subset, (anyOrder, up) => {
         const next = (writer: string): string => {
           const situation = { order: anyOrder, lease: leaseOf(writer), freeMs: 0 };

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { Answers, type Hold } from './answers.ts';
 import { frame } from './frames.ts';
 
@@ -20,11 +20,11 @@ const transaction = fc
     ]),
   }));
 
-test('in packets of any size, the client gets exactly the answers before the first unconfirmed write', () => {
+test('in packets of any size, the client gets exactly the answers before the first unconfirmed write', async () => {
   const sizes = fc.array(fc.oneof(fc.integer({ min: 1, max: 9 }), fc.integer({ min: 1, max: 900 })), {
     minLength: 1,
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(transaction), sizes, (transactions, packetSizes) => {
       const received: Buffer[] = [];
       const holds: Hold[] = [];

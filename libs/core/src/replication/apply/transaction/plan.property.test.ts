@@ -3,7 +3,7 @@
  * anything differently from the merge.
  */
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { Operations } from '../../../model/crdt/operation.ts';
 import { includes } from '../../../model/clocks/clock.ts';
 import {
@@ -140,8 +140,8 @@ test.each([
   ['plain', plainSteps],
   ['with requests', requestSteps],
   ['with operations', operationSteps],
-])('an executed plan is the fold of the merge (%s)', (_name, steps) => {
-  fc.assert(
+])('an executed plan is the fold of the merge (%s)', async (_name, steps) => {
+  await fc.assert(
     fc.property(caseOf(steps), ({ history, local, incoming }) => {
       const folded = incoming.reduce((state, next) => mergeStates(state, next, history.requests), local);
       expect(shown(execute(local, incoming, plan(local, incoming, history)))).toEqual(shown(folded));
@@ -150,8 +150,8 @@ test.each([
   );
 });
 
-test('a batch leaves the same state and the same records as its changes one by one', () => {
-  fc.assert(
+test('a batch leaves the same state and the same records as its changes one by one', async () => {
+  await fc.assert(
     fc.property(caseOf(plainSteps), ({ history, local, incoming }) => {
       const together = plan(local, incoming, history);
       const records = new Set<string>();
@@ -168,8 +168,8 @@ test('a batch leaves the same state and the same records as its changes one by o
   );
 });
 
-test('a plan names each new record once, none that is there, and closes only what is open or new', () => {
-  fc.assert(
+test('a plan names each new record once, none that is there, and closes only what is open or new', async () => {
+  await fc.assert(
     fc.property(caseOf(requestSteps), ({ history, local, incoming }) => {
       const planned = plan(local, incoming, history);
       const before = local.losers.map((loser) => dotText(loser.version.dot));
@@ -186,8 +186,8 @@ test('a plan names each new record once, none that is there, and closes only wha
   );
 });
 
-test('what is known already needs nothing to be written', () => {
-  fc.assert(
+test('what is known already needs nothing to be written', async () => {
+  await fc.assert(
     fc.property(caseOf(plainSteps), ({ history, local }) => {
       expect(isNothing(plan(local, [local], history))).toBe(true);
       const repeats = history.writes
