@@ -200,29 +200,25 @@ export class SlotStream {
     // bytes: the reader would skip such writes anyway, because their versions have `applied` set.
     if (this.skipsReplicated) options.push(`origin 'none'`);
     const command = `START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${lsnText(from)} (${options.join(', ')})`;
-    await startReplication(
-      client,
-      { slot, command },
-      {
-        started: (sendStatus) => {
-          this.send = sendStatus;
-          started();
-        },
-        data: (chunk) => {
-          const message = this.arena.copy(chunk, xLogDataHeaderBytes);
-          this.keepalives.onData();
-          this.enqueue({ kind: 'data', message }, message.length);
-        },
-        keepalive: (lsn, wantsReply) => {
-          this.enqueue({ kind: 'keepalive', lsn }, 0);
-          if (!wantsReply) return this.ended ? undefined : this.keepalives.onKeepalive(lsn);
-          // A server that shuts down waits until the reader reports its true position, so stop muting keepalives.
-          this.awakeUntilMs = monotonicMs() + awakeMs;
-          this.keepalives.stop();
-          this.sendStatus();
-        },
+    await startReplication(client, command, {
+      started: (sendStatus) => {
+        this.send = sendStatus;
+        started();
       },
-    );
+      data: (chunk) => {
+        const message = this.arena.copy(chunk, xLogDataHeaderBytes);
+        this.keepalives.onData();
+        this.enqueue({ kind: 'data', message }, message.length);
+      },
+      keepalive: (lsn, wantsReply) => {
+        this.enqueue({ kind: 'keepalive', lsn }, 0);
+        if (!wantsReply) return this.ended ? undefined : this.keepalives.onKeepalive(lsn);
+        // A server that shuts down waits until the reader reports its true position, so stop muting keepalives.
+        this.awakeUntilMs = monotonicMs() + awakeMs;
+        this.keepalives.stop();
+        this.sendStatus();
+      },
+    });
   }
 
   /**
@@ -472,7 +468,7 @@ export class SlotStream {
 
   private sendStatus(ping = false): void {
     if (this.ended) return;
-    this.send?.(lsnText(this.confirmed - 1n), ping).catch((cause: unknown) => this.fail(cause));
+    this.send?.(lsnText(this.confirmed), ping).catch((cause: unknown) => this.fail(cause));
     this.keepalives.afterStatus();
   }
 

@@ -12,7 +12,7 @@ test.each([
   ['pg/lib/crypto/sasl.js', '99f1a2607fe2a29f'],
   ['pg/lib/query.js', 'ecf885185f0ad8b8'],
   ['pg/lib/result.js', '6d7193da53f85576'],
-  ['pg-logical-replication/dist/logical-replication-service.js', 'c9bf7a2c7eaccd45'],
+  ['pg-logical-replication/dist/logical-replication-service.js', '84f78b2f84646c28'],
   ['pg-pool/index.js', '6f304776edaabde2'],
   ['pg-protocol/dist/messages.js', 'dfd22ad639f3030b'],
   ['pg-protocol/dist/parser.js', '6f841aabda7240df'],

@@ -4,7 +4,7 @@
  * - It opens connections itself, and listens for their errors too late. So this file gives it an open connection.
  * - Its timer acknowledges what was received, not what is stored durably. So this file turns the timer off, and the
  *   caller sends every status update.
- * - Its `acknowledge(lsn)` confirms lsn + 1, so a commit that begins at lsn would be skipped. See `SendStatus`.
+ * - Its pgoutput plugin cannot ask for binary values or for an origin filter. So the caller writes the command.
  * - For every message it converts LSNs to text and creates a promise, which takes longer than reading the message. So
  *   this file reads the messages directly from the connection.
  */
@@ -12,10 +12,10 @@ import type pg from 'pg';
 import { LogicalReplicationService } from 'pg-logical-replication';
 
 /**
- * Reports the WAL up to and including the byte at `lastByte` as written, flushed and applied. Does nothing if the
- * connection is lost.
+ * Reports the WAL before `lsn` as written, flushed and applied. A commit that begins at `lsn` is still sent. Does
+ * nothing if the connection is lost.
  */
-export type SendStatus = (lastByte: string, wantsReply: boolean) => Promise<unknown>;
+export type SendStatus = (lsn: string, wantsReply: boolean) => Promise<unknown>;
 
 export interface ReplicationListener {
   /** The server has accepted the command. From now on it accepts status updates. */
@@ -39,26 +39,20 @@ type CopyData = Readonly<{ chunk: Buffer }>;
  */
 export async function startReplication(
   client: pg.Client,
-  { slot, command }: { readonly slot: string; readonly command: string },
+  command: string,
   listener: ReplicationListener,
 ): Promise<void> {
   const { connection } = client;
   const service = new LogicalReplicationService({}, { acknowledge: { auto: false, timeoutSeconds: 0 } });
-  Object.assign(service, { client: () => Promise.resolve([client, connection]), _connection: connection });
-  service.on('start', () =>
-    listener.started((lastByte, wantsReply) => service.acknowledge(lastByte, wantsReply)),
+  Object.assign(service, { _connection: connection, _stop: false });
+  connection.once('replicationStart', () =>
+    listener.started((lsn, wantsReply) => service.acknowledge(lsn, wantsReply)),
   );
-  // `start` replaces the library's own pgoutput plugin, which cannot ask for binary values or for an origin filter.
-  const start = (): Promise<unknown> => {
-    const library = connection.listeners('copyData').at(-1) as (message: CopyData) => void;
-    connection.off('copyData', library);
-    connection.on('copyData', ({ chunk }: CopyData) => {
-      if (chunk[0] === xLogData) listener.data(chunk);
-      else if (chunk[0] === keepalive) listener.keepalive(chunk.readBigUInt64BE(1), chunk[17] === 1);
-    });
-    return client.query(command);
-  };
-  await service.subscribe({ name: 'pgoutput', options: {}, start, parse: (message) => message }, slot);
+  connection.on('copyData', ({ chunk }: CopyData) => {
+    if (chunk[0] === xLogData) listener.data(chunk);
+    else if (chunk[0] === keepalive) listener.keepalive(chunk.readBigUInt64BE(1), chunk[17] === 1);
+  });
+  await client.query(command);
 }
 
 /**
