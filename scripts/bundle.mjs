@@ -19,15 +19,7 @@ const build = async (options) =>
   results.push(await esbuild.build({ ...options, absWorkingDir: root, metafile: true }));
 
 /** These packages load files from their own folders, so Node loads them from node_modules. */
-const withFiles = [
-  '@grpc/*',
-  'grpc-health-check',
-  'pino',
-  '@node-rs/crc32',
-  '@platformatic/wasm-utils',
-  'libpg-query',
-  'unpdf',
-];
+const withFiles = ['@grpc/*', 'grpc-health-check', 'pino', '@platformatic/kafka', 'libpg-query', 'unpdf'];
 /** Nest and pg load these packages only for features that are not used here. */
 const optional = `
   @fastify/multipart @fastify/static @fastify/view @nats-io/transport-node @nestjs/platform-express @nestjs/websockets
@@ -53,12 +45,10 @@ const requireHttp = {
 };
 
 /**
- * Each of these packages has its own file, which is loaded only by processes that use it. Loading the client of Kafka
- * takes as long as loading the rest. esbuild's `splitting` cannot do this, because it changes the order in which
- * modules run.
+ * Each of these packages has its own file, which is loaded only by processes that use it. esbuild's `splitting`
+ * cannot do this, because it changes the order in which modules run.
  */
 const loadedLater = [
-  { name: '@platformatic/kafka', file: 'kafka-client.mjs' },
   { name: '@aws-sdk/client-s3', file: 's3-client.mjs', mainFields: ['module', 'main'] },
   { name: 'age-encryption', file: 'age-encryption.mjs' },
   { name: '@modelcontextprotocol/server', file: 'mcp-server.mjs' },

@@ -64,6 +64,7 @@ const pure: Rule = {
 const kindOfDriver: Readonly<Record<string, string>> = {
   pg: 'pg',
   '@platformatic/kafka': 'kafka',
+  '@platformatic/kafka/apis': 'kafka',
   kafkajs: 'kafka',
 };
 

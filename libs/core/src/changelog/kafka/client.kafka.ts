@@ -3,19 +3,27 @@
  * connection is for one topic and has one owner. Destroying it closes its sockets immediately, also while a request is
  * running.
  */
-import type * as KafkaLibrary from '@platformatic/kafka';
+import type * as Main from '@platformatic/kafka';
 import type { Admin, ClusterTopicMetadata, Connection, ConnectionOptions } from '@platformatic/kafka';
+import type * as Requests from '@platformatic/kafka/apis';
 import { backoffMs } from '../../platform/backoff.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { randomPause } from '../../platform/faults/delays.ts';
 import { sleep } from '../../platform/runtime.ts';
 import { connectTimeoutMs } from '../../postgres/timeouts.ts';
 
-let loaded: Promise<typeof KafkaLibrary> | undefined;
+export type KafkaLibrary = Omit<typeof Main, keyof typeof Requests> & typeof Requests;
+
+let loaded: Promise<KafkaLibrary> | undefined;
 /**
  * Loads the library only when a broker is needed, because loading it takes as long as loading the rest of a replicator.
  */
-export const kafkaLibrary = (): Promise<typeof KafkaLibrary> => (loaded ??= import('@platformatic/kafka'));
+export const kafkaLibrary = (): Promise<KafkaLibrary> => (loaded ??= loadLibrary());
+
+const loadLibrary = async (): Promise<KafkaLibrary> => ({
+  ...(await import('@platformatic/kafka')),
+  ...(await import('@platformatic/kafka/apis')),
+});
 
 export interface KafkaAddress {
   readonly brokers: readonly string[];
@@ -50,7 +58,7 @@ export class TopicConnection {
    * Asks all listed brokers at once, and keeps the client of the first that answers. The library would always take the
    * first broker that accepts the connection, even if that broker hangs.
    */
-  async #firstToAnswer(kafka: typeof KafkaLibrary): Promise<Admin> {
+  async #firstToAnswer(kafka: KafkaLibrary): Promise<Admin> {
     const ask = async (broker: string): Promise<Admin> => {
       const client = new kafka.Admin({
         clientId: 'pgquorum',
@@ -88,7 +96,7 @@ export class TopicConnection {
    */
   async ask<T>(
     partitions: readonly number[],
-    request: (leader: Connection, led: number[], kafka: typeof KafkaLibrary) => Promise<T>,
+    request: (leader: Connection, led: number[], kafka: KafkaLibrary) => Promise<T>,
   ): Promise<T[]> {
     const kafka = await kafkaLibrary();
     const admin = await this.admin();

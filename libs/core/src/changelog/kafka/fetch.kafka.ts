@@ -3,8 +3,8 @@
  * in order to verify the checksums, which the library does not do. A bit error on a disk or in memory must not change a
  * row.
  */
-import type * as KafkaLibrary from '@platformatic/kafka';
 import type { Connection, Reader, RecordsBatch } from '@platformatic/kafka';
+import type { KafkaLibrary } from './client.kafka.ts';
 import { logPartition } from './offset-position.ts';
 
 export interface FetchOptions {
@@ -33,7 +33,7 @@ const noSession = { id: 0, epoch: -1 } as const;
 export function fetchMessages(
   leader: Connection,
   { topic, offset, leaderEpoch, waitMs, bytesMax }: FetchOptions,
-  kafka: typeof KafkaLibrary,
+  kafka: KafkaLibrary,
 ): Promise<Fetched> {
   const { createAPI, FetchIsolationLevels, fetchV10 } = kafka;
   const asked = {
@@ -68,7 +68,7 @@ export function fetchMessages(
   );
 }
 
-function readAnswer(answer: Reader, kafka: typeof KafkaLibrary): Fetched {
+function readAnswer(answer: Reader, kafka: KafkaLibrary): Fetched {
   const check = (code: number): void => {
     if (code !== 0) throw new kafka.ProtocolError(code);
   };
@@ -107,7 +107,7 @@ const uncounted = 12;
  */
 export function readBatches(
   bytes: Buffer,
-  { crc32c, Reader, readRecordsBatch }: typeof KafkaLibrary,
+  { crc32c, Reader, readRecordsBatch }: Pick<KafkaLibrary, 'crc32c' | 'Reader' | 'readRecordsBatch'>,
 ): RecordsBatch[] {
   const batches: RecordsBatch[] = [];
   for (let start = 0; start + at.records <= bytes.length;) {

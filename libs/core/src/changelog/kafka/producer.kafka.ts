@@ -7,10 +7,16 @@
  * The library's own producer is not used, because it creates its own batches and gives a message a new sequence number
  * on each attempt.
  */
-import type * as KafkaLibrary from '@platformatic/kafka';
-import type { Connection, produceV7 } from '@platformatic/kafka';
+import type { Connection, Writer } from '@platformatic/kafka';
+import type { produceV7 } from '@platformatic/kafka/apis';
 import type { AcknowledgedOffsets } from './acknowledged.ts';
-import { kafkaLibrary, TopicConnection, type KafkaAddress, type KafkaError } from './client.kafka.ts';
+import {
+  kafkaLibrary,
+  TopicConnection,
+  type KafkaAddress,
+  type KafkaError,
+  type KafkaLibrary,
+} from './client.kafka.ts';
 import { stampBatch } from '../encoding/record-batch.ts';
 import { inspectTopic } from './topic.kafka.ts';
 
@@ -102,7 +108,7 @@ export class KafkaProducer {
     return connection;
   }
 
-  #stamp(batch: PartitionBatch, identity: Identity, { crc32c }: typeof KafkaLibrary): void {
+  #stamp(batch: PartitionBatch, identity: Identity, { crc32c }: KafkaLibrary): void {
     if (this.#stamped.get(batch)?.identity === identity) return;
     const { producerId, epoch, next } = identity;
     const sequence = next.get(batch.partition) ?? 0;
@@ -110,11 +116,7 @@ export class KafkaProducer {
     stampBatch(batch.bytes, { producerId, epoch, sequence }, crc32c);
   }
 
-  async #produce(
-    leader: Connection,
-    batches: readonly PartitionBatch[],
-    kafka: typeof KafkaLibrary,
-  ): Promise<void> {
+  async #produce(leader: Connection, batches: readonly PartitionBatch[], kafka: KafkaLibrary): Promise<void> {
     const { responses } = await produce(leader, this.#topic, batches, kafka);
     const answers = new Map(
       responses
@@ -156,7 +158,7 @@ function produce(
   leader: Connection,
   topic: string,
   batches: readonly PartitionBatch[],
-  kafka: typeof KafkaLibrary,
+  kafka: KafkaLibrary,
 ): Promise<produceV7.ProduceResponse> {
   const { createAPI, ProduceAcks, ResponseError, Writer } = kafka;
   const request = () =>
@@ -187,5 +189,5 @@ function produce(
   });
 }
 
-const batch = (writer: KafkaLibrary.Writer, { partition, bytes }: PartitionBatch) =>
+const batch = (writer: Writer, { partition, bytes }: PartitionBatch) =>
   writer.appendInt32(partition).appendBytes(bytes, false);
