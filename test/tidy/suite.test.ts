@@ -81,7 +81,7 @@ test('a changed test file comes before the changed subjects, and other files are
   const changed = ['libs/features/backup/take/backup-job.ts', 'test/writer/late.test.ts'];
   const [first, ...further] = pathsOf(jobsOfRun(0, changed).slice(jobsOfRun(0).length));
   expect(first).toBe('test/writer/late.test.ts');
-  expect(new Set(further.map(subjectOf))).toEqual(new Set(['backup']));
+  expect(new Set(further.map(subjectOf))).toEqual(new Set(['backup', 'features']));
 });
 
 test('the tests of a feature have its name as their subject', () => {

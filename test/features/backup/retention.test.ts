@@ -18,7 +18,7 @@ import { namesIn, temporaryFolder } from './target-contract.ts';
 
 const daysAgo = (days: number): Date => new Date(Date.now() - days * 86_400_000);
 
-test('retention keeps every moment within the age and so many good backups, and nothing older than it must', async () => {
+test('retention keeps every moment within the age and so many good backups, and no more than it must', async () => {
   const nowMs = 100;
   const backups = fc
     .uniqueArray(fc.record({ fromMs: fc.nat(nowMs), isCounted: fc.boolean() }), {

@@ -54,7 +54,7 @@ test('a chain of writes only grows, however the clocks of their nodes jump', asy
 
 const wall = fc.oneof(fc.nat({ max: 5 }), fc.nat({ max: 2_000_000_000_000 }));
 
-test('every event is after the one before it, whatever the wall clock does, and never before the wall clock', async () => {
+test('every event is after the last one, whatever the wall clock does, and never before the wall clock', async () => {
   await fc.assert(
     fc.property(fc.array(wall, { minLength: 2, maxLength: 30 }), (walls) => {
       let clock = new Hlc();

@@ -56,7 +56,7 @@ test('incrementing changes only the copy, and is after', async () => {
   );
 });
 
-test('the dotted form is the event and what came before; events that have not seen each other are concurrent', async () => {
+test('the dotted form is the event and what came before; events unaware of each other are concurrent', async () => {
   await fc.assert(
     fc.property(clock, clock, (x, y) => {
       const a = x.increment(1);

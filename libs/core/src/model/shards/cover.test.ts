@@ -36,7 +36,7 @@ test('of equally small sets the one with the first nodes of the order is taken',
   expect([...coverShards(map, ['a', 'b']).nodes.keys()]).toEqual(['a']);
 });
 
-test('every shard that has a replica in the order is asked for once, of a replica, and the others are told', async () => {
+test('every shard with a replica in the order is asked for once, of a replica, and the others are told', async () => {
   const names = ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h', 'i', 'j', 'k', 'l'];
   const replicas = fc.array(fc.uniqueArray(fc.constantFrom(...names), { minLength: 1, maxLength: 3 }), {
     maxLength: 30,

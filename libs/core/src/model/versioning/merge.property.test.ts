@@ -177,7 +177,7 @@ describe.each([
     );
   });
 
-  test('merging only goes forward: what was seen stays seen, what was gone stays gone, the winner only grows', async () => {
+  test('merging only goes forward: what was seen or gone stays so, and the winner only grows', async () => {
     await fc.assert(
       fc.property(triple, ({ a, b, requests }) => {
         const both = mergeStates(a, b, requests);
@@ -192,7 +192,7 @@ describe.each([
     );
   });
 
-  test('every state keeps the invariants, and its winner is the greatest write that was ever merged into it', async () => {
+  test('every state keeps the invariants, and its winner is the greatest write ever merged into it', async () => {
     await fc.assert(
       fc.property(steps, (list) => {
         const history = play(nodes, list);
