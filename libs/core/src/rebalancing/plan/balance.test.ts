@@ -85,7 +85,7 @@ describe('what a plan moves', () => {
     );
   });
 
-  test('by bytes, it is at most 1.2 times what the nodes have too much, and they end close to the average', async () => {
+  test('by bytes, it is at most 1.2 times what nodes have too much, and they end near the average', async () => {
     await fc.assert(
       fc.property(clusters(fc.constant({})), ({ nodes, shards, factor }) => {
         const average = (factor * sum(shards, ({ bytes }) => bytes)) / nodes.length;
