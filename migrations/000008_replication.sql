@@ -274,12 +274,25 @@ comment on column pgquorum.resync.went_back is
 create table pgquorum.gap (
   collection text collate "C" not null,
   reason text collate "C" not null,
+  for_consumers boolean not null default false,
   at timestamptz not null default clock_timestamp(),
   constraint gap_pkey primary key (collection)
 );
 comment on table pgquorum.gap is
   'Collections of which this node did not publish all changes. The rows are published: nodes that read one copy the'
   ' collection from here.';
+comment on column pgquorum.gap.for_consumers is
+  'Only consumers outside the cluster lack the changes. The nodes get them in another way, and copy nothing.';
+
+create function pgquorum.report_gap(collection text, reason text) returns void
+  language sql set search_path = pg_catalog, pg_temp as $$
+  insert into pgquorum.gap as g (collection, reason, for_consumers, at) values ($1, $2, true, transaction_timestamp())
+  on conflict (collection) do update set reason = excluded.reason, for_consumers = true, at = excluded.at
+  where g.at <> excluded.at
+$$;
+comment on function pgquorum.report_gap(text, text) is
+  'Tells the consumers of the change log to copy a collection again, or with * all of them. Once per transaction.';
+revoke execute on function pgquorum.report_gap from public;
 
 -- The collections' tables, and their tables of versions, are added when they are made.
 create publication pgquorum for table pgquorum.heartbeat, pgquorum.conflict, pgquorum.gap,

@@ -2,7 +2,7 @@
  * Server-sent events as an async iterable. If the connection breaks, it reconnects and continues after the last event
  * that it returned.
  */
-import { PgquorumError } from './error.ts';
+import { answeredError, PgquorumError } from './error.ts';
 import { isTransient, linesOf, pause, pauseMs, type Transport, anyOf } from './transport.ts';
 
 export interface StreamOptions {
@@ -45,9 +45,15 @@ export async function* serverEvents(
         either,
       );
       for await (const event of eventsOf(response.body!, end)) {
+        if (event.type === 'error') {
+          const { status } = JSON.parse(event.data) as { status: number };
+          // The credentials have expired. The next request may have new ones, and is refused otherwise.
+          if (status === 401) break;
+          throw answeredError(status, event.data, null);
+        }
         failures = 0;
         if (event.id !== null) last = event.id;
-        if (event.type !== 'error') yield event;
+        yield event;
       }
     } catch (cause) {
       if (isOver()) return;

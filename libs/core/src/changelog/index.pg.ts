@@ -14,6 +14,7 @@ export {
   emitResyncEvent,
   finishResync,
   readSourceState,
+  reportGap,
   resyncForGap,
   saveCursor,
   savePinnedPosition,

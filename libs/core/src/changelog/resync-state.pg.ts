@@ -12,7 +12,7 @@
  * report does not discard a newer position.
  */
 import type pg from 'pg';
-import type { StatePlace } from '../model/changes/change.ts';
+import { anyCollection, type StatePlace } from '../model/changes/change.ts';
 import { emitEvent } from '../jobs/events/log.pg.ts';
 import type { EdgeKind } from '../model/names.ts';
 import { transaction } from '../postgres/transaction.pg.ts';
@@ -271,6 +271,11 @@ export const resyncForGap = (
       rowCount === 1 && beginResyncWithin(client, { ...options, phase: 'copying', synced: null, again: true })
     );
   });
+
+/** Tells the consumers outside the cluster that the log of this node may lack changes of any collection. */
+export async function reportGap(client: Client, reason: string): Promise<void> {
+  await client.query('select pgquorum.report_gap($1, $2)', [anyCollection, reason]);
+}
 
 export async function saveTotal(client: Client, { origin, log }: SourceId, total: number): Promise<void> {
   await client.query('update pgquorum.resync set total = $3 where origin = $1 and log = $2', [

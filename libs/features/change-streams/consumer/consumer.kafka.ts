@@ -7,6 +7,7 @@
  */
 import kafkajs, { type ConsumerConfig, type KafkaConfig } from 'kafkajs';
 import { header } from '#core/changelog/encoding/codec.ts';
+import { anyCollection } from '#core/model/changes/change.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { sleep } from '#core/platform/runtime.ts';
 import { addCodecs } from './compression.kafka.ts';
@@ -126,8 +127,8 @@ class Delivery<Row> {
 
   async message(received: ReceivedMessage): Promise<void> {
     const { collections, onConflict } = this.#options;
-    const collection = headerOf(received, header.collection);
-    if (collection !== undefined && collections?.includes(collection) === false) return;
+    const collection = headerOf(received, header.collection) ?? anyCollection;
+    if (collection !== anyCollection && collections?.includes(collection) === false) return;
     if (this.gapTopics?.test(received.topic) && headerOf(received, header.operation) !== 'gap') return;
     const message = decodeMessage<Row>(received);
     if (message.op === 'gap') await this.gap(message);

@@ -4,6 +4,7 @@
  */
 import { changeCodec, eventId, header, PROTOBUF } from '#core/changelog/encoding/codec.ts';
 import { changeJson } from '../formats/change-json.ts';
+import { anyCollection } from '#core/model/changes/change.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
 import { versionOrder } from '#core/model/versioning/version.ts';
 import type { Metadata, TransactionPlace } from '../../../client/types.ts';
@@ -97,14 +98,14 @@ export interface ConflictMessage extends AboutRow {
 export interface Gap {
   readonly op: 'gap';
   /**
-   * - `marked`: the node could not publish some changes, and says so in its topic.
+   * - `marked`: a node says in its topic that rows have changed without a message.
    * - `removed`: Kafka has removed messages that the group had not read.
    * - `replaced`: the topic has lost its newest messages, or was deleted.
    */
   readonly kind: 'marked' | 'removed' | 'replaced';
   /** The collection whose changes may be missing. Null if any collection may be affected. */
   readonly collection: string | null;
-  /** The node whose changes are missing. */
+  /** The node whose topic has the gap. */
   readonly origin: string;
   readonly topic: string;
   readonly partition: number;
@@ -181,7 +182,13 @@ function decode(message: ReceivedMessage): Message {
   const content = contentOf(value, message);
   if (content.op !== op || content.id !== headerOf(message, header.id))
     throw new Error('its value does not match its headers');
-  if (content.op === 'gap') return gapIn(message, 'marked', content.reason, content.collection);
+  if (content.op === 'gap')
+    return gapIn(
+      message,
+      'marked',
+      content.reason,
+      content.collection === anyCollection ? null : content.collection,
+    );
   if (content.op === 'conflict') return content;
   const { epoch, hlc, originNumber, counter } = content.version;
   if ((content.op === 'upsert') !== Boolean(content.row))

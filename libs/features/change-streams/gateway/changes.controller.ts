@@ -61,8 +61,8 @@ export class ChangesController {
     try {
       await this.#send(write, stream);
     } catch (cause) {
-      // Sends the error as an event if the client is still connected. When the client reconnects with its last
-      // position, the stream either continues, or the same error is returned as an HTTP error.
+      // Sends the error as an event if the client is still connected. The client must not ignore it: a request with
+      // the last position may get the status 200, and then the same event again.
       if (!gone.signal.aborted && !reply.raw.destroyed)
         reply.raw.write(`event: error\ndata: ${JSON.stringify(problemOf(toPgquorumError(cause)))}\n\n`);
     } finally {

@@ -10,7 +10,7 @@ import { collectionEpochOf } from '#core/tables/epoch.ts';
 import { defaultTimeoutMs } from '#core/quorum/index.ts';
 import { plainChange } from '#core/rows/index.ts';
 import type { Aliases, CollectionDirectory } from '#core/ddl/index.pg.ts';
-import { isDataChange, keyText, type DataChange } from '#core/model/changes/change.ts';
+import { anyCollection, isDataChange, keyText, type DataChange } from '#core/model/changes/change.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { oneOf } from '#core/platform/requests/fields.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
@@ -146,7 +146,9 @@ async function* ofCollection(
     checkName();
     const { batch, origin } = step;
     const all = batch?.changes ?? [];
-    const gap = all.find((change) => change.kind === 'gap' && change.collection === collection);
+    const gap = all.find(
+      (change) => change.kind === 'gap' && [collection, anyCollection].includes(change.collection),
+    );
     if (gap?.kind === 'gap')
       throw new PgquorumError(
         'position_expired',

@@ -267,8 +267,9 @@ class AsyncClient(AsyncGroups):
                             fields[name] = value.removeprefix(b" ")
                             continue
                         event, fields = fields, {}
-                        # The stream ends after an error. If it lasts, the next request is refused with it.
-                        if b"data" in event and event.get(b"event") != b"error":
+                        if event.get(b"event") == b"error":
+                            raise error_of(parsed(event[b"data"]))
+                        if b"data" in event:
                             id = event[b"id"].decode() if b"id" in event else None
                             last, failures = id or last, 0
                             yield id, event.get(b"event", b"message").decode(), parsed(event[b"data"])

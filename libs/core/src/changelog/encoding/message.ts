@@ -122,6 +122,7 @@ export interface ChangeMessage {
   conflict?: ConflictMessage | null;
   requests: RequestMessage[];
   reason: string;
+  forConsumers?: boolean;
   transaction?: { index: number; last: boolean; rowByRow: number } | null;
   laterColumns: string[];
   original?: Buffer;
@@ -268,8 +269,10 @@ export class ChangeMessages {
     switch (operation) {
       case 'heartbeat':
         return { kind: 'heartbeat' };
-      case 'gap':
-        return { kind: 'gap', collection: message.collection, reason: message.reason };
+      case 'gap': {
+        const { collection, reason, forConsumers } = message;
+        return { kind: 'gap', collection, reason, ...(forConsumers === true && { forConsumers }) };
+      }
       case 'schema': {
         const { number, rowJson } = present(message.schemaChange, 'schema_change');
         return { kind: 'schema', number: numberOf(number), row: rowJson };

@@ -6,7 +6,8 @@
  * has recreated the slot. The feed detects that case.
  *
  * After a gap (changes that are missing from the log), every message identifies that gap in a header. So a reader
- * learns of the gap from the first later message, without asking the origin.
+ * learns of the gap from the first later message, without asking the origin. Consumers outside the cluster get a
+ * message for the gap instead (`reportGap`), so that they need not remember the header.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';

@@ -11,7 +11,7 @@
 import type pg from 'pg';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { emitResyncEvent } from '../resync-state.pg.ts';
+import { emitResyncEvent, reportGap } from '../resync-state.pg.ts';
 import type { Position } from '../../model/changes/change.ts';
 import type { ChangeLogAppender } from '../port.ts';
 
@@ -82,12 +82,14 @@ export class SentPositions {
         `update pgquorum.progress set position = $2 where origin = $1 and log = 'capture'`,
         [origin, String(from)],
       );
-      if (lacksMore)
+      if (lacksMore) {
+        await reportGap(this.#client, reason);
         await this.#client.query(
           `update pgquorum.source set gap = pg_current_wal_insert_lsn()::text, synced = synced + 1
             where origin = $1 and log = 'capture'`,
           [origin],
         );
+      }
       await emitResyncEvent(this.#client, {
         origin,
         happened: lacksMore ? 'log lost' : 'sent again',

@@ -19,6 +19,7 @@ import {
   type ConflictRecord,
   type ConflictState,
   type DataChange,
+  type GapChange,
   type KeyTexts,
   type RequestRecord,
   type RowDelta,
@@ -86,8 +87,8 @@ export interface Joined {
   readonly schema: SchemaChange | null;
   /** Collections with rows that were written without versions, because their triggers were disabled. */
   readonly unversioned: readonly string[];
-  /** Collections with changes that cannot be read, and the reason. */
-  readonly gaps: ReadonlyMap<string, string>;
+  /** By collection. */
+  readonly gaps: ReadonlyMap<string, GapChange>;
   readonly bytes: number;
   /** Whether the transaction is too large for memory, so that all its rows are read again. */
   readonly tooLarge: boolean;
@@ -145,7 +146,7 @@ export class TransactionJoin {
   private requests: RequestRecord[] = [];
   private heartbeat = false;
   private mark: Pick<Joined, 'writerEpoch'> = {};
-  private gaps = new Map<string, string>();
+  private gaps = new Map<string, GapChange>();
   private bytes = 0;
   private dropped = false;
   private readonly bytesMax: number;
@@ -194,7 +195,7 @@ export class TransactionJoin {
         this.mark = { writerEpoch: Number(tuple.message.readBigInt64BE(tuple.startOf(usage.at.epoch))) };
         return;
       case 'gaps':
-        return this.miss(textOf(tuple, usage.at.collection), textOf(tuple, usage.at.reason));
+        return this.addGap(usage, tuple);
       case 'other':
         return;
     }
@@ -202,7 +203,16 @@ export class TransactionJoin {
 
   /** Records that some changes of the collection cannot be read. */
   miss(collection: string, reason: string): void {
-    this.gaps.set(collection, reason);
+    this.gaps.set(collection, { kind: 'gap', collection, reason });
+  }
+
+  /** A gap for the nodes is one for the consumers too, so it takes precedence. */
+  private addGap({ at }: RelationUsage & { kind: 'gaps' }, tuple: Tuple): void {
+    const collection = textOf(tuple, at.collection);
+    const reason = textOf(tuple, at.reason);
+    if (tuple.message[tuple.startOf(at.for_consumers)] !== 1) return this.miss(collection, reason);
+    if (!this.gaps.has(collection))
+      this.gaps.set(collection, { kind: 'gap', collection, reason, forConsumers: true });
   }
 
   private addRow(usage: RelationUsage & { kind: 'rows' }, tuple: Tuple): void {

@@ -82,7 +82,7 @@ export async function publishMissing(
     await client.query(
       `insert into pgquorum.gap (collection, reason)
         select n, 'its table was not in the publication ${publicationName} for a while' from unnest($1::text[]) n
-       on conflict (collection) do update set reason = excluded.reason, at = excluded.at`,
+       on conflict (collection) do update set reason = excluded.reason, for_consumers = false, at = excluded.at`,
       [names],
     );
   return names;

@@ -175,7 +175,7 @@ export class Rereader {
         }
       } catch (cause) {
         if (this.#options.signal.aborted || isUnreachable(cause)) throw cause;
-        gaps.set(collection, reasonOf(cause));
+        gaps.set(collection, { kind: 'gap', collection, reason: reasonOf(cause) });
       }
     changes.push(...joined.rereadConflicts.flatMap(({ id }) => records.get(id) ?? []));
     changes = withSigns(changes, { ...joined, gaps });
@@ -282,7 +282,7 @@ const isNewer = (state: WriteChange, { version, seen }: Reread): boolean =>
 /** Adds the records of requests, the gaps, the heartbeat and the schema change after the other changes. */
 function withSigns(changes: Change[], { requests, gaps, heartbeat, schema }: Joined): Change[] {
   for (const record of requests) changes.push({ kind: 'request', record });
-  for (const [collection, reason] of gaps) changes.push({ kind: 'gap', collection, reason });
+  changes.push(...gaps.values());
   if (heartbeat) changes.push({ kind: 'heartbeat' });
   if (schema !== null) changes.push(schema);
   return changes;

@@ -162,10 +162,16 @@ export interface HeartbeatChange {
  */
 export interface GapChange {
   readonly kind: 'gap';
+  /** `anyCollection` is possible only with `forConsumers`. */
   readonly collection: string;
   /** What went wrong, and what to do if an operator has to act. */
   readonly reason: string;
+  /** Only consumers outside the cluster lack the changes. The nodes get them in another way, and copy nothing. */
+  readonly forConsumers?: true;
 }
+
+/** In a gap: changes of every collection may be missing. */
+export const anyCollection = '*';
 
 /**
  * A row of pgquorum.schema_change. Earlier changes in the log were written under the old schema, and later ones under

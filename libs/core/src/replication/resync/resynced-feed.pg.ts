@@ -8,6 +8,7 @@ import { transaction } from '../../postgres/transaction.pg.ts';
 import {
   emitResyncEvent,
   readSourceState,
+  reportGap,
   runFeed,
   setProblem,
   type FeedOptions,
@@ -75,6 +76,7 @@ async function recreateFeed(
         synced = synced + 1, problem = null, problem_since = null where origin = $1 and log = $2`,
         [id.origin, id.log, made.publication, made.lsn, slot],
       );
+      await reportGap(client, `the slot that feeds the topic of ${origin.name} is new: ${lost.reason}`);
       await emitResyncEvent(client, { origin: id.origin, happened: 'slot remade', reason: lost.reason });
     });
   });

@@ -281,7 +281,7 @@ class RunningEdge {
   private async recordGaps({ changes, afterGap }: LogBatch, control: EdgeSession): Promise<void> {
     if (afterGap !== undefined && !this.topicGaps.has(afterGap)) await this.recordTopicGap(afterGap, control);
     for (const change of changes) {
-      if (change.kind !== 'gap') continue;
+      if (change.kind !== 'gap' || change.forConsumers) continue;
       const { collection, reason } = change;
       if (await recordMissed(control, { collection, origin: this.options.origin.number, reason }))
         this.options.logger.warn(
