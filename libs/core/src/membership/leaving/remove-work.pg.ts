@@ -19,7 +19,7 @@
  * They first redo its parts of committed transactions, and with Kafka they read its topic to the end. The edges of the
  * lost node are closed and its numbers are retired before the comparison, so that the node cannot send changes during
  * it. Other nodes get copies of the shards that it held. A change of the lost node that one node has parked or refused
- * is copied to all others.
+ * is copied to all others. No log has what the comparison copies, so a gap for the consumers follows it.
  *
  * A node that joins or leaves may wait for the lost node. So a lost node is removed even while another node joins or
  * leaves. Invariant: the members that count for a majority change by one node at a time, and the lost node goes first
@@ -36,6 +36,7 @@
  * address of a lost node stays until that node was notified of its removal.
  */
 import type pg from 'pg';
+import { reportGap } from '../../changelog/index.pg.ts';
 import { cutover, lastingFence } from '../../nodes/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -456,6 +457,11 @@ class Removal implements AsyncDisposable {
       // A joining node was not compared, so it copies again.
       for (const { node, joins } of staying)
         if (joins) await on(node, (client) => transaction(client, () => copyAnew(client, name)));
+      // Report the gap only now, so that a consumer that copies the rows again gets all that have survived.
+      const { node: reporter } = staying.find(({ joins }) => !joins) ?? staying[0]!;
+      await on(reporter, (client) =>
+        reportGap(client, `node ${name} was lost, and with it the end of its log`),
+      );
     } else {
       const url = await urlOf(name, survivors);
       if (url !== null) await on({ name, address: { url } }, (client) => leaveTables(client, cluster, name));
