@@ -268,12 +268,19 @@ create table pgquorum.horizon (
   shard integer not null,
   hlc bigint not null,
   clock jsonb not null default '{}',
+  epoch bigint not null default 0,
   constraint horizon_pkey primary key (collection, shard)
 );
 comment on table pgquorum.horizon is
   'The purge horizon of each shard. If this clock covers a write and its key has no version here, the write was'
   ' purged.';
 comment on column pgquorum.horizon.hlc is 'Later than every tombstone that was deleted. New writes get a later time.';
+comment on column pgquorum.horizon.epoch is
+  'The highest epoch of a purged tombstone that had a writer generation, or 0. New keys get at least this epoch.';
+
+create sequence pgquorum.has_purged_epoch as smallint minvalue 0 maxvalue 1 start 0 cache 1;
+comment on sequence pgquorum.has_purged_epoch is
+  '1 if a purge horizon has ever had an epoch. Only then does the write of a new key read pgquorum.horizon.epoch.';
 
 create sequence pgquorum.floor as bigint minvalue 0 start 0 cache 1;
 comment on sequence pgquorum.floor is
@@ -293,11 +300,12 @@ begin
   if new.hlc > coalesce(pg_sequence_last_value('pgquorum.floor'), 0) then
     perform setval('pgquorum.floor', new.hlc);
   end if;
+  if new.epoch > 0 then perform setval('pgquorum.has_purged_epoch', 1); end if;
   return null;
 end
 $$;
 comment on function pgquorum.keep_floor() is
-  'Copies the purge horizons to where writes read them: pgquorum.floor and pgquorum.node.floors.';
+  'Copies the purge horizons to where writes read them: two sequences and pgquorum.node.floors.';
 create trigger horizon_floor after insert or update or delete on pgquorum.horizon
   for each row execute function pgquorum.keep_floor();
 

@@ -89,7 +89,8 @@ create view pgquorum.topology_shard as
 comment on view pgquorum.topology_shard is 'Which nodes should hold each shard, and where it is moving.';
 
 create view pgquorum.topology_horizon as
-  select p.name as collection, h.key::integer as shard, (h.value ->> 'hlc')::bigint as hlc, h.value -> 'clock' as clock
+  select p.name as collection, h.key::integer as shard, (h.value ->> 'hlc')::bigint as hlc, h.value -> 'clock' as clock,
+    coalesce((h.value ->> 'epoch')::bigint, 0) as epoch
   from pgquorum.topology_part p, jsonb_each(case when p.kind = 'horizons' then p.value end) h
   where p.kind = 'horizons';
 comment on view pgquorum.topology_horizon is 'The purge horizons that all nodes have.';

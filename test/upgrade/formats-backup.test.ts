@@ -86,8 +86,9 @@ function writtenTo(root: string, { id, files, nodes }: Manifest): unknown {
         .toSorted(),
     ]);
   return {
+    // Only the golden backup has `definitions`, because it has an archive.
     manifest: JSON.parse(text, (name, value: unknown) =>
-      varying.has(name) ? typeof value : value,
+      name === 'definitions' ? undefined : varying.has(name) ? typeof value : value,
     ) as unknown,
     data: Object.fromEntries(data) as unknown,
   };

@@ -10,7 +10,7 @@ import {
   type AntiEntropyOptions,
   type ShardFound,
 } from '#core/replication/verify/anti-entropy.pg.ts';
-import type { PurgeBlocker } from '#core/replication/verify/purge.pg.ts';
+import type { PurgeBlocker, RaisedHorizons } from '#core/replication/verify/purge.pg.ts';
 import { countedRowByRow } from '../apply/whole.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { pretendCaughtUp } from './run-verify.ts';
@@ -389,4 +389,36 @@ test('a collection that has not reached a node yet is no error, and is not count
   );
   expect(await verifyDue(as(cluster, 0), signal)).toBe(0);
   expect(sent.mock.calls.map(([error]) => error.message)).toEqual([]);
+});
+
+test('a key that is inserted again after the purge of its tombstone gets no lower epoch', async () => {
+  await using cluster = await initialized([18, 18], 1);
+  const insert = (place: number, ids: string[]) =>
+    cluster.query(place, `insert into docs (id) select unnest($1::text[])`, [ids]);
+  await insert(0, ['one', 'first of two', 'second of two', 'moved']);
+  // A transaction with a locking read raises the epoch like this.
+  await cluster.query(0, 'delete from docs; update pgquorum.version_docs set epoch = epoch + 3');
+  await insert(0, ['old']);
+  await cluster.replicator.start();
+  await cluster.converged('docs');
+  const decided: RaisedHorizons[] = [];
+  const onRaised = async (raised: RaisedHorizons) => decided.push(raised);
+  await eventually('the tombstones are purged', async () => {
+    await rounds(cluster, 1, { onRaised });
+    return (await tombstones(cluster)).every((count) => count === 0);
+  });
+  await insert(1, ['one']);
+  await insert(1, ['first of two', 'second of two']);
+  await cluster.query(1, `update docs set metadata = '{}' where id = 'old'`);
+  const epochs = () => cluster.query(1, 'select id, epoch::int from pgquorum.version_docs order by id');
+  expect(await epochs()).toEqual([
+    { id: 'first of two', epoch: 3 },
+    { id: 'old', epoch: 0 },
+    { id: 'one', epoch: 3 },
+    { id: 'second of two', epoch: 3 },
+  ]);
+  await cluster.query(1, `update docs set id = 'moved' where id = 'old'`);
+  expect(await epochs()).toContainEqual({ id: 'moved', epoch: 3 });
+  // A node that joins takes the horizon from the topology.
+  expect(decided.at(-1)).toMatchObject({ horizons: { 0: { epoch: '3' } } });
 });

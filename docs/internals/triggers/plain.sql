@@ -26,6 +26,7 @@ declare
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
   __epochs jsonb; -- in a leased collection, the epoch of each written shard
+  __plain_epoch bigint; -- the collection's epoch, if a horizon has a higher one
   __avoids_reads boolean; -- whether the event may tell if the rows exist
 begin
   -- Replication writes the versions of its rows itself.
@@ -110,45 +111,95 @@ begin
   end if;
   if __avoids_reads then
     -- Slow path: any number of keys in any state. Their versions are locked in key order.
-    insert into pgquorum."version_posts" as v
-      (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
-    select k."id",
-      __floor, __me, k.__counter, -- hlc, origin, counter
-      jsonb_build_object(__me, k.__counter), -- clock
-      null, -- seen
-      false, -- deleted
-      false, -- applied
-      get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
-      case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
-      null -- crdt
-    from (
-      select "id", nextval('pgquorum.dot') as __counter
+    if pg_sequence_last_value('pgquorum.has_purged_epoch') = 1 then
+      __plain_epoch := (select (h.epoch >> 26 << 26) from pgquorum.horizon h
+        where h.collection = 'posts' and h.epoch > 0 limit 1);
+    end if;
+    if __plain_epoch is null then
+      insert into pgquorum."version_posts" as v
+        (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+      select k."id",
+        __floor, __me, k.__counter, -- hlc, origin, counter
+        jsonb_build_object(__me, k.__counter), -- clock
+        null, -- seen
+        false, -- deleted
+        false, -- applied
+        get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+        case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+        null -- crdt
       from (
-        select distinct "id" from (
-          select "id" from new_rows
-        ) touched_rows
-        order by "id"
-      ) distinct_keys
-    ) k
-    on conflict (/* v */"id") do update set
-      hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
-      origin = __me,
-      counter = case
-        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
-          then excluded.counter
-        -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
-        when set_config('pgquorum.dot_behind', 'on', true) = 'on'
-          then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
-      -- The write has seen all that this node knows of the key, including the losers of conflicts.
-      clock = coalesce(v.seen, v.clock) || excluded.clock,
-      -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
-      seen = case when v.seen is not null
-        then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
-      deleted = case when age(v.xmin) <= 0 -- the triggers may fire out of order
-        then coalesce((select false from "public"."posts" t where v."id" = t."id"), true)
-        else excluded.deleted end,
-      applied = false,
-      request = excluded.request;
+        select "id", nextval('pgquorum.dot') as __counter
+        from (
+          select distinct "id" from (
+            select "id" from new_rows
+          ) touched_rows
+          order by "id"
+        ) distinct_keys
+      ) k
+      on conflict (/* v */"id") do update set
+        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
+        origin = __me,
+        counter = case
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+            then excluded.counter
+          -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+          when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+            then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+        -- The write has seen all that this node knows of the key, including the losers of conflicts.
+        clock = coalesce(v.seen, v.clock) || excluded.clock,
+        -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+        seen = case when v.seen is not null
+          then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+        deleted = case when age(v.xmin) <= 0 -- the triggers may fire out of order
+          then coalesce((select false from "public"."posts" t where v."id" = t."id"), true)
+          else excluded.deleted end,
+        applied = false,
+        request = excluded.request;
+    else
+      -- A new row must not be older than a purged delete of its key, which had a higher epoch.
+      insert into pgquorum."version_posts" as v
+        (/* v */"id", epoch, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+      select k."id",
+        greatest(__plain_epoch, (select h.epoch from pgquorum.horizon h -- epoch
+          where h.collection = 'posts'
+          and h.shard = (get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64))),
+        __floor, __me, k.__counter, -- hlc, origin, counter
+        jsonb_build_object(__me, k.__counter), -- clock
+        null, -- seen
+        false, -- deleted
+        false, -- applied
+        get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+        case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+        null -- crdt
+      from (
+        select "id", nextval('pgquorum.dot') as __counter
+        from (
+          select distinct "id" from (
+            select "id" from new_rows
+          ) touched_rows
+          order by "id"
+        ) distinct_keys
+      ) k
+      on conflict (/* v */"id") do update set
+        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
+        origin = __me,
+        counter = case
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+            then excluded.counter
+          -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+          when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+            then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+        -- The write has seen all that this node knows of the key, including the losers of conflicts.
+        clock = coalesce(v.seen, v.clock) || excluded.clock,
+        -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+        seen = case when v.seen is not null
+          then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+        deleted = case when age(v.xmin) <= 0 -- the triggers may fire out of order
+          then coalesce((select false from "public"."posts" t where v."id" = t."id"), true)
+          else excluded.deleted end,
+        applied = false,
+        request = excluded.request;
+    end if;
 
     -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
     if current_setting('pgquorum.dot_behind', true) = 'on' then
@@ -183,62 +234,137 @@ begin
   else
     -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
     __new_counter := nextval('pgquorum.dot');
-    insert into pgquorum."version_posts"
-      (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
-    select __key_0,
-      __floor, __me, __new_counter, -- hlc, origin, counter
-      jsonb_build_object(__me, __new_counter), -- clock
-      null, false, false, -- seen, deleted, applied
-      get_byte(sha256(convert_to(("__key_0"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
-      __request, null -- request, crdt
-    from (select "id" from "public"."posts") t where t."id" = __key_0 -- the row still exists
-      and not exists ( -- no other key was touched
-        select from (select "id" from new_rows) k
-        where not (k."id" = __key_0))
-    on conflict do nothing; -- the key has a version already, usually a tombstone
+    if pg_sequence_last_value('pgquorum.has_purged_epoch') = 1 then
+      __plain_epoch := (select (h.epoch >> 26 << 26) from pgquorum.horizon h
+        where h.collection = 'posts' and h.epoch > 0 limit 1);
+    end if;
+    if __plain_epoch is null then
+      insert into pgquorum."version_posts"
+        (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+      select __key_0,
+        __floor, __me, __new_counter, -- hlc, origin, counter
+        jsonb_build_object(__me, __new_counter), -- clock
+        null, false, false, -- seen, deleted, applied
+        get_byte(sha256(convert_to(("__key_0"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+        __request, null -- request, crdt
+      from (select "id" from "public"."posts") t where t."id" = __key_0 -- the row still exists
+        and not exists ( -- no other key was touched
+          select from (select "id" from new_rows) k
+          where not (k."id" = __key_0))
+      on conflict do nothing; -- the key has a version already, usually a tombstone
+    else
+      -- A new row must not be older than a purged delete of its key, which had a higher epoch.
+      insert into pgquorum."version_posts"
+        (/* v */"id", epoch, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+      select __key_0,
+        greatest(__plain_epoch, (select h.epoch from pgquorum.horizon h -- epoch
+          where h.collection = 'posts'
+          and h.shard = (get_byte(sha256(convert_to(("__key_0"::text collate "C"), 'UTF8')), 3) % 64))),
+        __floor, __me, __new_counter, -- hlc, origin, counter
+        jsonb_build_object(__me, __new_counter), -- clock
+        null, false, false, -- seen, deleted, applied
+        get_byte(sha256(convert_to(("__key_0"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+        __request, null -- request, crdt
+      from (select "id" from "public"."posts") t where t."id" = __key_0 -- the row still exists
+        and not exists ( -- no other key was touched
+          select from (select "id" from new_rows) k
+          where not (k."id" = __key_0))
+      on conflict do nothing; -- the key has a version already, usually a tombstone
+    end if;
 
     if not found then
       -- Slow path: any number of keys in any state. Their versions are locked in key order.
-      insert into pgquorum."version_posts" as v
-        (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
-      select k."id",
-        __floor, __me, k.__counter, -- hlc, origin, counter
-        jsonb_build_object(__me, k.__counter), -- clock
-        null, -- seen
-        coalesce((select false from "public"."posts" t where t."id" = k."id"),
-          -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
-          case when row_security_active('"public"."posts"'::regclass)
-            then pgquorum.refuse_hidden('posts') else true end), -- deleted
-        false, -- applied
-        get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
-        case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
-        null -- crdt
-      from (
-        select "id", nextval('pgquorum.dot') as __counter
+      if pg_sequence_last_value('pgquorum.has_purged_epoch') = 1 then
+        __plain_epoch := (select (h.epoch >> 26 << 26) from pgquorum.horizon h
+          where h.collection = 'posts' and h.epoch > 0 limit 1);
+      end if;
+      if __plain_epoch is null then
+        insert into pgquorum."version_posts" as v
+          (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+        select k."id",
+          __floor, __me, k.__counter, -- hlc, origin, counter
+          jsonb_build_object(__me, k.__counter), -- clock
+          null, -- seen
+          coalesce((select false from "public"."posts" t where t."id" = k."id"),
+            -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
+            case when row_security_active('"public"."posts"'::regclass)
+              then pgquorum.refuse_hidden('posts') else true end), -- deleted
+          false, -- applied
+          get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+          case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+          null -- crdt
         from (
-          select distinct "id" from (
-            select "id" from new_rows
-          ) touched_rows
-          order by "id"
-        ) distinct_keys
-      ) k
-      on conflict (/* v */"id") do update set
-        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
-        origin = __me,
-        counter = case
-          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
-            then excluded.counter
-          -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
-          when set_config('pgquorum.dot_behind', 'on', true) = 'on'
-            then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
-        -- The write has seen all that this node knows of the key, including the losers of conflicts.
-        clock = coalesce(v.seen, v.clock) || excluded.clock,
-        -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
-        seen = case when v.seen is not null
-          then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
-        deleted = excluded.deleted,
-        applied = false,
-        request = excluded.request;
+          select "id", nextval('pgquorum.dot') as __counter
+          from (
+            select distinct "id" from (
+              select "id" from new_rows
+            ) touched_rows
+            order by "id"
+          ) distinct_keys
+        ) k
+        on conflict (/* v */"id") do update set
+          hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
+          origin = __me,
+          counter = case
+            when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+              then excluded.counter
+            -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+            when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+              then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+          -- The write has seen all that this node knows of the key, including the losers of conflicts.
+          clock = coalesce(v.seen, v.clock) || excluded.clock,
+          -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+          seen = case when v.seen is not null
+            then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+          deleted = excluded.deleted,
+          applied = false,
+          request = excluded.request;
+      else
+        -- A new row must not be older than a purged delete of its key, which had a higher epoch.
+        insert into pgquorum."version_posts" as v
+          (/* v */"id", epoch, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+        select k."id",
+          greatest(__plain_epoch, (select h.epoch from pgquorum.horizon h -- epoch
+            where h.collection = 'posts'
+            and h.shard = (get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64))),
+          __floor, __me, k.__counter, -- hlc, origin, counter
+          jsonb_build_object(__me, k.__counter), -- clock
+          null, -- seen
+          coalesce((select false from "public"."posts" t where t."id" = k."id"),
+            -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
+            case when row_security_active('"public"."posts"'::regclass)
+              then pgquorum.refuse_hidden('posts') else true end), -- deleted
+          false, -- applied
+          get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+          case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+          null -- crdt
+        from (
+          select "id", nextval('pgquorum.dot') as __counter
+          from (
+            select distinct "id" from (
+              select "id" from new_rows
+            ) touched_rows
+            order by "id"
+          ) distinct_keys
+        ) k
+        on conflict (/* v */"id") do update set
+          hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
+          origin = __me,
+          counter = case
+            when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+              then excluded.counter
+            -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+            when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+              then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+          -- The write has seen all that this node knows of the key, including the losers of conflicts.
+          clock = coalesce(v.seen, v.clock) || excluded.clock,
+          -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+          seen = case when v.seen is not null
+            then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+          deleted = excluded.deleted,
+          applied = false,
+          request = excluded.request;
+      end if;
 
       -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
       if current_setting('pgquorum.dot_behind', true) = 'on' then
@@ -307,6 +433,7 @@ declare
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
   __epochs jsonb; -- in a leased collection, the epoch of each written shard
+  __plain_epoch bigint; -- the collection's epoch, if a horizon has a higher one
   __avoids_reads boolean; -- whether the event may tell if the rows exist
 begin
   -- Replication writes the versions of its rows itself.
@@ -396,43 +523,91 @@ begin
   end if;
   if __avoids_reads then
     -- Slow path: any number of keys in any state. Their versions are locked in key order.
-    insert into pgquorum."version_posts" as v
-      (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
-    select k."id",
-      __floor, __me, k.__counter, -- hlc, origin, counter
-      jsonb_build_object(__me, k.__counter), -- clock
-      null, -- seen
-      false, -- deleted
-      false, -- applied
-      get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
-      case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
-      null -- crdt
-    from (
-      select "id", nextval('pgquorum.dot') as __counter
+    if pg_sequence_last_value('pgquorum.has_purged_epoch') = 1 then
+      __plain_epoch := (select (h.epoch >> 26 << 26) from pgquorum.horizon h
+        where h.collection = 'posts' and h.epoch > 0 limit 1);
+    end if;
+    if __plain_epoch is null then
+      insert into pgquorum."version_posts" as v
+        (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+      select k."id",
+        __floor, __me, k.__counter, -- hlc, origin, counter
+        jsonb_build_object(__me, k.__counter), -- clock
+        null, -- seen
+        false, -- deleted
+        false, -- applied
+        get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+        case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+        null -- crdt
       from (
-        select "id" from new_rows union select "id" from old_rows
-        order by "id"
-      ) distinct_keys
-    ) k
-    on conflict (/* v */"id") do update set
-      hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
-      origin = __me,
-      counter = case
-        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
-          then excluded.counter
-        -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
-        when set_config('pgquorum.dot_behind', 'on', true) = 'on'
-          then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
-      -- The write has seen all that this node knows of the key, including the losers of conflicts.
-      clock = coalesce(v.seen, v.clock) || excluded.clock,
-      -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
-      seen = case when v.seen is not null
-        then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
-      deleted = case when v.deleted -- the triggers may fire out of order
-        then coalesce((select false from "public"."posts" t where v."id" = t."id"), true)
-        else excluded.deleted end,
-      applied = false,
-      request = excluded.request;
+        select "id", nextval('pgquorum.dot') as __counter
+        from (
+          select "id" from new_rows union select "id" from old_rows
+          order by "id"
+        ) distinct_keys
+      ) k
+      on conflict (/* v */"id") do update set
+        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
+        origin = __me,
+        counter = case
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+            then excluded.counter
+          -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+          when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+            then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+        -- The write has seen all that this node knows of the key, including the losers of conflicts.
+        clock = coalesce(v.seen, v.clock) || excluded.clock,
+        -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+        seen = case when v.seen is not null
+          then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+        deleted = case when v.deleted -- the triggers may fire out of order
+          then coalesce((select false from "public"."posts" t where v."id" = t."id"), true)
+          else excluded.deleted end,
+        applied = false,
+        request = excluded.request;
+    else
+      -- A new row must not be older than a purged delete of its key, which had a higher epoch.
+      insert into pgquorum."version_posts" as v
+        (/* v */"id", epoch, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+      select k."id",
+        greatest(__plain_epoch, (select h.epoch from pgquorum.horizon h -- epoch
+          where h.collection = 'posts'
+          and h.shard = (get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64))),
+        __floor, __me, k.__counter, -- hlc, origin, counter
+        jsonb_build_object(__me, k.__counter), -- clock
+        null, -- seen
+        false, -- deleted
+        false, -- applied
+        get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+        case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+        null -- crdt
+      from (
+        select "id", nextval('pgquorum.dot') as __counter
+        from (
+          select "id" from new_rows union select "id" from old_rows
+          order by "id"
+        ) distinct_keys
+      ) k
+      on conflict (/* v */"id") do update set
+        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
+        origin = __me,
+        counter = case
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+            then excluded.counter
+          -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+          when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+            then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+        -- The write has seen all that this node knows of the key, including the losers of conflicts.
+        clock = coalesce(v.seen, v.clock) || excluded.clock,
+        -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+        seen = case when v.seen is not null
+          then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+        deleted = case when v.deleted -- the triggers may fire out of order
+          then coalesce((select false from "public"."posts" t where v."id" = t."id"), true)
+          else excluded.deleted end,
+        applied = false,
+        request = excluded.request;
+    end if;
 
     -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
     if current_setting('pgquorum.dot_behind', true) = 'on' then
@@ -481,45 +656,95 @@ begin
 
     if not found then
       -- Slow path: any number of keys in any state. Their versions are locked in key order.
-      insert into pgquorum."version_posts" as v
-        (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
-      select k."id",
-        __floor, __me, k.__counter, -- hlc, origin, counter
-        jsonb_build_object(__me, k.__counter), -- clock
-        null, -- seen
-        coalesce((select false from "public"."posts" t where t."id" = k."id"),
-          -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
-          case when row_security_active('"public"."posts"'::regclass)
-            and exists (select from new_rows r where r."id" = k."id")
-            then pgquorum.refuse_hidden('posts') else true end), -- deleted
-        false, -- applied
-        get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
-        case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
-        null -- crdt
-      from (
-        select "id", nextval('pgquorum.dot') as __counter
+      if pg_sequence_last_value('pgquorum.has_purged_epoch') = 1 then
+        __plain_epoch := (select (h.epoch >> 26 << 26) from pgquorum.horizon h
+          where h.collection = 'posts' and h.epoch > 0 limit 1);
+      end if;
+      if __plain_epoch is null then
+        insert into pgquorum."version_posts" as v
+          (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+        select k."id",
+          __floor, __me, k.__counter, -- hlc, origin, counter
+          jsonb_build_object(__me, k.__counter), -- clock
+          null, -- seen
+          coalesce((select false from "public"."posts" t where t."id" = k."id"),
+            -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
+            case when row_security_active('"public"."posts"'::regclass)
+              and exists (select from new_rows r where r."id" = k."id")
+              then pgquorum.refuse_hidden('posts') else true end), -- deleted
+          false, -- applied
+          get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+          case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+          null -- crdt
         from (
-          select "id" from new_rows union select "id" from old_rows
-          order by "id"
-        ) distinct_keys
-      ) k
-      on conflict (/* v */"id") do update set
-        hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
-        origin = __me,
-        counter = case
-          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
-            then excluded.counter
-          -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
-          when set_config('pgquorum.dot_behind', 'on', true) = 'on'
-            then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
-        -- The write has seen all that this node knows of the key, including the losers of conflicts.
-        clock = coalesce(v.seen, v.clock) || excluded.clock,
-        -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
-        seen = case when v.seen is not null
-          then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
-        deleted = excluded.deleted,
-        applied = false,
-        request = excluded.request;
+          select "id", nextval('pgquorum.dot') as __counter
+          from (
+            select "id" from new_rows union select "id" from old_rows
+            order by "id"
+          ) distinct_keys
+        ) k
+        on conflict (/* v */"id") do update set
+          hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
+          origin = __me,
+          counter = case
+            when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+              then excluded.counter
+            -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+            when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+              then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+          -- The write has seen all that this node knows of the key, including the losers of conflicts.
+          clock = coalesce(v.seen, v.clock) || excluded.clock,
+          -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+          seen = case when v.seen is not null
+            then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+          deleted = excluded.deleted,
+          applied = false,
+          request = excluded.request;
+      else
+        -- A new row must not be older than a purged delete of its key, which had a higher epoch.
+        insert into pgquorum."version_posts" as v
+          (/* v */"id", epoch, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+        select k."id",
+          greatest(__plain_epoch, (select h.epoch from pgquorum.horizon h -- epoch
+            where h.collection = 'posts'
+            and h.shard = (get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64))),
+          __floor, __me, k.__counter, -- hlc, origin, counter
+          jsonb_build_object(__me, k.__counter), -- clock
+          null, -- seen
+          coalesce((select false from "public"."posts" t where t."id" = k."id"),
+            -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
+            case when row_security_active('"public"."posts"'::regclass)
+              and exists (select from new_rows r where r."id" = k."id")
+              then pgquorum.refuse_hidden('posts') else true end), -- deleted
+          false, -- applied
+          get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+          case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+          null -- crdt
+        from (
+          select "id", nextval('pgquorum.dot') as __counter
+          from (
+            select "id" from new_rows union select "id" from old_rows
+            order by "id"
+          ) distinct_keys
+        ) k
+        on conflict (/* v */"id") do update set
+          hlc = pgquorum.hlc_above(v.hlc + 16, excluded.hlc), -- the step leaves a gap for writes of embeddings
+          origin = __me,
+          counter = case
+            when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)
+              then excluded.counter
+            -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+            when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+              then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+          -- The write has seen all that this node knows of the key, including the losers of conflicts.
+          clock = coalesce(v.seen, v.clock) || excluded.clock,
+          -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+          seen = case when v.seen is not null
+            then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+          deleted = excluded.deleted,
+          applied = false,
+          request = excluded.request;
+      end if;
 
       -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
       if current_setting('pgquorum.dot_behind', true) = 'on' then
@@ -697,7 +922,7 @@ begin
           then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
       -- The write has seen all that this node knows of the key, including the losers of conflicts.
       clock = coalesce(v.seen, v.clock) || excluded.clock,
-      -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+      -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
       seen = case when v.seen is not null
         then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
       deleted = case when age(v.xmin) <= 0 -- the triggers may fire out of order
@@ -788,7 +1013,7 @@ begin
             then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
         -- The write has seen all that this node knows of the key, including the losers of conflicts.
         clock = coalesce(v.seen, v.clock) || excluded.clock,
-        -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+        -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
         seen = case when v.seen is not null
           then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
         deleted = excluded.deleted,
@@ -980,7 +1205,7 @@ begin
         then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
     -- The write has seen all that this node knows of the key, including the losers of conflicts.
     clock = coalesce(v.seen, v.clock) || excluded.clock,
-    -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+    -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
     seen = case when v.seen is not null
       then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
     deleted = excluded.deleted,

@@ -35,6 +35,10 @@ export const generationIn = ({ epoch }: Pick<Version, 'epoch'>): number => Numbe
 /** SQL: `generationIn` for the version `v`. */
 export const generationSql = `(v.epoch & ${generationMask})`;
 
+/** SQL: an epoch without its writer generation. */
+export const withoutGenerationSql = (epoch: string): string =>
+  `(${epoch} >> ${generationBits} << ${generationBits})`;
+
 export const collectionEpochOf = ({ epoch }: Pick<Version, 'epoch'>): bigint => epoch >> generationBits;
 
 /**

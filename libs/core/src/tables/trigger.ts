@@ -12,6 +12,7 @@
  *   clock            What the write has seen: for each node, the highest counter known for this key. With its own dot.
  *   hlc              Hybrid logical clock: the time of the transaction, but always above the replaced version's hlc.
  *   epoch            Counts before the hlc. The triggers raise it only in a leased collection, for a newer writer.
+ *                    A new key gets at least the epoch of the purged tombstones of its shard.
  *   seen             Null. Replication sets it if the node knows more than `clock`, such as a write that has lost.
  *   deleted          Whether the row is gone. The version then stays as a tombstone.
  *   applied          False. Replication sets it in versions that came from another node, so that they are not sent on.
@@ -55,6 +56,7 @@ import {
 import { mergesColumns, type ConflictRules } from './conflict-rules.ts';
 import { tableNameOf, type CollectionTable } from './definition.ts';
 import { queueStatements } from './embedder-sql.ts';
+import { withoutGenerationSql } from './epoch.ts';
 import { guardStatements, insertingSetting, refuseChangedKey, refuseRenamed } from './guard-trigger.ts';
 import {
   inVersions,
@@ -87,6 +89,8 @@ interface Trigger extends TriggerOptions {
   readonly event: TriggerEvent;
   /** Set for the copy of the slow path that serializable transactions take (section 4d). */
   readonly avoidsReads?: true;
+  /** Set for the copy of a statement that gives new keys the epoch of the purge horizon. */
+  readonly hasPurgedEpoch?: true;
 }
 
 const writesRows = ({ event }: Trigger): boolean => event === 'insert' || event === 'update';
@@ -179,6 +183,7 @@ const declareVariables = (trigger: Trigger): string => block`
   __floor bigint; -- the lowest hlc that a new version may have
   __highest bigint; -- the highest provisional counter
   __epochs jsonb; -- in a leased collection, the epoch of each written shard
+  ${onlyIf(mayLackEpoch(trigger), "__plain_epoch bigint; -- the collection's epoch, if a horizon has a higher one")}
   ${onlyIf(trigger.event !== 'truncate', '__avoids_reads boolean; -- whether the event may tell if the rows exist')}
   ${onlyIf(checksMetadata(trigger), '__unreadable boolean; -- whether metadata may be too long or too deep')}
   ${onlyIf(tracksColumns(trigger), '__unconfirmed bigint; -- if __me is unconfirmed: the start of the server')}`;
@@ -413,7 +418,7 @@ const fastOrSlowPath = (trigger: Trigger): string => block`
   else
     -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
     __new_counter := nextval('pgquorum.dot');
-    ${trigger.event === 'insert' ? insertOneVersion(trigger) : updateOneVersion(trigger)}
+    ${trigger.event === 'insert' ? withEpochOfNewKeys(trigger, insertOneVersion) : updateOneVersion(trigger)}
 
     if not found then
       ${onlyIf(checksMetadata(trigger), '__unreadable := true; -- only the first row has been checked')}
@@ -431,9 +436,9 @@ function insertOneVersion(trigger: Trigger): string {
   const shard = shardOfKeySql(firstKeyText(table), table);
   const insertWithClock = (clock: string): string => block`
     insert into ${versionTable(table)}
-      (${versionColumns(table)})
+      (${versionColumns(trigger)})
     select ${keyVariables(table).join(', ')},
-      ${onlyIf(table.isLeased === true, `${writerEpoch(shard)}, -- epoch`)}
+      ${epochOfNewKey(trigger, shard)}
       __floor, __me, __new_counter, -- hlc, origin, counter
       ${clock}, -- clock
       null, false, false, -- seen, deleted, applied
@@ -505,13 +510,16 @@ const touchesNoOtherKey = (trigger: Trigger): string => block`
 
 const slowPath = (trigger: Trigger): string => block`
   -- Slow path: any number of keys in any state. Their versions are locked in key order.
-  ${insertVersions(trigger)}
-  on conflict (${versionKeys(trigger.table)}) do update set
-    ${replaceVersion(trigger)};
+  ${withEpochOfNewKeys(trigger, upsertVersions)}
 
   ${redrawCounters(trigger)}
 
   ${handleOpenConflicts(trigger)}`;
+
+const upsertVersions = (trigger: Trigger): string => block`
+  ${insertVersions(trigger)}
+  on conflict (${versionKeys(trigger.table)}) do update set
+    ${replaceVersion(trigger)};`;
 
 /** The version for a key that has none. For other keys, `replaceVersion` gets these values as `excluded`. */
 function insertVersions(trigger: Trigger): string {
@@ -520,9 +528,9 @@ function insertVersions(trigger: Trigger): string {
   const shard = shardSql(table, 'k.');
   return block`
     insert into ${versionTable(table)} as v
-      (${versionColumns(table)})
+      (${versionColumns(trigger)})
     select ${keyColumnsSql(table, 'k.')},
-      ${onlyIf(table.isLeased === true, `${writerEpoch(shard)}, -- epoch`)}
+      ${epochOfNewKey(trigger, shard)}
       __floor, __me, k.__counter, -- hlc, origin, counter
       ${clockOfNewKey(trigger)}, -- clock
       null, -- seen
@@ -595,7 +603,7 @@ function replaceVersion(trigger: Trigger): string {
         then ${ownCounterSeen} + 1 end,
     -- The write has seen all that this node knows of the key, including the losers of conflicts.
     clock = coalesce(v.seen, v.clock) || ${newDot},
-    -- So seen becomes null. clear_seen also lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
+    -- So seen becomes null. clear_seen lists the losers in pgquorum.lost_write, and sets pgquorum.seen_more.
     seen = case when v.seen is not null
       then pgquorum.clear_seen(${collectionName(table)}, ${keyTextSql(inVersions(table), 'v.')}, v.clock, v.seen) end,
     deleted = ${isReplacedByTombstone(trigger)},
@@ -847,12 +855,40 @@ function feedIndexAndEmbedder({ table, event, editions = [] }: Trigger): string 
  * SQL for the parts of a version.
  */
 
-/** The column `epoch` defaults to the collection's epoch. The triggers set it only in a leased collection. */
-const versionColumns = (table: CollectionTable): string =>
-  `${versionKeys(table)}, ${onlyIf(table.isLeased === true, 'epoch, ')}` +
+/** The column `epoch` defaults to the collection's epoch. */
+const versionColumns = ({ table, hasPurgedEpoch }: Trigger): string =>
+  `${versionKeys(table)}, ${onlyIf(table.isLeased === true || hasPurgedEpoch === true, 'epoch, ')}` +
   'hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt';
 
 const writerEpoch = (shard: string): string => `(__epochs ->> (${shard})::text)::bigint`;
+
+function epochOfNewKey({ table, hasPurgedEpoch }: Trigger, shard: string): string {
+  if (table.isLeased) return `${writerEpoch(shard)}, -- epoch`;
+  if (!hasPurgedEpoch) return '';
+  return block`
+    greatest(__plain_epoch, (select h.epoch from pgquorum.horizon h -- epoch
+      where h.collection = ${collectionName(table)}
+      and h.shard = (${shard}))),`;
+}
+
+/** In a leased collection, the epoch of the writer is at least that of any tombstone. */
+const mayLackEpoch = (trigger: Trigger): boolean => writesRows(trigger) && !trigger.table.isLeased;
+
+/** The statement comes twice, because `insert … select` cannot ask for the default of a column in some rows only. */
+function withEpochOfNewKeys(trigger: Trigger, statement: (trigger: Trigger) => string): string {
+  if (!mayLackEpoch(trigger)) return statement(trigger);
+  return block`
+    if pg_sequence_last_value('pgquorum.has_purged_epoch') = 1 then
+      __plain_epoch := (select ${withoutGenerationSql('h.epoch')} from pgquorum.horizon h
+        where h.collection = ${collectionName(trigger.table)} and h.epoch > 0 limit 1);
+    end if;
+    if __plain_epoch is null then
+      ${statement(trigger)}
+    else
+      -- A new row must not be older than a purged delete of its key, which had a higher epoch.
+      ${statement({ ...trigger, hasPurgedEpoch: true })}
+    end if;`;
+}
 
 function setWriterEpoch(table: CollectionTable): string {
   if (!table.isLeased) return '';

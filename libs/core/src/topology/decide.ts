@@ -219,11 +219,13 @@ function withCollection(topology: Topology, collection: DecidedCollection): Topo
 }
 
 function higherHorizons(before: DecidedHorizons, proposed: DecidedHorizons): DecidedHorizons {
-  const raised = Object.entries(proposed).map(([shard, { clock, hlc }]) => {
-    const old = before[shard] ?? { clock, hlc };
+  const raised = Object.entries(proposed).map(([shard, horizon]) => {
+    const old = before[shard] ?? horizon;
+    const hlc = BigInt(old.hlc) > BigInt(horizon.hlc) ? old.hlc : horizon.hlc;
+    const epoch = BigInt(old.epoch ?? 0) > BigInt(horizon.epoch ?? 0) ? old.epoch : horizon.epoch;
     return [
       shard,
-      { clock: join(old.clock, clock), hlc: BigInt(old.hlc) > BigInt(hlc) ? old.hlc : hlc },
+      { clock: join(old.clock, horizon.clock), hlc, ...(epoch !== undefined && { epoch }) },
     ] as const;
   });
   return { ...before, ...Object.fromEntries(raised) };

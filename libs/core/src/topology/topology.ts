@@ -108,8 +108,10 @@ export interface DecidedAlias {
   readonly since: string;
 }
 
-/** Shard -> its purge horizon. `hlc` (hybrid logical clock) is a string, because it has 64 bits. */
-export type DecidedHorizons = Readonly<Record<string, { readonly clock: Clock; readonly hlc: string }>>;
+/** Shard -> its purge horizon. `hlc` (hybrid logical clock) and `epoch` are strings, because they have 64 bits. */
+export type DecidedHorizons = Readonly<
+  Record<string, { readonly clock: Clock; readonly hlc: string; readonly epoch?: string }>
+>;
 
 export interface DecidedSetting {
   readonly value: unknown;

@@ -195,10 +195,10 @@ async function endJoining(client: pg.Client, name: string): Promise<pg.QueryResu
 async function takeHorizons(client: pg.Client, nodes: readonly ClusterNode[]): Promise<void> {
   await storeTopology(client, await newestTopology(nodes));
   await client.query(
-    `insert into pgquorum.horizon as h (collection, shard, hlc, clock)
-     select t.collection, t.shard, t.hlc, t.clock from pgquorum.topology_horizon t
+    `insert into pgquorum.horizon as h (collection, shard, hlc, clock, epoch)
+     select t.collection, t.shard, t.hlc, t.clock, t.epoch from pgquorum.topology_horizon t
      on conflict (collection, shard) do update set clock = pgquorum.clock_join(h.clock, excluded.clock),
-     hlc = greatest(h.hlc, excluded.hlc)`,
+     hlc = greatest(h.hlc, excluded.hlc), epoch = greatest(h.epoch, excluded.epoch)`,
   );
 }
 

@@ -23,6 +23,7 @@
  */
 import type pg from 'pg';
 import type { CollectionTable } from '../../tables/definition.ts';
+import { generationSql } from '../../tables/epoch.ts';
 import { inVersions, isVersionOfSql, keyColumnsSql, sameKeySql } from '../../tables/key-sql.ts';
 import { keyTextSql, versionTable } from '../../tables/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -76,6 +77,24 @@ export async function readRetiredCounters(client: pg.ClientBase, { table, shard 
   return rows[0]!.clock ?? emptyClock;
 }
 
+/**
+ * Returns the epoch that new keys need after the tombstones under the clock are purged, or 0. A transaction with a
+ * locking read raises the epoch of a key. Without this one, the next insert would be older than the purged delete.
+ */
+export async function readPurgedEpoch(
+  client: pg.ClientBase,
+  { table, shard }: ShardOf,
+  clock: Clock,
+): Promise<bigint> {
+  const { rows } = await client.query<{ epoch: string }>(
+    `select greatest(0, (select h.epoch from pgquorum.horizon h where h.collection = $1 and h.shard = $2::int),
+       (select max(v.epoch) from ${versionTable(table)} v
+        where v.shard = $2::int and ${generationSql} > 0 and ${purgedSql(table, 'v', '$3::jsonb')}))::text as epoch`,
+    [table.collection, shard, JSON.stringify(clock)],
+  );
+  return BigInt(rows[0]!.epoch);
+}
+
 /** A tombstone that is further ahead of the cluster has its time from a wrong clock. */
 const aheadMsMax = 60_000;
 
@@ -85,24 +104,29 @@ const aheadMsMax = 60_000;
  * All new writes of the collection get at least the horizon's hlc, so a tombstone with a time in the future must not
  * raise it. That tombstone counts as absent too, but stays stored, so that a new write of its key gets a later time.
  * It counts with the hlc 1, because a horizon above that means that something was purged.
+ *
+ * `epoch` is the highest result of `readPurgedEpoch` on any node, because this node may get the shard only later.
  */
 export async function raiseHorizon(
   client: pg.ClientBase,
   { table, shard }: ShardOf,
   clock: Clock,
+  epoch = 0n,
 ): Promise<void> {
   await client.query(
-    `insert into pgquorum.horizon as h (collection, shard, hlc, clock)
+    `insert into pgquorum.horizon as h (collection, shard, hlc, clock, epoch)
      select $1, $2::int, coalesce((select max(case when v.hlc < $4::bigint then v.hlc else 1 end) + 1
-     from ${versionTable(table)} v where v.shard = $2::int and ${purgedSql(table, 'v', '$3::jsonb')}), 0), $3::jsonb
+     from ${versionTable(table)} v where v.shard = $2::int and ${purgedSql(table, 'v', '$3::jsonb')}), 0), $3::jsonb,
+     $5::bigint
      on conflict (collection, shard) do update set clock = pgquorum.clock_join(h.clock, excluded.clock),
-     hlc = greatest(h.hlc, excluded.hlc)`,
+     hlc = greatest(h.hlc, excluded.hlc), epoch = greatest(h.epoch, excluded.epoch)`,
     // `join` drops nodes that have written nothing. Keep the clock small, because new keys get a copy of it.
     [
       table.collection,
       shard,
       JSON.stringify(join(emptyClock, clock)),
       String(hlcFromMs(wallClockMs() + aheadMsMax)),
+      String(epoch),
     ],
   );
 }

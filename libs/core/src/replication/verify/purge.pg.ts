@@ -20,6 +20,7 @@ import {
   deleteTombstones,
   raiseHorizon,
   readHorizon,
+  readPurgedEpoch,
   readRetiredCounters,
 } from '../purging/horizon.pg.ts';
 import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
@@ -47,7 +48,13 @@ export interface RaisedHorizons {
   readonly name: string;
   readonly epoch: number;
   /** By shard. */
-  readonly horizons: Readonly<Record<string, { readonly clock: Clock; readonly hlc: string }>>;
+  readonly horizons: Readonly<Record<string, RaisedHorizon>>;
+}
+
+interface RaisedHorizon {
+  readonly clock: Clock;
+  readonly hlc: string;
+  readonly epoch?: string;
 }
 
 const catchUpMsDefault = 30_000;
@@ -65,6 +72,7 @@ export interface PurgeBlocker {
 interface Raised {
   readonly shard: ShardNumber;
   readonly clock: Clock;
+  readonly epoch: bigint;
   /** The state of the shard's purge rounds, to be saved after the tombstones are deleted. */
   readonly rounds: PurgeRounds | null;
 }
@@ -147,24 +155,28 @@ export class Purger {
     );
     const retired = ofNodes.reduce(join, emptyClock);
     const { rounds, raiseTo } = nextRound(before, reports, { nowMs: wallClockMs(), graceMs }, retired);
-    if (raiseTo !== null) return { shard, rounds, clock: await this.#raise(shard, raiseTo) };
+    if (raiseTo !== null) return { shard, rounds, ...(await this.#raise(shard, raiseTo)) };
     if (rounds !== before) await saveRounds(home.client, place, rounds);
     return null;
   }
 
-  async #raise(shard: ShardNumber, raiseTo: Clock): Promise<Clock> {
+  async #raise(shard: ShardNumber, raiseTo: Clock): Promise<Pick<Raised, 'clock' | 'epoch'>> {
     const { nodes } = this.#options;
     // An existing horizon may have entries that `raiseTo` lacks, for node numbers that are no longer in use. New keys
     // have copied these entries, so keep them. All nodes had merged these writes when the horizon was raised.
     let clock = raiseTo;
     for (const { client, table } of nodes)
       clock = join(clock, (await readHorizon(client, { table, shard }))?.clock ?? emptyClock);
+    const epochs = await awaitAll(
+      nodes.map(({ client, table }) => readPurgedEpoch(client, { table, shard }, clock)),
+    );
+    const epoch = epochs.reduce((most, other) => (other > most ? other : most));
     for (const { client, table } of nodes) {
-      await raiseHorizon(client, { table, shard }, clock);
+      await raiseHorizon(client, { table, shard }, clock, epoch);
       failpoint('purge-horizon-raised');
     }
     failpoint('purge-horizons-raised');
-    return clock;
+    return { clock, epoch };
   }
 
   /**
@@ -173,14 +185,15 @@ export class Purger {
    */
   async #announce(raised: readonly Raised[]): Promise<void> {
     const { collection, home, nodes, onRaised } = this.#options;
-    const horizons: [number, { clock: Clock; hlc: string }][] = [];
-    for (const { shard, clock } of raised) {
+    const horizons: [number, RaisedHorizon][] = [];
+    for (const { shard, clock, epoch } of raised) {
       const stored = await awaitAll(nodes.map(({ client, table }) => readHorizon(client, { table, shard })));
       const hlc = stored.reduce(
         (most, horizon) => (horizon !== null && horizon.hlc > most ? horizon.hlc : most),
         0n,
       );
-      if (hlc > 0n) horizons.push([shard, { clock, hlc: String(hlc) }]);
+      if (hlc > 0n)
+        horizons.push([shard, { clock, hlc: String(hlc), ...(epoch > 0n && { epoch: String(epoch) }) }]);
     }
     if (horizons.length === 0) return;
     const epoch = (await readCollection(home.client, collection))?.epoch ?? -1;
