@@ -49,6 +49,11 @@ export interface ChangesOptions {
   readonly until?: 'now';
   /** Called with each position that arrives without a change, such as the position at the end of the stream. */
   readonly onPosition?: (position: string) => void;
+  /**
+   * Called with each report of progress. Gets the nodes whose changes do not arrive at the moment, each with the
+   * reason. While there are any, the stream is not up to date.
+   */
+  readonly onWaiting?: (nodes: Readonly<Record<string, string>>) => void;
   readonly signal?: AbortSignal;
 }
 
@@ -117,10 +122,11 @@ export class PgquorumClient extends Groups {
    */
   async *changes(
     collection: string,
-    { from, until, onPosition, signal }: ChangesOptions = {},
+    { from, until, onPosition, onWaiting, signal }: ChangesOptions = {},
   ): AsyncGenerator<Change, void> {
     const request = { path: requestTo(routes.streamChanges, { collection }).path, query: { from, until } };
     for await (const { id, type, data } of serverEvents(this.#transport, request, { signal })) {
+      if (type === 'position') onWaiting?.((JSON.parse(data) as { waiting: Record<string, string> }).waiting);
       if (type === 'position' || type === 'end') onPosition?.(id!);
       else yield { ...(JSON.parse(data) as object), position: id } as Change;
       if (type === 'end') return;

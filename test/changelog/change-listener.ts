@@ -27,6 +27,8 @@ export class ChangeListener implements AsyncDisposable {
   readonly changes: ReportedChange[] = [];
   readonly problems: Problem[] = [];
   readonly positionsReported: string[] = [];
+  /** The nodes that the last `position` event has named as unreadable. */
+  waiting: Readonly<Record<string, string>> = {};
   last = '';
   ended = false;
   #request: http.ClientRequest | null = null;
@@ -81,8 +83,10 @@ export class ChangeListener implements AsyncDisposable {
     );
     const event = fields.get('event');
     if (event === 'error') this.problems.push(JSON.parse(fields.get('data')!) as Problem);
-    else if (event === 'position') this.positionsReported.push(fields.get('id')!);
-    else if (event !== undefined) this.changes.push(JSON.parse(fields.get('data')!) as ReportedChange);
+    else if (event === 'position') {
+      this.positionsReported.push(fields.get('id')!);
+      ({ waiting: this.waiting } = JSON.parse(fields.get('data')!) as Pick<ChangeListener, 'waiting'>);
+    } else if (event !== undefined) this.changes.push(JSON.parse(fields.get('data')!) as ReportedChange);
     this.last = fields.get('id') ?? this.last;
   }
 

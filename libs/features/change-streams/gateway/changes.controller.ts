@@ -23,6 +23,21 @@ import { ChangeOperations, type CollectionStep, type OpenChangeStream } from './
  */
 const silenceMaxMs = 10_000;
 
+/** Decides when a stream reports its position: after a silence, and whenever it waits for other origins than before. */
+class ProgressReports {
+  #sentAtMs = monotonicMs();
+  #waiting = '';
+
+  isDueAfter({ changes, waiting }: CollectionStep): boolean {
+    const origins = [...waiting.keys()].join();
+    if (changes.length > 0) this.#sentAtMs = monotonicMs();
+    if (origins === this.#waiting && monotonicMs() - this.#sentAtMs <= silenceMaxMs) return false;
+    this.#waiting = origins;
+    this.#sentAtMs = monotonicMs();
+    return true;
+  }
+}
+
 @Controller()
 export class ChangesController {
   constructor(
@@ -93,8 +108,9 @@ export class ChangesController {
         caller: { ...caller, signal },
       });
       yield { position: textOf(position) };
-      let sentAt = monotonicMs();
-      for await (const { changes, batch, origin, position: reached, isLast } of steps) {
+      const progress = new ProgressReports();
+      for await (const step of steps) {
+        const { changes, batch, origin, position: reached, waiting, isLast } = step;
         const position = batch?.position === null ? '' : textOf(reached);
         for (const [at, { change, commit, place }] of changes.entries()) {
           // Encode the change as the change log does, so that the client gets exactly the message that the log has.
@@ -105,9 +121,8 @@ export class ChangesController {
           };
         }
         if (isLast) return yield { position: textOf(reached) };
-        if (changes.length === 0 && monotonicMs() - sentAt <= silenceMaxMs) continue;
-        if (changes.length === 0) yield { position: textOf(reached) };
-        sentAt = monotonicMs();
+        if (progress.isDueAfter(step))
+          yield { position: textOf(reached), waiting: Object.fromEntries(waiting) };
       }
       // The stream was interrupted before `until`. Throw, because the status OK would mean that it is complete.
       if (until !== '') throw endOf(ended);
@@ -121,15 +136,12 @@ export class ChangesController {
     { position, steps, textOf }: OpenChangeStream,
   ): Promise<void> {
     await write(`retry: 1000\n\n${showPosition(textOf(position), new Map())}`);
-    let writtenAt = monotonicMs();
+    const progress = new ProgressReports();
     for await (const step of steps) {
       if (step.changes.length > 0)
         for (const text of this.#show(step, textOf(step.position))) await write(text);
-      else if (monotonicMs() - writtenAt > silenceMaxMs)
-        await write(showPosition(textOf(step.position), step.waiting));
-      else if (!step.isLast) continue;
+      if (progress.isDueAfter(step)) await write(showPosition(textOf(step.position), step.waiting));
       if (step.isLast) await write(`id: ${textOf(step.position)}\nevent: end\ndata: {}\n\n`);
-      writtenAt = monotonicMs();
     }
   }
 

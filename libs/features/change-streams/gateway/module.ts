@@ -50,6 +50,7 @@ function channelsOf(settings: Settings, nodes: Nodes): ChangeChannel[] {
           origin: node,
           codec: changeCodec(),
           wholeBytesMax: settings.wholeTransactionBytesMax,
+          heartbeatIntervalMs: settings.heartbeatIntervalMs,
         }),
   );
   return sources.map((source) => new ChangeChannel(source));

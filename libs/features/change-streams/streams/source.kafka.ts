@@ -19,21 +19,26 @@ export interface KafkaSourceOptions {
   readonly origin: { readonly name: string; readonly number: NodeNumber };
   readonly codec: ChangeCodec;
   readonly wholeBytesMax: number;
+  readonly heartbeatIntervalMs: number;
 }
 
 /** How far behind the end a reader may be and still count as up to date, in messages. */
 const nearMessages = 5000n;
 const readingsMax = 8;
+/** The topic of an idle node gets a heartbeat in every second interval. */
+const silenceMax = { intervals: 6, atLeastMs: 6000 };
 
 export class KafkaSource implements ChangeSource {
   readonly origin: string;
   readonly nearMax = nearMessages;
   readonly readingsMax = readingsMax;
+  readonly silenceMaxMs: number;
   readonly #options: KafkaSourceOptions;
 
   constructor(options: KafkaSourceOptions) {
     this.#options = options;
     this.origin = options.origin.name;
+    this.silenceMaxMs = Math.max(silenceMax.atLeastMs, silenceMax.intervals * options.heartbeatIntervalMs);
   }
 
   async held(): Promise<HeldLog> {

@@ -12,6 +12,8 @@ export interface ChangeSource {
   readonly readingsMax: number;
   /** A reader that is at most this many positions behind the end counts as up to date. */
   readonly nearMax: bigint;
+  /** For a log whose reader does not fail when changes stop coming: after this time without a batch, it is stalled. */
+  readonly silenceMaxMs?: number;
   /** Returns what the log has now. If the log cannot be reached, throws an error that can be retried. */
   held(): Promise<HeldLog>;
   /**

@@ -8,7 +8,7 @@ import { PendingWork } from '#core/platform/pending-work.ts';
 import { FetchQueue } from '#core/changelog/index.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 
-import { clearTimer, pause, setRepeatingTimer } from '#core/platform/runtime.ts';
+import { clearTimer, monotonicMs, pause, setRepeatingTimer } from '#core/platform/runtime.ts';
 import { isTemporary } from '#core/postgres/classify.ts';
 import { hasCondition } from '#core/postgres/sqlstate.ts';
 import type { ChangeChannel } from './channel.ts';
@@ -207,16 +207,27 @@ interface Pump extends Pick<OpenOptions, 'signal' | 'caller'> {
   readonly waiting: Map<string, string>;
 }
 
+const stalled = 'its heartbeats do not arrive: the brokers, the node or its replicator are down or slow';
+
 /** Copies the batches of one origin into the queue. Never rejects. A permanent error ends the stream. */
 async function pump({ channel, position, queue, waiting, signal, caller }: Pump): Promise<void> {
   const { origin } = channel;
+  const { silenceMaxMs = Infinity } = channel.source;
   let held = position;
+  // Infinity while the pump waits for the client, because the log is not to blame then.
+  let silentSinceMs = monotonicMs();
+  const watchdog = setRepeatingTimer(() => {
+    if (monotonicMs() - silentSinceMs > silenceMaxMs && !waiting.has(origin)) waiting.set(origin, stalled);
+  }, retryMs);
+  using _ = { [Symbol.dispose]: () => clearTimer(watchdog) };
   while (!signal.aborted) {
     try {
       checkHeld(origin, held, await channel.source.held());
       for await (const batch of channel.follow(held, signal, caller)) {
         waiting.delete(origin);
+        silentSinceMs = Infinity;
         await queue.waitForCapacity();
+        silentSinceMs = monotonicMs();
         if (signal.aborted) return;
         queue.put({ origin, batch }, 1);
         if (batch.position !== null) held = { logId: held.logId, position: batch.position };

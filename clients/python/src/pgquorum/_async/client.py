@@ -179,6 +179,7 @@ class AsyncClient(AsyncGroups):
         from_: str | None = None,
         until: Literal["now"] | None = None,
         on_position: Callable[[str], object] | None = None,
+        on_waiting: Callable[[Mapping[str, str]], object] | None = None,
     ) -> AsyncGenerator[Change, None]:
         """Every committed change of a collection, at least once. It reconnects by itself.
 
@@ -186,9 +187,12 @@ class AsyncClient(AsyncGroups):
             from_: A position, or `earliest`. Default: from the moment when the iteration begins.
             until: Ends the stream when it has returned everything that was committed before the iteration began.
             on_position: Gets each position that comes without a change, such as that of the end.
+            on_waiting: Gets, with each report of progress, the nodes whose changes do not arrive, and the reasons.
         """
         async with aclosing(self._changes(collection, {"from": from_, "until": until})) as events:
             async for id, type, data in events:
+                if type == "position" and on_waiting is not None:
+                    on_waiting(data["waiting"])
                 if type not in ("position", "end"):
                     yield cast(Change, {**data, "position": id})
                 elif on_position is not None and id is not None:
@@ -203,10 +207,12 @@ class AsyncClient(AsyncGroups):
         from_: str | None = None,
         until: Literal["now"] | None = None,
         on_position: Callable[[str], object] | None = None,
+        on_waiting: Callable[[Mapping[str, str]], object] | None = None,
     ) -> AsyncGenerator[ChangedTransaction, None]:
         """Like `changes`, but returns the changes of each transaction together. A very large one comes in parts."""
         begun: dict[str, list[Change]] = {}
-        async with aclosing(self.changes(collection, from_=from_, until=until, on_position=on_position)) as stream:
+        stream = self.changes(collection, from_=from_, until=until, on_position=on_position, on_waiting=on_waiting)
+        async with aclosing(stream):
             async for change in stream:
                 origin, place = change["origin"], change["transaction"]
                 # After a reconnect, a transaction that had not ended comes again from its start.
