@@ -178,6 +178,26 @@ $$;
 comment on function pgquorum.write_again(regclass) is
   'Puts all rows of a new collection into the WAL, so that they reach the other nodes before the next statement.';
 
+create function pgquorum.with_changed_values(change pgquorum.schema_change) returns setof text
+  language sql stable set search_path = pg_catalog, pg_temp as $$
+  -- Each statement that changes the name or the values of a column writes its row in pg_attribute. A catalog row with
+  -- an age of at most 0 is of this transaction, or of a later one that has committed.
+  with touched as (
+    select a.attrelid as relation from jsonb_object_keys(change.fingerprint) f
+      join pg_attribute a on a.attrelid = to_regclass(f) where a.attnum > 0 and age(a.xmin) <= 0
+    union
+    select a.attrelid from pg_enum e join pg_type t on e.enumtypid in (t.oid, t.typelem, t.typbasetype)
+      join pg_attribute a on a.atttypid = t.oid
+      where change.tag = 'ALTER TYPE' and change.query ~* 'rename' and age(e.xmin) <= 0
+  )
+  select c.name from touched join pgquorum.collection c on c.relation = touched.relation
+    -- No consumer has rows of a collection that this transaction has made. Nothing updates a system column.
+    join pg_attribute made on made.attrelid = to_regclass(format('pgquorum.%I', 'version_' || c.name))
+  where made.attname = 'ctid' and age(made.xmin) > 0
+$$;
+comment on function pgquorum.with_changed_values(pgquorum.schema_change) is
+  'The collections whose existing rows may look different after the schema change, although they were not written.';
+
 create function pgquorum.finish_schema_change(change pgquorum.schema_change, is_origin boolean) returns void
   language plpgsql set search_path = pg_catalog, pg_temp set standard_conforming_strings = on
   set datestyle = 'ISO, YMD' set timezone = 'UTC' set bytea_output = hex set extra_float_digits = 1 as $$
@@ -196,6 +216,15 @@ begin
   elsif change.sequences is not null then
     perform pgquorum.step_sequences(change.sequences);
   end if;
+  if is_origin then
+    perform pgquorum.report_gap(c, format('schema change %s has changed its columns', change.number))
+      from pgquorum.with_changed_values(change) c;
+  end if;
+  -- Each node reports a drop, because consumers may read its last writes after the gap of another node.
+  for entry in select e from jsonb_array_elements(change.collections) e where e -> 'live' = 'null' loop
+    perform pgquorum.report_gap(entry ->> 'name', format('schema change %s has dropped it', change.number));
+    delete from pgquorum.gap g where g.collection = entry ->> 'name';
+  end loop;
   insert into pgquorum.schema_change select (change).*;
   for entry in select e from jsonb_array_elements(change.collections) e where e -> 'isNew' = 'true' loop
     if is_origin and entry ? 'hasRows' then
@@ -210,4 +239,5 @@ comment on function pgquorum.finish_schema_change(pgquorum.schema_change, boolea
   ' collections.';
 
 revoke execute on function pgquorum.follow_rename, pgquorum.follow_collection, pgquorum.place_moved_triggers,
-  pgquorum.restore_triggers, pgquorum.follow_schemas, pgquorum.write_again, pgquorum.finish_schema_change from public;
+  pgquorum.restore_triggers, pgquorum.follow_schemas, pgquorum.write_again, pgquorum.with_changed_values,
+  pgquorum.finish_schema_change from public;

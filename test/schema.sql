@@ -3139,6 +3139,15 @@ begin
   elsif change.sequences is not null then
     perform pgquorum.step_sequences(change.sequences);
   end if;
+  if is_origin then
+    perform pgquorum.report_gap(c, format('schema change %s has changed its columns', change.number))
+      from pgquorum.with_changed_values(change) c;
+  end if;
+  -- Each node reports a drop, because consumers may read its last writes after the gap of another node.
+  for entry in select e from jsonb_array_elements(change.collections) e where e -> 'live' = 'null' loop
+    perform pgquorum.report_gap(entry ->> 'name', format('schema change %s has dropped it', change.number));
+    delete from pgquorum.gap g where g.collection = entry ->> 'name';
+  end loop;
   insert into pgquorum.schema_change select (change).*;
   for entry in select e from jsonb_array_elements(change.collections) e where e -> 'isNew' = 'true' loop
     if is_origin and entry ? 'hasRows' then
@@ -3988,6 +3997,7 @@ begin
   if new.hlc > coalesce(pg_sequence_last_value('pgquorum.floor'), 0) then
     perform setval('pgquorum.floor', new.hlc);
   end if;
+  if new.epoch > 0 then perform setval('pgquorum.has_purged_epoch', 1); end if;
   return null;
 end
 $$;
@@ -3996,7 +4006,7 @@ $$;
 -- Name: FUNCTION keep_floor(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.keep_floor() IS 'Copies the purge horizons to where writes read them: pgquorum.floor and pgquorum.node.floors.';
+COMMENT ON FUNCTION pgquorum.keep_floor() IS 'Copies the purge horizons to where writes read them: two sequences and pgquorum.node.floors.';
 
 --
 -- Name: key_hash(text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6189,6 +6199,25 @@ $$;
 COMMENT ON FUNCTION pgquorum.replicas_have(of_ticket bigint, level text, due timestamp with time zone) IS 'A part of pgquorum.await_replicas: waits for the answer. False if the caller should ask again.';
 
 --
+-- Name: report_gap(text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.report_gap(collection text, reason text) RETURNS void
+    LANGUAGE sql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $_$
+  insert into pgquorum.gap as g (collection, reason, for_consumers, at) values ($1, $2, true, transaction_timestamp())
+  on conflict (collection) do update set reason = excluded.reason, for_consumers = true, at = excluded.at
+  where g.at <> excluded.at
+$_$;
+
+--
+-- Name: FUNCTION report_gap(collection text, reason text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.report_gap(collection text, reason text) IS 'Tells the consumers of the change log to copy a collection again, or with * all of them. Once per transaction.';
+
+--
 -- Name: report_write(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -8334,6 +8363,36 @@ $$;
 COMMENT ON FUNCTION pgquorum.why_unfit_partition(of_table oid) IS 'Why a partition cannot be replicated, and how to fix it.';
 
 --
+-- Name: with_changed_values(pgquorum.schema_change); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.with_changed_values(change pgquorum.schema_change) RETURNS SETOF text
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  -- Each statement that changes the name or the values of a column writes its row in pg_attribute. A catalog row with
+  -- an age of at most 0 is of this transaction, or of a later one that has committed.
+  with touched as (
+    select a.attrelid as relation from jsonb_object_keys(change.fingerprint) f
+      join pg_attribute a on a.attrelid = to_regclass(f) where a.attnum > 0 and age(a.xmin) <= 0
+    union
+    select a.attrelid from pg_enum e join pg_type t on e.enumtypid in (t.oid, t.typelem, t.typbasetype)
+      join pg_attribute a on a.atttypid = t.oid
+      where change.tag = 'ALTER TYPE' and change.query ~* 'rename' and age(e.xmin) <= 0
+  )
+  select c.name from touched join pgquorum.collection c on c.relation = touched.relation
+    -- No consumer has rows of a collection that this transaction has made. Nothing updates a system column.
+    join pg_attribute made on made.attrelid = to_regclass(format('pgquorum.%I', 'version_' || c.name))
+  where made.attname = 'ctid' and age(made.xmin) > 0
+$$;
+
+--
+-- Name: FUNCTION with_changed_values(change pgquorum.schema_change); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.with_changed_values(change pgquorum.schema_change) IS 'The collections whose existing rows may look different after the schema change, although they were not written.';
+
+--
 -- Name: with_renamed_key(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -9289,6 +9348,7 @@ COMMENT ON TABLE pgquorum.former_table IS 'Tables and version tables that a sche
 CREATE TABLE pgquorum.gap (
     collection text NOT NULL COLLATE pg_catalog."C",
     reason text NOT NULL COLLATE pg_catalog."C",
+    for_consumers boolean DEFAULT false NOT NULL,
     at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
 );
 
@@ -9297,6 +9357,12 @@ CREATE TABLE pgquorum.gap (
 --
 
 COMMENT ON TABLE pgquorum.gap IS 'Collections of which this node did not publish all changes. The rows are published: nodes that read one copy the collection from here.';
+
+--
+-- Name: COLUMN gap.for_consumers; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.gap.for_consumers IS 'Only consumers outside the cluster lack the changes. The nodes get them in another way, and copy nothing.';
 
 --
 -- Name: gateway_message; Type: TABLE; Schema: pgquorum; Owner: -
@@ -9333,6 +9399,24 @@ CREATE TABLE pgquorum.gateway_request (
 COMMENT ON TABLE pgquorum.gateway_request IS 'Idempotency keys that this node has seen, with the hash of the body: the same key with another body is refused.';
 
 --
+-- Name: has_purged_epoch; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE SEQUENCE pgquorum.has_purged_epoch
+    AS smallint
+    START WITH 0
+    INCREMENT BY 1
+    MINVALUE 0
+    MAXVALUE 1
+    CACHE 1;
+
+--
+-- Name: SEQUENCE has_purged_epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.has_purged_epoch IS '1 if a purge horizon has ever had an epoch. Only then does the write of a new key read pgquorum.horizon.epoch.';
+
+--
 -- Name: heartbeat; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -9363,7 +9447,8 @@ CREATE TABLE pgquorum.horizon (
     collection text NOT NULL COLLATE pg_catalog."C",
     shard integer NOT NULL,
     hlc bigint NOT NULL,
-    clock jsonb DEFAULT '{}'::jsonb NOT NULL
+    clock jsonb DEFAULT '{}'::jsonb NOT NULL,
+    epoch bigint DEFAULT 0 NOT NULL
 );
 
 --
@@ -9377,6 +9462,12 @@ COMMENT ON TABLE pgquorum.horizon IS 'The purge horizon of each shard. If this c
 --
 
 COMMENT ON COLUMN pgquorum.horizon.hlc IS 'Later than every tombstone that was deleted. New writes get a later time.';
+
+--
+-- Name: COLUMN horizon.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.horizon.epoch IS 'The highest epoch of a purged tombstone that had a writer generation, or 0. New keys get at least this epoch.';
 
 --
 -- Name: node; Type: TABLE; Schema: pgquorum; Owner: -
@@ -11327,7 +11418,8 @@ CREATE VIEW pgquorum.topology_horizon AS
  SELECT p.name AS collection,
     (h.key)::integer AS shard,
     ((h.value ->> 'hlc'::text))::bigint AS hlc,
-    (h.value -> 'clock'::text) AS clock
+    (h.value -> 'clock'::text) AS clock,
+    COALESCE(((h.value ->> 'epoch'::text))::bigint, (0)::bigint) AS epoch
    FROM pgquorum.topology_part p,
     LATERAL jsonb_each(
         CASE

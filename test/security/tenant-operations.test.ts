@@ -610,10 +610,13 @@ test('a tenant gets no changes of an earlier collection with the same name, whos
   await root.collections.drop('again');
   await create('again');
   await acme.vectors.upsert('again', [row('new', 1)]);
-  const keysOf = async (client: PgquorumClient) =>
-    (await allOf(client.changes('again', { from, until: 'now' }))).map(({ key }) => key);
-  expect((await keysOf(root)).toSorted()).toEqual(['acme/new', 'acme/old']);
-  expect(await keysOf(acme)).toEqual(['new']);
+  // The drop is a gap, which ends the stream. The changes of other nodes may come before it.
+  const keys: string[] = [];
+  const read = async (): Promise<void> => {
+    for await (const { key } of acme.changes('again', { from, until: 'now' })) keys.push(key);
+  };
+  expect(await codeOf(read())).toBe('position_expired');
+  expect(keys).not.toContain('old');
 });
 
 test.each([

@@ -2,13 +2,17 @@
  * What happens to a table without a change in the log is reported as a gap: to `consumeChanges`, and to the clients of
  * the gateway's stream.
  */
-import { describe, expect, test } from '@jest/globals';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { logSlot } from '#core/model/names.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
 import { jobWait } from '../../harness/faults/topology.ts';
 import { Following } from '../../kafka/following.ts';
+import { asApp, quietly, schemasConverged, startApplication } from '../../schemas/application.ts';
 import { allOf } from '../import-export/line-client.ts';
 
 const availability = await kafkaAvailable();
@@ -75,5 +79,98 @@ describeWithKafka('changes that no topic has', () => {
     await Promise.all([consumer.has('after on n2'), consumer.has('after on n3')]);
     expect(consumer.keys).not.toContain('direct');
     expect(consumer.gaps).toMatchObject([{ collection: null, reason: expect.stringContaining('n1') }]);
+  });
+});
+
+describeWithKafka('changes of a whole table', () => {
+  const folder = mkdtempSync(join(tmpdir(), 'pgquorum-gap-backups-'));
+  let cluster: Cluster;
+  let consumer: Following;
+  let marks = 0;
+
+  beforeAll(async () => {
+    cluster = await startApplication({ count: 2, log: 'kafka', env: { PGQUORUM_BACKUP_TARGET: folder } });
+    consumer = cluster.use(follow(cluster));
+    await asApp(cluster, 0, `create table mark (id int primary key); create type size as enum ('s', 'm')`);
+    await schemasConverged(cluster);
+  });
+  afterAll(async () => {
+    await cluster?.[Symbol.asyncDispose]();
+    rmSync(folder, { recursive: true, force: true });
+  });
+
+  /** Returns the collections of the gaps that the nodes have published since the last call. */
+  async function newGaps(): Promise<(string | null)[]> {
+    for (const place of cluster.places) {
+      await asApp(cluster, place, `insert into mark values (${(marks += 1)})`);
+      await consumer.has(String(marks));
+    }
+    return [...new Set(consumer.gaps.splice(0).map(({ collection }) => collection))];
+  }
+
+  async function migrate(sql: string): Promise<void> {
+    await quietly(cluster, () => asApp(cluster, 0, sql));
+    await schemasConverged(cluster);
+  }
+
+  async function create(name: string): Promise<string> {
+    await migrate(`create table ${name} (id text primary key, price int, size size);
+      alter table ${name} add note text; insert into ${name} values ('a', 5, 's')`);
+    expect(await newGaps()).toEqual([]);
+    return eventually('the gateway knows the table', () => cluster.client().position(name));
+  }
+
+  test.each([
+    ['added', `alter table added add state text not null default 'active'`],
+    ['renamed', 'alter table renamed rename note to remark'],
+    ['narrowed', 'alter table narrowed drop note'],
+    ['converted', 'alter table converted alter price type int using price * 100'],
+  ])('a schema change is a gap of the table %s: %s', async (name, sql) => {
+    const from = await create(name);
+    await migrate(sql);
+    expect(await newGaps()).toEqual([name]);
+    await expect(changesSince(cluster, name, from)).rejects.toMatchObject(expired);
+    // The nodes have repeated the statement, and copy nothing.
+    expect((await cluster.everywhere(`select from pgquorum.event where type = 'resync'`)).flat()).toEqual([]);
+  });
+
+  test('a new name for a value of an enum is a gap of the tables that use the enum', async () => {
+    await create('sized');
+    await migrate(`alter type size rename value 'm' to 'medium'`);
+    const gaps = await newGaps();
+    expect(gaps).toContain('sized');
+    expect(gaps).not.toContain('mark');
+  });
+
+  test('an index or a constraint is no gap', async () => {
+    const from = await create('indexed');
+    await migrate('create index on indexed (price); alter table indexed add check (price > 0)');
+    expect(await newGaps()).toEqual([]);
+    await changesSince(cluster, 'indexed', from);
+  });
+
+  test('a table that is dropped and created again is a gap', async () => {
+    const from = await create('again');
+    await migrate('drop table again; create table again (id text primary key)');
+    expect(await newGaps()).toEqual(['again']);
+    await cluster.healthy();
+    await expect(changesSince(cluster, 'again', from)).rejects.toMatchObject(expired);
+  });
+
+  test('a collection that is dropped is a gap, and so is the restore that creates it again', async () => {
+    const run = async (path: string, body: object): Promise<void> => {
+      const { job } = await cluster.call<{ job: { id: string } }>('POST', path, body);
+      expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
+    };
+    await cluster.insist('PUT', '/v1/collections/docs', { dimension: 3 });
+    await insert(cluster, 0, 'saved');
+    await cluster.converged('docs');
+    await cluster.healthy();
+    await run('/v1/backups', {});
+    expect(await newGaps()).toEqual([]);
+    await cluster.insist('DELETE', '/v1/collections/docs');
+    const dropped = await newGaps();
+    await run('/v1/restores', { collections: ['docs'] });
+    expect([dropped, await newGaps()]).toEqual([['docs'], ['docs']]);
   });
 });

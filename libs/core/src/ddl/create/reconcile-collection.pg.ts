@@ -167,11 +167,16 @@ export async function prepareDrop(
     live?.definition.attached !== undefined &&
     live.table.schema === table.schema &&
     live.table.table === table.table;
-  if (isAttachedAgain) return [...detachStatements(table), ...resetStatements(name)];
+  const gap = gapSql(name, 'it was dropped or detached');
+  if (isAttachedAgain) return [...detachStatements(table), gap, ...resetStatements(name)];
   if (definition.attached !== undefined && losers !== null) await keepLosers(client, table, losers);
   const isDropped = definition.attached === undefined && (when === 'now' || isOurs);
-  return [...(isDropped ? dropStatements(table) : detachStatements(table)), ...forgetStatements(name)];
+  return [...(isDropped ? dropStatements(table) : detachStatements(table)), gap, ...forgetStatements(name)];
 }
+
+/** SQL: tells the consumers of the change log that all rows of the collection have come or gone without a change. */
+const gapSql = (name: string, reason: string): string =>
+  `select pgquorum.report_gap(${quoteText(name)}, ${quoteText(reason)})`;
 
 /**
  * Detaches the table without blocking readers, and leaves its triggers. The node keeps its old revision until the
@@ -184,7 +189,9 @@ export async function beginDetach(
 ): Promise<void> {
   if (here !== null && losers !== null) await keepLosers(client, here.table, losers);
   await runAll(client, [
-    ...(here === null ? [] : [...releaseStatements(here.table), ...forgetStatements(name)]),
+    ...(here === null
+      ? []
+      : [...releaseStatements(here.table), gapSql(name, 'it was detached'), ...forgetStatements(name)]),
     markReconciledSql({ name, epoch, revision: done.revision }),
   ]);
 }
@@ -290,7 +297,11 @@ async function prepareCreate(client: pg.Client, decided: Live, context: Creating
   const { spareColumn } = definition;
   const spare = spareColumn === undefined || isAbandoned ? [] : [addVectorColumnSql(live, spareColumn)];
   if (await takeLoaded(client, decided, context))
-    return [...spare, ...adoptStatements(table, definition, state.role)];
+    return [
+      ...spare,
+      ...adoptStatements(table, definition, state.role),
+      gapSql(decided.name, 'a restore has created it'),
+    ];
   const install = installStatements(table, definition, state.role, epoch);
   if (definition.attached !== undefined) {
     if (when !== 'joining') await refuseRows(client, decided, node);
