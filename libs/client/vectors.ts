@@ -92,7 +92,7 @@ export type ChosenRows = Omit<PatchWhereRequest, 'metadata'>;
 export interface ExportOptions extends Pick<ListRequest, 'filter'> {
   /** Starts after the vector with this id. */
   readonly after?: string;
-  readonly include?: readonly ('version' | 'crdt')[];
+  readonly include?: readonly ('version' | 'crdt' | 'columns')[];
   /** The token of a write or an import. The export then includes all changes of that write or import. */
   readonly token?: string;
   readonly signal?: AbortSignal;

@@ -81,7 +81,10 @@ export const rowOperations = operations('vectors', {
       .strictObject({
         filter,
         ...pageQuery,
-        include: included.optional().describe('Default: the metadata.'),
+        include: z
+          .array(z.enum([...included.element.options, 'columns']))
+          .optional()
+          .describe('Default: the metadata. `columns` returns all other columns of the table.'),
         fields,
         token: token.optional(),
       })

@@ -47,7 +47,10 @@ const readQuery = z
   .strictObject({
     consistency,
     timeoutMs,
-    include: z.enum(['siblings']).optional().describe('Also returns the open conflicts of the keys.'),
+    include: z
+      .enum(['siblings', 'columns'])
+      .optional()
+      .describe('Also returns the open conflicts of the keys, or all other columns of the table.'),
     token: token.optional(),
   })
   .meta({ id: 'ReadQuery' });
@@ -128,6 +131,7 @@ export const storedVector = shows<StoredVector>()(
       version: version.nullable(),
       node: z.string(),
       crdt: z.unknown().optional(),
+      columns: z.unknown().optional().describe('All other columns of the table, with `include=columns`.'),
       siblings: z.array(sibling).optional(),
     })
     .meta({ id: 'StoredVector' }),
@@ -143,7 +147,9 @@ export const fields = z
 export const chosenColumns = z
   .unknown()
   .optional()
-  .describe('The columns that `fields` names. Without it, a match has the column of the embedder.');
+  .describe(
+    'The columns that the request asks for. Without `fields`, a match has the column of the embedder.',
+  );
 
 export const vectorItem = z
   .strictObject({

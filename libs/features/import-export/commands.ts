@@ -256,12 +256,16 @@ const exportRows = command({
   use: 'export <collection>',
   about: 'Print the rows as lines of JSON, which import reads',
   details: 'If a connection breaks, the export goes on. It is complete only if the exit code is 0.',
-  options: { filter, versions: flag('Also print the version of each row') },
+  options: {
+    filter,
+    versions: flag('Also print the version of each row'),
+    columns: flag('Also print all other columns of the table'),
+  },
   examples: [
     'pgquorum export docs > docs.ndjson',
     `pgquorum export docs --filter '{"lang": "en"}' | gzip > en.ndjson.gz`,
   ],
-  run: async ({ collection, versions, ...args }, cli) => {
+  run: async ({ collection, versions, columns, ...args }, cli) => {
     const { vectors } = cli.client;
     const chosen = { filter: args.filter };
     // Checks first that the gateway answers, because the export would retry for a long time.
@@ -269,7 +273,11 @@ const exportRows = command({
     const hasBar = process.stderr.isTTY && !process.stdout.isTTY;
     const total = hasBar ? (await vectors.count(collection, chosen, patient)).count : null;
     using bar = cli.progress('export');
-    const include = ['crdt', ...(versions ? (['version'] as const) : [])] as const;
+    const include = [
+      'crdt',
+      ...(versions ? (['version'] as const) : []),
+      ...(columns ? (['columns'] as const) : []),
+    ] as const;
     let done = 0;
     for await (const line of vectors.exportLines(collection, { ...chosen, include, signal: cli.signal })) {
       await cli.streamJson(line);

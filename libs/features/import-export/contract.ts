@@ -58,6 +58,10 @@ export const exportedVector = z
       .meta({ id: 'ExportedEmbedding' })
       .nullable(),
     metadata: metadata.optional(),
+    columns: z
+      .record(z.string(), z.unknown())
+      .optional()
+      .describe('All other columns of the table. An import does not accept them.'),
     crdt: z.record(z.string(), z.unknown()).optional(),
     version: version.optional(),
   })
@@ -132,7 +136,7 @@ export const api = operations('streams', {
         .describe('Continues after the vector with this id, the last one of an interrupted export.'),
       filter: z.string().optional().describe('A metadata filter as JSON. Default: all vectors.'),
       embedding: z.enum(['numbers', 'base64']).optional(),
-      include: z.string().optional().describe('Comma-separated list of version, crdt.'),
+      include: z.string().optional().describe('Comma-separated list of version, crdt, columns.'),
       token: token.optional(),
     }),
     answers: {

@@ -25,7 +25,7 @@ export interface ListedVector {
 export interface ListRequest extends Omit<Scan, 'shards' | 'level'> {
   readonly limit: number;
   readonly cursor: string | undefined;
-  readonly include: readonly Include[];
+  readonly include: readonly (Include | 'columns')[];
   readonly fields: readonly string[] | null;
   readonly nameOf: NameOfNode;
   /** The tenant of the filter. */
@@ -45,6 +45,7 @@ export async function listRows(
     embedding: include.includes('embedding') ? 'numbers' : null,
     metadata: include.includes('metadata'),
     crdt: include.includes('crdt'),
+    others: include.includes('columns'),
     fields: request.fields,
   } as const;
   chosenColumnsSql(collection, request.fields, () => '$1');

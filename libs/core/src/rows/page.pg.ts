@@ -5,7 +5,7 @@
 import type { CollectionRow } from '../tables/catalog.pg.ts';
 import { embeddingColumn, metadataColumn, tableNameOf, typeSql } from '../tables/definition.ts';
 import { inVersions, isVersionOfSql, keyColumnsSql, keyEqualsSql } from '../tables/key-sql.ts';
-import { idSql, keyPartsSql } from '../tables/row-address.ts';
+import { idSql, keyPartsSql, otherColumnsSql } from '../tables/row-address.ts';
 import { shardSql, versionTable } from '../tables/trigger.ts';
 import { ofTenantSql } from '../tables/tenants.ts';
 import type { VersionColumns } from '../model/versioning/version-view.ts';
@@ -38,6 +38,8 @@ export interface Columns {
   readonly embedding: 'numbers' | 'base64' | null;
   readonly metadata: boolean;
   readonly crdt: boolean;
+  /** All other columns of the table, whatever `fields` names. */
+  readonly others?: boolean;
   /** The metadata fields and table columns to return (search/fields.ts). Without them, `metadata` decides. */
   readonly fields?: readonly string[] | null;
 }
@@ -168,7 +170,7 @@ function pageSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
   const vector = columns.embedding === null ? null : embeddingColumn(table);
   const metadata = columns.metadata ? metadataColumn(table) : null;
   const { fields: chosen = null } = columns;
-  const others = chosenColumnsSql(collection, chosen, bind);
+  const others = columns.others ? otherColumnsSql(table, 't') : chosenColumnsSql(collection, chosen, bind);
   const bytes = `${sizeSql(vector)} + ${sizeSql(metadata)}${others === null ? '' : ` + pg_column_size(${others})`}`;
   const isDense = definition.vectorType === 'vector' || definition.vectorType === 'halfvec';
   const shown =

@@ -7,7 +7,7 @@ import { isInetText } from '../postgres/inet-text.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { textArray } from '../postgres/binary-array.ts';
 import { quoteName, quoteText } from '../postgres/identifier.ts';
-import type { CollectionTable, KeyColumn } from './definition.ts';
+import { embeddingColumn, metadataColumn, type CollectionTable, type KeyColumn } from './definition.ts';
 import { keyColumnsSql, keyEqualsSql } from './key-sql.ts';
 import { isEnumType, lengthOf, widestType } from './key-types.ts';
 import { keyTextSql } from './trigger.ts';
@@ -157,4 +157,14 @@ export function keyPartProblem(
 export function isDate(text: string): boolean {
   const at = new Date(`${text}T00:00:00Z`);
   return !Number.isNaN(at.getTime()) && at.toISOString().startsWith(text);
+}
+
+/**
+ * SQL: a JSON object with all columns of a row, except those that an answer has as `embedding` and `metadata`. The id
+ * of a table that pgquorum has created is left out too, because it is stored with its tenant.
+ */
+export function otherColumnsSql(table: CollectionTable, alias: string): string {
+  const id = table.attached === undefined ? table.key[0]!.name : null;
+  const shown = [id, embeddingColumn(table), metadataColumn(table)].filter((name) => name !== null);
+  return `coalesce(to_jsonb(${alias}.*) - array[${shown.map(quoteText).join(', ')}]::text[], '{}')`;
 }

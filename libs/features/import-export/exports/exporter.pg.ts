@@ -108,10 +108,10 @@ export class Exporter {
   }
 
   #page(name: string, { shard, after }: Place, request: ExportRequest): Promise<Page> {
-    const { embedding, crdt, filter, token } = request;
+    const { embedding, crdt, columns, filter, token } = request;
     const deadline = { ...deadlineIn(pageTimeoutMs, request.signal), caller: request.caller };
     const wanted = {
-      columns: { embedding, crdt, metadata: true },
+      columns: { embedding, crdt, metadata: true, others: columns },
       limit: pageRows,
       byVersions: true,
     } as const;

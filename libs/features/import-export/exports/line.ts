@@ -14,6 +14,8 @@ export interface ExportWanted {
   /** With `base64`, dense vectors are exported as encoded bytes. Other vector types are always text. */
   readonly embedding: 'numbers' | 'base64';
   readonly crdt: boolean;
+  /** All other columns of the table. */
+  readonly columns: boolean;
 }
 
 export interface ExportOptions extends ExportWanted {
@@ -24,7 +26,7 @@ export interface ExportOptions extends ExportWanted {
   readonly token: Token | null;
 }
 
-const included = ['version', 'crdt'] as const;
+const included = ['version', 'crdt', 'columns'] as const;
 
 export function parseExportOptions(query: Readonly<Record<string, unknown>>): ExportOptions {
   checkFields(query, '', ['after', 'embedding', 'filter', 'include', 'token']);
@@ -39,6 +41,7 @@ export function parseExportOptions(query: Readonly<Record<string, unknown>>): Ex
     embedding: oneOf('embedding', embedding, ['numbers', 'base64']),
     version: names.includes('version'),
     crdt: names.includes('crdt'),
+    columns: names.includes('columns'),
   };
 }
 
@@ -64,6 +67,7 @@ export interface LineContext {
 export function exportLine(row: PageRow, { version, nameOf }: LineContext): string {
   const fields = [`"id":${JSON.stringify(row.id)}`, `"embedding":${embeddingJson(row.embedding)}`];
   if (row.metadata !== null) fields.push(`"metadata":${row.metadata}`);
+  if (row.columns != null) fields.push(`"columns":${row.columns}`);
   if (row.crdt !== undefined) fields.push(`"crdt":${JSON.stringify(row.crdt)}`);
   if (version) fields.push(`"version":${JSON.stringify(versionOf(row, nameOf))}`);
   return `{${fields.join(',')}}\n`;

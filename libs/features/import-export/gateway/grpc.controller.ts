@@ -137,7 +137,7 @@ function* partsOf(page: readonly PageRow[]): Generator<readonly PageRow[], void>
   let bytes = 0;
   for (const row of page) {
     rows.push(row);
-    bytes += (row.embedding?.length ?? 0) + (row.metadata?.length ?? 0);
+    bytes += (row.embedding?.length ?? 0) + (row.metadata?.length ?? 0) + (row.columns?.length ?? 0);
     if (bytes < messageBytes) continue;
     yield rows;
     rows = [];
@@ -147,7 +147,7 @@ function* partsOf(page: readonly PageRow[]): Generator<readonly PageRow[], void>
 }
 
 function showRow(row: PageRow, { options }: Pick<OpenExport, 'options'>, nameOf: NameOfNode): object {
-  const { id, embedding, metadata, crdt } = row;
+  const { id, embedding, metadata, columns, crdt } = row;
   return {
     vector: {
       id,
@@ -155,6 +155,7 @@ function showRow(row: PageRow, { options }: Pick<OpenExport, 'options'>, nameOf:
       metadataJson: metadata ?? '',
       ...(crdt === undefined ? {} : { crdtJson: JSON.stringify(crdt) }),
     },
+    ...(columns == null ? {} : { columnsJson: columns }),
     ...(options.version ? { version: showVersion(versionView(row, nameOf)) } : {}),
   };
 }

@@ -44,6 +44,7 @@ export const showStored = (found: StoredVector): object => ({
   metadataJson: writeJson(found.metadata),
   version: showVersion(found.version),
   ...(found.crdt === undefined ? {} : { crdtJson: JSON.stringify(found.crdt) }),
+  ...(found.columns === undefined ? {} : { columnsJson: found.columns.text }),
   node: found.node,
   ...(found.siblings === undefined ? {} : { siblings: found.siblings.map(showSibling) }),
 });

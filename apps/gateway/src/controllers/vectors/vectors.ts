@@ -200,25 +200,35 @@ export class VectorOperations {
 
   async get(name: string, id: string, call: ReadCall): Promise<StoredVector> {
     const key = checkKey(id);
-    const { deadline, siblings, level, token } = await beginRead(call, 1);
+    const { deadline, siblings, columns, level, token } = await beginRead(call, 1);
     const collection = await this.#collection(name, deadline, siblings ? 'siblings' : undefined);
     const { tenant } = call.caller;
     const stored = storedIds(collection, tenant)(key);
     const shard = shardOf(stored, collection.definition);
     this.#reads.note(name, shard, monotonicMs());
-    const reading = this.#reader.get(collection, { id: stored, shard }, { deadline, siblings, level, token });
+    const reading = this.#reader.get(
+      collection,
+      { id: stored, shard },
+      { deadline, siblings, columns, level, token },
+    );
     return plainRow(tenant, await reading.catch(throwPlain(tenant)));
   }
 
   async getAll(name: string, body: unknown, call: ReadCall): Promise<ReadResult[]> {
     const ids = this.#batch(body, 'ids');
-    const { deadline, siblings, level, token } = await beginRead(call, ids.length);
+    const { deadline, siblings, columns, level, token } = await beginRead(call, ids.length);
     const collection = await this.#collection(name, deadline, siblings ? 'siblings' : undefined);
     const { tenant } = call.caller;
     const wanted = parseIds(ids, collection.definition, storedIds(collection, tenant));
     const nowMs = monotonicMs();
     for (const parsed of wanted) if (parsed.ok) this.#reads.note(name, parsed.item.shard, nowMs);
-    const found = await this.#reader.getAll(collection, wanted, { deadline, siblings, level, token });
+    const found = await this.#reader.getAll(collection, wanted, {
+      deadline,
+      siblings,
+      columns,
+      level,
+      token,
+    });
     return plainResults(tenant, wanted, found);
   }
 

@@ -537,14 +537,14 @@ class AsyncVectorsCalls(AsyncCalls):
         *,
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
-        include: Literal["siblings"] | None = None,
+        include: Literal["siblings", "columns"] | None = None,
         token: str | None = None,
     ) -> Sequence[api.StoredVector | api.FailedItem]:
         """Reads vectors by their ids.
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
-            include: Also returns the open conflicts of the keys.
+            include: Also returns the open conflicts of the keys, or all other columns of the table.
             token: The token from the answer to a write. The answer then includes that write.
         """
         request = Request(
@@ -565,14 +565,14 @@ class AsyncVectorsCalls(AsyncCalls):
         *,
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
-        include: Literal["siblings"] | None = None,
+        include: Literal["siblings", "columns"] | None = None,
         token: str | None = None,
     ) -> api.StoredVector:
         """Reads a vector. `ETag` is its version.
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
-            include: Also returns the open conflicts of the keys.
+            include: Also returns the open conflicts of the keys, or all other columns of the table.
             token: The token from the answer to a write. The answer then includes that write.
         """
         request = Request(
@@ -679,7 +679,7 @@ class AsyncVectorsCalls(AsyncCalls):
         filter: Mapping[str, Any] | None | Unset = UNSET,
         limit: int | None = None,
         cursor: str | None = None,
-        include: Sequence[Literal["embedding", "metadata", "version", "crdt"]] | None = None,
+        include: Sequence[Literal["embedding", "metadata", "version", "crdt", "columns"]] | None = None,
         fields: Sequence[str] | None = None,
         token: str | None = None,
     ) -> api.VectorPage:
@@ -688,7 +688,7 @@ class AsyncVectorsCalls(AsyncCalls):
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
             cursor: The `nextCursor` of the previous page.
-            include: Default: the metadata.
+            include: Default: the metadata. `columns` returns all other columns of the table.
             fields: Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached
                 table.
             token: The token from the answer to a write. The answer then includes that write.
@@ -719,7 +719,7 @@ class AsyncVectorsCalls(AsyncCalls):
         timeout_ms: int | None = None,
         filter: Mapping[str, Any] | None | Unset = UNSET,
         limit: int | None = None,
-        include: Sequence[Literal["embedding", "metadata", "version", "crdt"]] | None = None,
+        include: Sequence[Literal["embedding", "metadata", "version", "crdt", "columns"]] | None = None,
         fields: Sequence[str] | None = None,
         token: str | None = None,
     ) -> AsyncIterator[api.ListedVector]:

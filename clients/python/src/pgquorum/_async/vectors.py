@@ -152,7 +152,7 @@ class AsyncVectors(AsyncVectorsCalls):
         *,
         filter: Mapping[str, Any] | None = None,
         after: str | None = None,
-        include: Sequence[Literal["version", "crdt"]] = (),
+        include: Sequence[Literal["version", "crdt", "columns"]] = (),
         token: str | None = None,
     ) -> AsyncGenerator[api.ExportedVector, None]:
         """All vectors that pass the filter, each once. If the connection breaks, the export continues by itself.

@@ -153,7 +153,7 @@ class Vectors(VectorsCalls):
         *,
         filter: Mapping[str, Any] | None = None,
         after: str | None = None,
-        include: Sequence[Literal["version", "crdt"]] = (),
+        include: Sequence[Literal["version", "crdt", "columns"]] = (),
         token: str | None = None,
     ) -> Generator[api.ExportedVector, None, None]:
         """All vectors that pass the filter, each once. If the connection breaks, the export continues by itself.

@@ -35,6 +35,7 @@ export interface LevelReadOptions {
   readonly level: Exclude<Consistency, 'one'>;
   readonly deadline: Deadline;
   readonly siblings: boolean;
+  readonly columns?: boolean | undefined;
   readonly token: Token | null;
 }
 
@@ -209,7 +210,7 @@ export class LevelReader {
     },
   ): Promise<Answers | null> {
     const ids = items.map(({ id }) => id);
-    const { home, failed, level, siblings, deadline, token } = ask;
+    const { home, failed, level, siblings, columns, deadline, token } = ask;
     // `others` gets a node's versions as soon as they are read, because any difference matters at once. A node is added
     // to `held`, and so counts for the consistency level, only after these versions are on its disk.
     const others = new Map<RoutedNode, Digests>();
@@ -224,7 +225,7 @@ export class LevelReader {
     const { replicas } = this.#router;
     const keys = expectedKeys({ collection: group.collection, deadline }, items, this.#router.nodes);
     const readHome = () =>
-      replicas.of(home).readDurableRows(keys, { siblings, token }).catch(onFailure(home));
+      replicas.of(home).readDurableRows(keys, { siblings, columns, token }).catch(onFailure(home));
     const first = readHome();
     const asked = ask.others.map((node) =>
       replicas

@@ -34,6 +34,7 @@ const knownStalledMs = 25;
 export interface ReadCallOptions {
   readonly deadline: Deadline;
   readonly siblings: boolean;
+  readonly columns?: boolean | undefined;
   readonly token: Token | null;
   readonly level: Consistency;
 }
@@ -268,7 +269,7 @@ interface NodeRows {
   readonly rows: ReadonlyMap<string, StoredRow> | null;
 }
 
-type ReadHeldOptions = Pick<ReadCallOptions, 'token' | 'siblings' | 'deadline'>;
+type ReadHeldOptions = Pick<ReadCallOptions, 'token' | 'siblings' | 'columns' | 'deadline'>;
 
 const isNotYetVisible = (result: ReadResult): boolean =>
   'error' in result && result.error.code === 'not_yet_visible';

@@ -14,6 +14,8 @@ export interface StoredVector {
   readonly node: string;
   /** Only in collections that declare CRDT fields. */
   readonly crdt?: unknown;
+  /** All other columns of the table, if they were requested. */
+  readonly columns?: JsonText;
   /** Open conflicts of the key, if they were requested. */
   readonly siblings?: readonly Sibling[];
 }
@@ -46,6 +48,7 @@ function storedVector(row: StoredRow, { node, nameOf }: ReadFrom): StoredVector 
     embedding: row.embedding === null ? null : jsonOfEmbedding(row.embedding),
     metadata: row.metadata === null ? null : new JsonText(row.metadata),
     ...(row.crdt === undefined ? {} : { crdt: row.crdt }),
+    ...(row.columns === undefined ? {} : { columns: new JsonText(row.columns) }),
     version,
     node,
     ...(row.siblings === undefined

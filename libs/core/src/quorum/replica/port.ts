@@ -158,6 +158,7 @@ export type VersionKeys = AskedKeys & { readonly expected: ExpectedTopology | nu
 
 export interface RowOptions {
   readonly siblings: boolean;
+  readonly columns?: boolean | undefined;
   readonly token: Token | null;
 }
 
@@ -175,6 +176,8 @@ export interface StoredRow extends Partial<VersionColumns> {
   readonly embedding: string | null;
   readonly metadata: string | null;
   readonly crdt?: unknown;
+  /** All other columns as JSON text, if requested. */
+  readonly columns?: string;
   readonly siblings?: readonly SiblingJson[];
   /** All writes of the key that the node has merged, if requested. Null if the key has no version. */
   readonly seen?: Clock | null;

@@ -27,6 +27,8 @@ export interface ReadOptions {
   readonly level: Consistency;
   /** Also return the open conflicts of the keys. */
   readonly siblings: boolean;
+  /** Also return all other columns of the table. */
+  readonly columns: boolean;
   /** The read must see the writes that this token names. */
   readonly token: Token | null;
 }
@@ -74,12 +76,13 @@ export const parseWriteOptions = (query: QueryParameters): WriteOptions => ({
  */
 export function parseReadOptions(query: QueryParameters): ReadOptions {
   checkParameters(query, ['consistency', 'timeoutMs', 'token', 'include']);
-  const include = query['include'];
-  const siblings = include !== undefined && oneOf('include', include, ['siblings']) === 'siblings';
+  const include =
+    query['include'] === undefined ? null : oneOf('include', query['include'], ['siblings', 'columns']);
   return {
     timeoutMs: parseTimeout(query['timeoutMs']),
     level: parseLevel(query['consistency']) ?? 'one',
-    siblings,
+    siblings: include === 'siblings',
+    columns: include === 'columns',
     token: parseToken(query['token']),
   };
 }

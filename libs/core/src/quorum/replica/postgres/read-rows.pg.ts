@@ -5,7 +5,13 @@ import type { Node } from '../../../nodes/index.pg.ts';
 import type { CollectionRow } from '../../../tables/catalog.pg.ts';
 import { embeddingColumn, metadataColumn, type CollectionTable } from '../../../tables/definition.ts';
 import { inVersions, isVersionOfSql } from '../../../tables/key-sql.ts';
-import { chosenByIds, columnTextSql, idSql, type IsChosen } from '../../../tables/row-address.ts';
+import {
+  chosenByIds,
+  columnTextSql,
+  idSql,
+  otherColumnsSql,
+  type IsChosen,
+} from '../../../tables/row-address.ts';
 import { versionTable } from '../../../tables/trigger.ts';
 import { statement, type NamedStatement } from '../../../tables/write-statements.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
@@ -18,6 +24,7 @@ import type { Digest, Digests, StoredRow } from '../port.ts';
 
 export interface RowsWanted {
   readonly siblings: boolean;
+  readonly columns?: boolean | undefined;
   /** Also return which writes of the key the node has seen. */
   readonly seen?: boolean;
 }
@@ -50,7 +57,7 @@ function rowsStatement(
 ): NamedStatement {
   let known = statements.get(collection);
   if (known === undefined) statements.set(collection, (known = new Map()));
-  const kind = `${isOne} ${wanted.siblings} ${wanted.seen === true}`;
+  const kind = `${isOne} ${wanted.siblings} ${wanted.columns === true} ${wanted.seen === true}`;
   let found = known.get(kind);
   if (found === undefined) known.set(kind, (found = makeStatement(collection, wanted, isChosen)));
   return found;
@@ -67,13 +74,14 @@ function makeStatement(
       ? ''
       : `, pgquorum.crdt_values(v.crdt, ${quoteText(JSON.stringify(conflicts.crdt))}) as crdt`;
   const siblings = wanted.siblings ? `, ${siblingsSql(table, eitherId(table))} as siblings` : '';
+  const columns = wanted.columns ? `, ${otherColumnsSql(table, 't')}::text as columns` : '';
   const seen = wanted.seen === true ? ', coalesce(v.seen, v.clock) as seen' : '';
   const derived = table.embedded ? `, pgquorum.derived_from(v.request, v.counter) as "derivedFrom"` : '';
   return statement(
     `select ${eitherId(table)} as id, ${isThere(table, 't')} as present,
       ${columnTextSql('t', embeddingColumn(table))} as embedding,
       ${columnTextSql('t', metadataColumn(table))} as metadata, v.hlc::text as hlc, v.origin,
-      v.counter::text as counter, v.clock${crdt}${siblings}${seen}${derived}
+      v.counter::text as counter, v.clock${crdt}${siblings}${columns}${seen}${derived}
      from (select * from ${quoteTable({ schema: table.schema, name: table.table })} r where ${isChosen(table, 'r')}) t
      full join (select * from ${versionTable(table)} r where ${isChosen(inVersions(table), 'r')}) v
      on ${isVersionOfSql(table, 'v', 't')}`,

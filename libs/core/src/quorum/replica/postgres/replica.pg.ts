@@ -197,7 +197,10 @@ export class PostgresReplica implements Replica {
     }
   }
 
-  readRows(keys: AskedKeys, { token, siblings }: RowOptions): Promise<ReadonlyMap<string, StoredRow> | null> {
+  readRows(
+    keys: AskedKeys,
+    { token, siblings, columns }: RowOptions,
+  ): Promise<ReadonlyMap<string, StoredRow> | null> {
     const { collection, items } = keys;
     const ids = idsOf(keys);
     const shards = items.map(({ shard }) => shard);
@@ -205,7 +208,7 @@ export class PostgresReplica implements Replica {
       const [reached, found] = await inOneAnswer(client, () =>
         awaitAll([
           token === null ? undefined : isReached(client, collection, token, writesOf(token, ids)),
-          readRows(client, collection, ids, { siblings }),
+          readRows(client, collection, ids, { siblings, columns }),
           checkStillHeld(client, collection, shards),
         ]),
       );
@@ -213,7 +216,7 @@ export class PostgresReplica implements Replica {
     });
   }
 
-  readDurableRows(keys: ExpectedKeys, { token, siblings }: RowOptions): Promise<DurableRows> {
+  readDurableRows(keys: ExpectedKeys, { token, siblings, columns }: RowOptions): Promise<DurableRows> {
     const { collection, expected } = keys;
     const ids = idsOf(keys);
     const writes = token === null ? [] : writesOf(token, ids);
@@ -224,7 +227,7 @@ export class PostgresReplica implements Replica {
             ? Promise.resolve(true)
             : isReached(client, collection, token, []),
           writes.length === 0 ? Promise.resolve(new Set<string>()) : purgedAmong(client, collection, writes),
-          readRows(client, collection, ids, { siblings, seen: true }),
+          readRows(client, collection, ids, { siblings, columns, seen: true }),
           checkConfirmed(client, this.node),
         ]),
         flushVersions(client, collection, ids),
