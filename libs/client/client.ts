@@ -1,7 +1,7 @@
 /** The client for a gateway. It has a method for each route, grouped like the routes. */
 import { Groups, routes } from './calls.ts';
 import { Documents } from './documents.ts';
-import { localError, PgquorumError } from './error.ts';
+import { invalidRequest, localError, PgquorumError } from './error.ts';
 import { Leases } from './leases.ts';
 import { Cluster, Conflicts, DeadLetters, Jobs, Replication } from './admin.ts';
 import { serverEvents, type StreamOptions } from './server-events.ts';
@@ -29,6 +29,11 @@ export interface ClusterEvent extends EventData {
 export interface Change extends ChangeData {
   /** The position from which the stream can continue. Only the last change of a transaction has one. */
   readonly position: string | null;
+}
+
+/** The copy must be emptied, and its stored position deleted. All rows follow. */
+export interface Clear {
+  readonly op: 'clear';
 }
 
 /** The changes that one transaction made in one collection. */
@@ -120,10 +125,29 @@ export class PgquorumClient extends Groups {
    * Every committed change of a collection, from now on or after the `position` of a change. Reconnects and ends like
    * `events`.
    */
-  async *changes(
+  async *changes(collection: string, options: ChangesOptions = {}): AsyncGenerator<Change, void> {
+    if (options.from === 'snapshot') throw invalidRequest('from: to begin with all rows, call copy');
+    yield* this.#stream(collection, options) as AsyncGenerator<Change, void>;
+  }
+
+  /**
+   * All that is needed to keep a copy of a collection: `clear`, all rows and tombstones, and then the changes. Store a
+   * change only if its `order` is greater than that of its key in the copy. With `from`, an earlier copy is continued.
+   * Whenever changes are missing, it begins again with `clear`.
+   */
+  async *copy(collection: string, options: ChangesOptions = {}): AsyncGenerator<Change | Clear, void> {
+    for (let from = options.from ?? 'snapshot'; ; from = 'snapshot')
+      try {
+        return yield* this.#stream(collection, { ...options, from });
+      } catch (cause) {
+        if (!(cause instanceof PgquorumError) || cause.code !== 'position_expired') throw cause;
+      }
+  }
+
+  async *#stream(
     collection: string,
-    { from, until, onPosition, onWaiting, signal }: ChangesOptions = {},
-  ): AsyncGenerator<Change, void> {
+    { from, until, onPosition, onWaiting, signal }: ChangesOptions,
+  ): AsyncGenerator<Change | Clear, void> {
     const request = { path: requestTo(routes.streamChanges, { collection }).path, query: { from, until } };
     for await (const { id, type, data } of serverEvents(this.#transport, request, { signal })) {
       if (type === 'position') onWaiting?.((JSON.parse(data) as { waiting: Record<string, string> }).waiting);
@@ -159,8 +183,8 @@ export class PgquorumClient extends Groups {
   }
 
   /**
-   * The current position in the changes of a collection. To miss nothing, get the position first, then read all rows,
-   * then read the changes from the position on.
+   * The current position in the changes of a collection. A read that follows may still lack earlier changes, because
+   * its replica may lag. To keep a copy, call `copy`.
    */
   async position(collection: string, { signal }: { readonly signal?: AbortSignal } = {}): Promise<string> {
     const request = { path: requestTo(routes.streamChanges, { collection }).path, query: {} };

@@ -7,6 +7,7 @@ export {
   type Change,
   type ChangedTransaction,
   type ChangesOptions,
+  type Clear,
   type ClientOptions,
   type ClusterEvent,
   type Readiness,

@@ -437,8 +437,8 @@ export interface ReadQuery {
   readonly consistency?: Consistency;
   /** How long the gateway tries before it fails with timeout. */
   readonly timeoutMs?: number;
-  /** Also returns the open conflicts of the keys. */
-  readonly include?: 'siblings';
+  /** Also returns the open conflicts of the keys, or all other columns of the table. */
+  readonly include?: 'siblings' | 'columns';
   /** The token from the answer to a write. The answer then includes that write. */
   readonly token?: string;
 }
@@ -454,6 +454,8 @@ export interface StoredVector {
   readonly version: Version | null;
   readonly node: string;
   readonly crdt?: unknown;
+  /** All other columns of the table, with `include=columns`. */
+  readonly columns?: unknown;
   readonly siblings?: readonly Sibling[];
 }
 
@@ -501,8 +503,8 @@ export interface ListRequest {
   readonly limit?: number;
   /** The `nextCursor` of the previous page. */
   readonly cursor?: string;
-  /** Default: the metadata. */
-  readonly include?: readonly ('embedding' | 'metadata' | 'version' | 'crdt')[];
+  /** Default: the metadata. `columns` returns all other columns of the table. */
+  readonly include?: readonly ('embedding' | 'metadata' | 'version' | 'crdt' | 'columns')[];
   /** Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table. */
   readonly fields?: readonly string[];
   /** The token from the answer to a write. The answer then includes that write. */
@@ -518,7 +520,7 @@ export interface ListedVector {
   readonly id: string;
   readonly embedding?: Embedding | null;
   readonly metadata?: unknown;
-  /** The columns that `fields` names. Without it, a match has the column of the embedder. */
+  /** The columns that the request asks for. Without `fields`, a match has the column of the embedder. */
   readonly columns?: unknown;
   readonly crdt?: unknown;
   readonly version?: Version | null;
@@ -2218,6 +2220,8 @@ export interface ChangeData {
   readonly committedAt: string;
   readonly lsn: string;
   readonly transaction: TransactionPlace;
+  /** The version as text. Of two writes of a row, the one with the greater text is newer. */
+  readonly order?: string;
   readonly row?: Readonly<Record<string, unknown>> | null;
   /** Columns that this change did not write, and that have the values of a later change. */
   readonly laterColumns?: readonly string[];
@@ -2360,6 +2364,8 @@ export interface ExportedVector {
   readonly id: string;
   readonly embedding: Embedding | null;
   readonly metadata?: Metadata;
+  /** All other columns of the table. An import does not accept them. */
+  readonly columns?: Readonly<Record<string, unknown>>;
   readonly crdt?: Readonly<Record<string, unknown>>;
   readonly version?: Version;
 }
@@ -2484,7 +2490,7 @@ export interface Match {
   readonly group?: unknown;
   readonly embedding?: Embedding;
   readonly metadata?: unknown;
-  /** The columns that `fields` names. Without it, a match has the column of the embedder. */
+  /** The columns that the request asks for. Without `fields`, a match has the column of the embedder. */
   readonly columns?: unknown;
   readonly crdt?: unknown;
   readonly version?: Version | null;

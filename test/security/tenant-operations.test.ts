@@ -596,6 +596,10 @@ describe('when nodes write concurrently,', () => {
       if (kinds.add(change.operation).size === 3) break;
     }
     stream.cancel();
+
+    const copied = await allOf(acme.copy(collection, { until: 'now' }));
+    expect(copied).toContainEqual(expect.objectContaining({ op: 'delete', key: 'same' }));
+    expect(JSON.stringify(copied)).not.toMatch(/acm\b|acme\//);
   });
 });
 

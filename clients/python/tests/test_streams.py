@@ -111,3 +111,13 @@ def throttle_changing(client):
         finally:
             over.set()
         changing.result()
+
+
+def test_a_copy_has_the_existing_rows_and_begins_again_if_its_position_has_expired(client, docs):
+    client.vectors.upsert(docs, [{"id": id, "embedding": [1, 2]} for id in ["a", "b"]])
+    client.vectors.delete(docs, "b")
+    for begin in [None, "1~gone~log~0"]:
+        first, *changes = client.copy(docs, from_=begin, until="now")
+        assert first["op"] == "clear"
+        newest = {one["key"]: one["op"] for one in sorted(changes, key=lambda one: one["order"])}
+        assert (newest["a"], newest["b"]) == ("upsert", "delete")

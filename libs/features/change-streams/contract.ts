@@ -24,6 +24,10 @@ export const changeData = z
           .describe('Why the transaction does not come exactly as it was committed.'),
       })
       .meta({ id: 'TransactionPlace', description: 'The place of a change in its transaction.' }),
+    order: z
+      .string()
+      .optional()
+      .describe('The version as text. Of two writes of a row, the one with the greater text is newer.'),
     row: z.record(z.string(), z.unknown()).nullable().optional(),
     laterColumns: z
       .array(z.string())
@@ -56,14 +60,19 @@ export const api = operations('streams', {
     params: inCollection,
     headers: lastEventId,
     query: z.strictObject({
-      from: z.string().optional().describe('A position from this stream, `now` or `earliest`.'),
+      from: z
+        .string()
+        .optional()
+        .describe(
+          'A position from this stream, `now`, `earliest`, or `snapshot`, which begins with all rows.',
+        ),
       until: z
         .enum(['now'])
         .optional()
         .describe('Ends the stream after everything that was committed before the call.'),
     }),
     answers: stream(
-      'Server-sent events of the types upsert, delete and conflict with this data, and of the types position and end.',
+      'Server-sent events of the types upsert, delete and conflict with this data, and clear, position and end.',
       changeData,
     ),
   },

@@ -83,6 +83,7 @@ test('changes by SQL and by HTTP on all nodes are sent with row and version, for
       op: 'upsert',
       collection: 'docs',
       key: 'a1',
+      order: expect.stringMatching(/^\d{64}$/),
       shard: expect.any(Number),
       origin: 'n1',
       committedAt: expect.stringMatching(/^\d{4}-.*Z$/),

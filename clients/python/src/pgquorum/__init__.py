@@ -8,7 +8,7 @@ from ._async.leases import AsyncLease
 from ._async.transactions import AsyncTransaction
 from ._error import PgquorumError
 from ._request import UNSET
-from ._results import Arrays, Change, ChangedTransaction, ClusterEvent, Deleted, Readiness
+from ._results import Arrays, Change, ChangedTransaction, Clear, ClusterEvent, Deleted, Readiness
 from ._sync.client import Client
 from ._sync.leases import Lease
 from ._sync.transactions import Transaction
@@ -24,6 +24,7 @@ __all__ = [
     "AsyncTransaction",
     "Change",
     "ChangedTransaction",
+    "Clear",
     "Client",
     "ClusterEvent",
     "Deleted",

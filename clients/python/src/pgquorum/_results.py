@@ -1,6 +1,6 @@
 """The results of methods that are written by hand, where the API has no type for them."""
 
-from typing import Any, NamedTuple, NotRequired, TypedDict
+from typing import Any, Literal, NamedTuple, NotRequired, TypedDict
 
 from numpy.typing import NDArray
 
@@ -40,6 +40,12 @@ class Change(api.ChangeData):
     seen: NotRequired[Any]
     crdt: NotRequired[Any]
     conflicts: NotRequired[Any]
+
+
+class Clear(TypedDict):
+    """The copy must be emptied, and its stored position deleted. All rows follow."""
+
+    op: Literal["clear"]
 
 
 class ChangedTransaction(TypedDict):

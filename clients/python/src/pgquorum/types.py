@@ -606,8 +606,8 @@ class ReadQuery(TypedDict):
     consistency: NotRequired[Consistency]
     timeoutMs: NotRequired[int]
     """How long the gateway tries before it fails with timeout."""
-    include: NotRequired[Literal["siblings"]]
-    """Also returns the open conflicts of the keys."""
+    include: NotRequired[Literal["siblings", "columns"]]
+    """Also returns the open conflicts of the keys, or all other columns of the table."""
     token: NotRequired[str]
     """The token from the answer to a write. The answer then includes that write."""
 
@@ -629,6 +629,8 @@ class StoredVector(TypedDict):
     version: Version | None
     node: str
     crdt: NotRequired[Any]
+    columns: NotRequired[Any]
+    """All other columns of the table, with `include=columns`."""
     siblings: NotRequired[Sequence[Sibling]]
 
 
@@ -697,8 +699,8 @@ class ListRequest(TypedDict):
     limit: NotRequired[int]
     cursor: NotRequired[str]
     """The `nextCursor` of the previous page."""
-    include: NotRequired[Sequence[Literal["embedding", "metadata", "version", "crdt"]]]
-    """Default: the metadata."""
+    include: NotRequired[Sequence[Literal["embedding", "metadata", "version", "crdt", "columns"]]]
+    """Default: the metadata. `columns` returns all other columns of the table."""
     fields: NotRequired[Sequence[str]]
     """Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table."""
     token: NotRequired[str]
@@ -711,7 +713,7 @@ class ListedVector(TypedDict):
     embedding: NotRequired[Embedding | None]
     metadata: NotRequired[Any]
     columns: NotRequired[Any]
-    """The columns that `fields` names. Without it, a match has the column of the embedder."""
+    """The columns that the request asks for. Without `fields`, a match has the column of the embedder."""
     crdt: NotRequired[Any]
     version: NotRequired[Version | None]
 
@@ -2554,6 +2556,8 @@ class ChangeData(TypedDict):
     committedAt: str
     lsn: str
     transaction: TransactionPlace
+    order: NotRequired[str]
+    """The version as text. Of two writes of a row, the one with the greater text is newer."""
     row: NotRequired[Mapping[str, Any] | None]
     laterColumns: NotRequired[Sequence[str]]
     """Columns that this change did not write, and that have the values of a later change."""
@@ -2704,6 +2708,8 @@ class ExportedVector(TypedDict):
     id: str
     embedding: Embedding | None
     metadata: NotRequired[Metadata]
+    columns: NotRequired[Mapping[str, Any]]
+    """All other columns of the table. An import does not accept them."""
     crdt: NotRequired[Mapping[str, Any]]
     version: NotRequired[Version]
 
@@ -2803,7 +2809,7 @@ class Match(TypedDict):
     embedding: NotRequired[Embedding]
     metadata: NotRequired[Any]
     columns: NotRequired[Any]
-    """The columns that `fields` names. Without it, a match has the column of the embedder."""
+    """The columns that the request asks for. Without `fields`, a match has the column of the embedder."""
     crdt: NotRequired[Any]
     version: NotRequired[Version | None]
 

@@ -3,7 +3,7 @@ import { jsonValue, lsnText, type Commit, type TransactionPlace } from '#core/ch
 import { keyText, type ConflictRecord, type DataChange, type RowImage } from '#core/model/changes/change.ts';
 import { laterColumns, shownRow } from '#core/model/changes/delta.ts';
 import { eventId } from '#core/changelog/encoding/codec.ts';
-import type { Version } from '#core/model/versioning/version.ts';
+import { versionOrder, type Version } from '#core/model/versioning/version.ts';
 import { clockView, versionView, type NameOfNode } from '#core/model/versioning/version-view.ts';
 import { withoutColumns } from '#core/model/columns/state.ts';
 
@@ -73,6 +73,8 @@ export function changeJson(change: DataChange, { commit, origin, nameOf, place }
   if (change.kind === 'conflict')
     return jsonObject([...fields, ['conflict', recordJson(change.record, nameOf)]]);
   fields.push(['version', JSON.stringify(orderedVersion(change.version, nameOf))]);
+  const { epoch, hlc, dot } = change.version;
+  fields.push(['order', `"${versionOrder([String(epoch), String(hlc), dot.origin, String(dot.counter)])}"`]);
   if (change.seen !== null) fields.push(['seen', JSON.stringify(clockView(change.seen))]);
   const row = shownRow(change);
   fields.push(['row', row === null ? 'null' : rowJson(row)]);

@@ -15,7 +15,12 @@ import { problemOf, toPgquorumError } from '#host/gateway/http/problem.ts';
 import { Route, Rpc } from '#host/gateway/serving/decorators.ts';
 import { endOf } from '#host/gateway/serving/open-streams.ts';
 import { aliasIn } from '#host/gateway/serving/rights.guard.ts';
-import { ChangeOperations, type CollectionStep, type OpenChangeStream } from './changes.ts';
+import {
+  ChangeOperations,
+  type CollectionStep,
+  type OpenChangeStream,
+  type SnapshotStep,
+} from './changes.ts';
 
 /**
  * Send the stream position at least this often, even if there are no changes. Proxies close connections that are silent
@@ -96,6 +101,7 @@ export class ChangesController {
     const signal = AbortSignal.any([gone.signal, caller.signal]);
     try {
       const {
+        snapshot,
         position,
         steps,
         textOf,
@@ -107,19 +113,19 @@ export class ChangesController {
         until: until === '' ? undefined : until,
         caller: { ...caller, signal },
       });
+      let isFirst = true;
+      for await (const { changes, origin } of snapshot ?? []) {
+        if (isFirst) yield { clear: true };
+        isFirst = false;
+        for (const placed of changes) yield { change: messageOf(placed, origin) };
+      }
       yield { position: textOf(position) };
       const progress = new ProgressReports();
       for await (const step of steps) {
         const { changes, batch, origin, position: reached, waiting, isLast } = step;
         const position = batch?.position === null ? '' : textOf(reached);
-        for (const [at, { change, commit, place }] of changes.entries()) {
-          // Encode the change as the change log does, so that the client gets exactly the message that the log has.
-          const { value } = changeCodec().encode(change, commit, origin, place);
-          yield {
-            change: changeType().decode(value),
-            ...(at === changes.length - 1 ? { position } : {}),
-          };
-        }
+        for (const [at, placed] of changes.entries())
+          yield { change: messageOf(placed, origin), ...(at === changes.length - 1 ? { position } : {}) };
         if (isLast) return yield { position: textOf(reached) };
         if (progress.isDueAfter(step))
           yield { position: textOf(reached), waiting: Object.fromEntries(waiting) };
@@ -133,13 +139,23 @@ export class ChangesController {
 
   async #send(
     write: (text: string) => Promise<void>,
-    { position, steps, textOf }: OpenChangeStream,
+    { snapshot, position, steps, textOf }: OpenChangeStream,
   ): Promise<void> {
-    await write(`retry: 1000\n\n${showPosition(textOf(position), new Map())}`);
+    await write('retry: 1000\n\n');
+    // The rows have no position. So a client that connects again before their end gets `clear` and all rows again.
+    // `clear` waits for the first page, so that a client keeps its copy while no replica can be read.
+    let before = 'event: clear\ndata: {"op":"clear"}\n\n';
+    for await (const step of snapshot ?? []) {
+      await write(before + [...this.#show(step, null)].join(''));
+      before = ':\n\n'; // a sign of life, because a page may have only the rows of other tenants
+    }
+    await write(showPosition(textOf(position), new Map()));
     const progress = new ProgressReports();
     for await (const step of steps) {
-      if (step.changes.length > 0)
-        for (const text of this.#show(step, textOf(step.position))) await write(text);
+      if (step.changes.length > 0) {
+        const reached = step.batch!.position === null ? null : textOf(step.position);
+        for (const text of this.#show(step, reached)) await write(text);
+      }
       if (progress.isDueAfter(step)) await write(showPosition(textOf(step.position), step.waiting));
       if (step.isLast) await write(`id: ${textOf(step.position)}\nevent: end\ndata: {}\n\n`);
     }
@@ -149,16 +165,20 @@ export class ChangesController {
    * Formats changes as events. Only the last change of a transaction carries the position, so a client that reconnects
    * in the middle gets the whole transaction again. Yields one change at a time, because a transaction may be large.
    */
-  *#show({ changes, batch, origin }: CollectionStep, position: string): Generator<string, void> {
-    const id = batch!.position === null ? '' : `id: ${position}\n`;
-    const context = { commit: batch!, origin, nameOf: (number: number) => this.nodes.nameOf(number) };
-    for (const [at, { change, place }] of changes.entries())
+  *#show({ changes, origin }: SnapshotStep, position: string | null): Generator<string, void> {
+    const id = position === null ? '' : `id: ${position}\n`;
+    const context = { origin, nameOf: (number: number) => this.nodes.nameOf(number) };
+    for (const [at, { change, commit, place }] of changes.entries())
       yield (
         `${at === changes.length - 1 ? id : ''}event: ${operationOf(change)}\ndata: ` +
-        `${changeJson(change, { ...context, place })}\n\n`
+        `${changeJson(change, { ...context, commit, place })}\n\n`
       );
   }
 }
+
+/** Encodes the change as the change log does, so that the client gets exactly the message that the log has. */
+const messageOf = ({ change, commit, place }: SnapshotStep['changes'][number], origin: string): object =>
+  changeType().decode(changeCodec().encode(change, commit, origin, place).value);
 
 const showPosition = (position: string, waiting: ReadonlyMap<string, string>): string =>
   `id: ${position}\nevent: position\ndata: ${JSON.stringify({

@@ -2,12 +2,15 @@
 import type { OnApplicationShutdown, OnModuleDestroy } from '@nestjs/common';
 import { positionText, type StreamPosition } from '../streams/position.ts';
 import { TransactionPlaces, type PlacedChange } from '#core/changelog/index.ts';
-import type { ChangeStep, ChangeStreams } from '../streams/streams.ts';
+import type { ChangeStep, ChangeStreams, OpenChanges, OpenOptions } from '../streams/streams.ts';
+import { readSnapshot, type SnapshotPage } from '../streams/snapshot.pg.ts';
+import { hlcMs } from '#core/model/clocks/hlc.ts';
+import type { ReplicaRouter } from '#core/quorum/index.pg.ts';
 import type { Nodes } from '#core/nodes/index.pg.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { checkTenant, isOfTenant } from '#core/tables/tenants.ts';
 import { collectionEpochOf } from '#core/tables/epoch.ts';
-import { defaultTimeoutMs } from '#core/quorum/index.ts';
+import { defaultTimeoutMs, type Token } from '#core/quorum/index.ts';
 import { plainChange } from '#core/rows/index.ts';
 import type { Aliases, CollectionDirectory } from '#core/ddl/index.pg.ts';
 import { anyCollection, isDataChange, keyText, type DataChange } from '#core/model/changes/change.ts';
@@ -22,7 +25,7 @@ export interface ChangesCall {
   readonly collection: string;
   /** Set if the caller has named the collection by this alias. */
   readonly alias: string | undefined;
-  /** A position that an earlier stream returned, `now` or `earliest`. */
+  /** A position that an earlier stream returned, `now`, `earliest` or `snapshot`. */
   readonly from: string;
   /** `now` ends the stream when it has everything that is committed now. */
   readonly until: unknown;
@@ -37,7 +40,16 @@ export interface CollectionStep extends ChangeStep {
   readonly changes: readonly PlacedChange<DataChange>[];
 }
 
+/** Existing rows and tombstones, as changes. Each is a transaction of its own. */
+export interface SnapshotStep {
+  /** The node that was read. */
+  readonly origin: string;
+  readonly changes: readonly PlacedChange<DataChange>[];
+}
+
 export interface OpenChangeStream {
+  /** With `from=snapshot`: at least one step. `position` is valid only for a client that has got all of them. */
+  readonly snapshot: AsyncIterable<SnapshotStep> | null;
   readonly position: StreamPosition;
   readonly steps: AsyncGenerator<CollectionStep, void>;
   /** Formats a position for the client. */
@@ -51,6 +63,7 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
   readonly #directory: CollectionDirectory;
   readonly #aliases: Aliases;
   readonly #nodes: Nodes;
+  readonly #router: ReplicaRouter;
   readonly #open = new OpenStreams({ of: 'changes' });
 
   constructor({
@@ -58,16 +71,19 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
     directory,
     aliases,
     nodes,
+    router,
   }: {
     streams: ChangeStreams;
     directory: CollectionDirectory;
     aliases: Aliases;
     nodes: Nodes;
+    router: ReplicaRouter;
   }) {
     this.#streams = streams;
     this.#directory = directory;
     this.#aliases = aliases;
     this.#nodes = nodes;
+    this.#router = router;
   }
 
   /**
@@ -88,24 +104,50 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
     return this.#open.open(caller, async (signal) => {
       const found = await this.#directory.get(collection, deadlineIn(defaultTimeoutMs, signal));
       checkTenant(found, caller.tenant);
-      const { position, steps } = await this.#streams.open({
-        from,
+      const ends = async () =>
+        new Map(
+          (await this.#barriers(signal)).map(({ origin, position }) => [origin.name, BigInt(position)]),
+        );
+      const options = { from, signal, caller, until: until === undefined ? undefined : ends };
+      const { position, steps, pages } =
+        from === 'snapshot'
+          ? await this.#openSnapshot(collection, options)
+          : { ...(await this.#streams.open(options)), pages: null };
+      return {
+        snapshot: pages && asChanges(pages, found, caller.tenant),
+        position,
+        steps: ofCollection(steps, found, caller.tenant, checkName),
+        textOf,
         signal,
-        caller,
-        until: until === undefined ? undefined : () => this.#barriers(signal),
-      });
-      return { position, steps: ofCollection(steps, found, caller.tenant, checkName), textOf, signal };
+      };
     });
   }
 
-  async #barriers(signal: AbortSignal): Promise<Map<string, bigint>> {
+  async #openSnapshot(
+    collection: string,
+    options: OpenOptions & Pick<ChangesCall, 'caller'>,
+  ): Promise<OpenChanges & { pages: AsyncIterable<SnapshotPage> }> {
+    const { signal, caller } = options;
+    const streams = this.#streams;
+    const { position } = await streams.open({ from: 'now', signal });
+    const positions = (await this.#barriers(signal)).map(
+      ({ origin, ...barrier }) => ({ ...barrier, origin: origin.number }) as Token['positions'][number],
+    );
+    // The stream is opened after the last page, which checks that its position has not expired meanwhile.
+    async function* steps(): OpenChanges['steps'] {
+      yield* (await streams.open({ ...options, from: positionText(position) })).steps;
+    }
+    const token = { collection, writes: [], positions };
+    return { position, steps: steps(), pages: readSnapshot(this.#router, { token, signal, caller }) };
+  }
+
+  #barriers(signal: AbortSignal): Promise<Awaited<ReturnType<PostgresLog['barrier']>>[]> {
     const deadline = deadlineIn(defaultTimeoutMs, signal);
-    const barriers = await Promise.all(
+    return Promise.all(
       this.#nodes.all.map((node) =>
         node.run(deadline, (client) => new PostgresLog({ node, client }).barrier()),
       ),
     );
-    return new Map(barriers.map(({ origin, position }) => [origin.name, BigInt(position)]));
   }
 
   onModuleDestroy(): void {
@@ -132,6 +174,24 @@ function forTenant({ name, table, epoch }: CollectionRow, tenant: string, change
   return written === BigInt(epoch) && isOfTenant(tenant, keyText(change.key))
     ? [plainChange(table, tenant, change)]
     : [];
+}
+
+async function* asChanges(
+  pages: AsyncIterable<SnapshotPage>,
+  found: CollectionRow,
+  tenant: string | null,
+): AsyncGenerator<SnapshotStep, void> {
+  const place = { index: 0, last: true, rowByRow: 'fetched' } as const;
+  for await (const { node, states } of pages)
+    yield {
+      origin: node,
+      changes: states.flatMap((state) => {
+        const { dot, hlc } = state.version;
+        const commit = { origin: dot.origin, commitTimeMs: hlcMs(hlc), commitLsn: 0n };
+        const changes = tenant === null ? [state] : forTenant(found, tenant, state);
+        return changes.map((change) => ({ change, commit, place }));
+      }),
+    };
 }
 
 async function* ofCollection(

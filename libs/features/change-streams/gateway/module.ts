@@ -7,6 +7,7 @@ import { KafkaSource } from '../streams/source.kafka.ts';
 import { WalSource } from '../streams/source.pg.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
 import { Aliases, CollectionDirectory } from '#core/ddl/index.pg.ts';
+import { ReplicaRouter } from '#core/quorum/index.pg.ts';
 import { topicName } from '#core/model/names.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { provide, SETTINGS } from '#host/gateway/core.module.ts';
@@ -18,9 +19,15 @@ import { ChangeOperations } from './changes.ts';
   providers: [
     provide(
       ChangeOperations,
-      [SETTINGS, Nodes, CollectionDirectory, Aliases],
-      (settings, nodes, directory, aliases) =>
-        new ChangeOperations({ streams: openChangeStreams(settings, nodes), directory, aliases, nodes }),
+      [SETTINGS, Nodes, CollectionDirectory, Aliases, ReplicaRouter],
+      (settings, nodes, directory, aliases, router) =>
+        new ChangeOperations({
+          streams: openChangeStreams(settings, nodes),
+          directory,
+          aliases,
+          nodes,
+          router,
+        }),
     ),
   ],
 })

@@ -14,10 +14,10 @@ from .. import types as api
 from .._error import error_of, is_busy, is_in_doubt
 from .._progress import Progress, Reporter
 from .._request import UNSET, CommitOptions, Request, Unset, parsed
-from .._results import Change, ChangedTransaction, ClusterEvent, Readiness
+from .._results import Change, ChangedTransaction, Clear, ClusterEvent, Readiness
 from .._runtime import async_sleep
 from .._settings import Gateways, Settings, pause_seconds
-from ..errors import ConnectionFailed, DeadlineExceeded, JobCancelled, NotReady, PgquorumError
+from ..errors import ConnectionFailed, DeadlineExceeded, JobCancelled, NotReady, PgquorumError, PositionExpired
 from .calls import AsyncGroups, AsyncJobsCalls
 from .documents import AsyncDocuments
 from .leases import AsyncLeases
@@ -189,6 +189,44 @@ class AsyncClient(AsyncGroups):
             on_position: Gets each position that comes without a change, such as that of the end.
             on_waiting: Gets, with each report of progress, the nodes whose changes do not arrive, and the reasons.
         """
+        if from_ == "snapshot":
+            raise ValueError("to begin with all rows, call copy")
+        async with aclosing(self._stream(collection, from_, until, on_position, on_waiting)) as stream:
+            async for change in stream:
+                yield change
+
+    async def copy(
+        self,
+        collection: str,
+        *,
+        from_: str | None = None,
+        until: Literal["now"] | None = None,
+        on_position: Callable[[str], object] | None = None,
+        on_waiting: Callable[[Mapping[str, str]], object] | None = None,
+    ) -> AsyncGenerator[Change | Clear, None]:
+        """All that is needed to keep a copy of a collection: `clear`, all rows and tombstones, and then the changes.
+
+        Store a change only if its `order` is greater than that of its key in the copy. Whenever changes are missing,
+        it begins again with `clear`. The arguments are those of `changes`, and `from_` continues an earlier copy.
+        """
+        begin = from_ or "snapshot"
+        while True:
+            try:
+                async with aclosing(self._stream(collection, begin, until, on_position, on_waiting)) as stream:
+                    async for change in stream:
+                        yield change
+                return
+            except PositionExpired:
+                begin = "snapshot"
+
+    async def _stream(
+        self,
+        collection: str,
+        from_: str | None,
+        until: Literal["now"] | None,
+        on_position: Callable[[str], object] | None,
+        on_waiting: Callable[[Mapping[str, str]], object] | None,
+    ) -> AsyncGenerator[Change, None]:
         async with aclosing(self._changes(collection, {"from": from_, "until": until})) as events:
             async for id, type, data in events:
                 if type == "position" and on_waiting is not None:
@@ -224,7 +262,7 @@ class AsyncClient(AsyncGroups):
                     yield {"origin": origin, "changes": changes, "position": change["position"], "rowByRow": why}
 
     async def position(self, collection: str) -> str:
-        """The position of now. To miss nothing: get it, read all rows, and then read the changes from it."""
+        """The position of now. A later read may lack earlier changes, so use `copy` to keep a copy."""
         async with aclosing(self._changes(collection, {})) as events:
             async for id, _, _ in events:
                 if id is not None:

@@ -14,10 +14,10 @@ from .. import types as api
 from .._error import error_of, is_busy, is_in_doubt
 from .._progress import Progress, Reporter
 from .._request import UNSET, CommitOptions, Request, Unset, parsed
-from .._results import Change, ChangedTransaction, ClusterEvent, Readiness
+from .._results import Change, ChangedTransaction, Clear, ClusterEvent, Readiness
 from .._runtime import sleep
 from .._settings import Gateways, Settings, pause_seconds
-from ..errors import ConnectionFailed, DeadlineExceeded, JobCancelled, NotReady, PgquorumError
+from ..errors import ConnectionFailed, DeadlineExceeded, JobCancelled, NotReady, PgquorumError, PositionExpired
 from .calls import Groups, JobsCalls
 from .documents import Documents
 from .leases import Leases
@@ -179,6 +179,7 @@ class Client(Groups):
         from_: str | None = None,
         until: Literal["now"] | None = None,
         on_position: Callable[[str], object] | None = None,
+        on_waiting: Callable[[Mapping[str, str]], object] | None = None,
     ) -> Generator[Change, None, None]:
         """Every committed change of a collection, at least once. It reconnects by itself.
 
@@ -186,9 +187,50 @@ class Client(Groups):
             from_: A position, or `earliest`. Default: from the moment when the iteration begins.
             until: Ends the stream when it has returned everything that was committed before the iteration began.
             on_position: Gets each position that comes without a change, such as that of the end.
+            on_waiting: Gets, with each report of progress, the nodes whose changes do not arrive, and the reasons.
         """
+        if from_ == "snapshot":
+            raise ValueError("to begin with all rows, call copy")
+        with closing(self._stream(collection, from_, until, on_position, on_waiting)) as stream:
+            for change in stream:
+                yield change
+
+    def copy(
+        self,
+        collection: str,
+        *,
+        from_: str | None = None,
+        until: Literal["now"] | None = None,
+        on_position: Callable[[str], object] | None = None,
+        on_waiting: Callable[[Mapping[str, str]], object] | None = None,
+    ) -> Generator[Change | Clear, None, None]:
+        """All that is needed to keep a copy of a collection: `clear`, all rows and tombstones, and then the changes.
+
+        Store a change only if its `order` is greater than that of its key in the copy. Whenever changes are missing,
+        it begins again with `clear`. The arguments are those of `changes`, and `from_` continues an earlier copy.
+        """
+        begin = from_ or "snapshot"
+        while True:
+            try:
+                with closing(self._stream(collection, begin, until, on_position, on_waiting)) as stream:
+                    for change in stream:
+                        yield change
+                return
+            except PositionExpired:
+                begin = "snapshot"
+
+    def _stream(
+        self,
+        collection: str,
+        from_: str | None,
+        until: Literal["now"] | None,
+        on_position: Callable[[str], object] | None,
+        on_waiting: Callable[[Mapping[str, str]], object] | None,
+    ) -> Generator[Change, None, None]:
         with closing(self._changes(collection, {"from": from_, "until": until})) as events:
             for id, type, data in events:
+                if type == "position" and on_waiting is not None:
+                    on_waiting(data["waiting"])
                 if type not in ("position", "end"):
                     yield cast(Change, {**data, "position": id})
                 elif on_position is not None and id is not None:
@@ -203,10 +245,12 @@ class Client(Groups):
         from_: str | None = None,
         until: Literal["now"] | None = None,
         on_position: Callable[[str], object] | None = None,
+        on_waiting: Callable[[Mapping[str, str]], object] | None = None,
     ) -> Generator[ChangedTransaction, None, None]:
         """Like `changes`, but returns the changes of each transaction together. A very large one comes in parts."""
         begun: dict[str, list[Change]] = {}
-        with closing(self.changes(collection, from_=from_, until=until, on_position=on_position)) as stream:
+        stream = self.changes(collection, from_=from_, until=until, on_position=on_position, on_waiting=on_waiting)
+        with closing(stream):
             for change in stream:
                 origin, place = change["origin"], change["transaction"]
                 # After a reconnect, a transaction that had not ended comes again from its start.
@@ -218,7 +262,7 @@ class Client(Groups):
                     yield {"origin": origin, "changes": changes, "position": change["position"], "rowByRow": why}
 
     def position(self, collection: str) -> str:
-        """The position of now. To miss nothing: get it, read all rows, and then read the changes from it."""
+        """The position of now. A later read may lack earlier changes, so use `copy` to keep a copy."""
         with closing(self._changes(collection, {})) as events:
             for id, _, _ in events:
                 if id is not None:
@@ -267,8 +311,9 @@ class Client(Groups):
                             fields[name] = value.removeprefix(b" ")
                             continue
                         event, fields = fields, {}
-                        # The stream ends after an error. If it lasts, the next request is refused with it.
-                        if b"data" in event and event.get(b"event") != b"error":
+                        if event.get(b"event") == b"error":
+                            raise error_of(parsed(event[b"data"]))
+                        if b"data" in event:
                             id = event[b"id"].decode() if b"id" in event else None
                             last, failures = id or last, 0
                             yield id, event.get(b"event", b"message").decode(), parsed(event[b"data"])
