@@ -12,6 +12,7 @@ import {
   replicasAreEqual,
   slotsHaveReaders,
 } from './checkers/cluster.ts';
+import { copies } from './checkers/copies.ts';
 import type { Choice } from './choice.ts';
 import { hasFeature, startCluster, type Cluster, type ClusterOptions } from './cluster.ts';
 import { publicationRemade, sessionsEnded, slotDropped } from './faults/database.ts';
@@ -43,6 +44,8 @@ export const workloads: readonly Workload[] = [
   searches,
   // No `truncate` here: it would wait for a running backup, and all writers of its table would wait behind it.
   contended({ truncates: false }),
+  // Without Kafka, a stream keeps a slot, which `slotDropped` and `slotsHaveReaders` do not expect.
+  (run) => copies(run.cluster.brokers.length > 0 ? ['docs', 'legacy'] : [])(run),
   shop,
   orderedWrites,
   versionedWrites,

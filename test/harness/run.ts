@@ -170,7 +170,7 @@ export class Run implements AsyncDisposable {
   readonly #number = (runs += 1);
   readonly #beganMs = performance.now();
   readonly #collections = new Set<string>();
-  readonly #loads = new Map<string, Load>();
+  readonly #loads: Load[] = [];
   /** For each kind of work, how often it was done, and how often it failed with each code. */
   readonly #work = new Map<string, { done: number; [code: string]: number }>();
   /** For each kind of work or check, the text of each finding. */
@@ -197,10 +197,10 @@ export class Run implements AsyncDisposable {
     run.say(`PGQUORUM_TEST_SEED=${run.#seed}; the logs are in ${cluster.folder}`);
     for (const workload of workloads) {
       const load = await workload(run);
-      run.#loads.set(Object.keys(load.steps).join(', '), load);
+      run.#loads.push(load);
       Object.assign(run.faults, load.faults);
     }
-    for (const { steps, pauseMs, clients = 1 } of run.#loads.values())
+    for (const { steps, pauseMs, clients = 1 } of run.#loads)
       for (const [kind, step] of Object.entries(steps)) {
         run.#work.set(kind, { done: 0 });
         for (let at = 0; at < clients; at++)
@@ -294,7 +294,9 @@ export class Run implements AsyncDisposable {
     for (const [kind, counts] of this.#work) this.say(`${kind}: ${JSON.stringify(counts)}`);
     for (const checker of checkers) await this.#check(checker);
     this.say('the nodes are idle');
-    await Promise.all([...this.#loads].map(([kinds, load]) => this.guard(kinds, () => load.check?.())));
+    await Promise.all(
+      this.#loads.map((load) => this.guard(Object.keys(load.steps).join(', '), () => load.check?.())),
+    );
     for (const checker of last) await this.#check(checker);
     this.say('the checks have ended');
     if (this.#findings.size > 0) throw new Findings(this.#seed, this.#findings);
