@@ -80,8 +80,7 @@ const common = {
   external: [...withFiles, ...optional, ...loadedLater.map(({ file }) => `*/${file}`)],
   // CommonJS packages in the bundle need `require` for Node's own modules.
   banner: {
-    js: `import { createRequire as __createRequire } from 'node:module';
-const require = __createRequire(import.meta.url);`,
+    js: "const require = process.getBuiltinModule('node:module').createRequire(import.meta.url);",
   },
   plugins: [requireHttp],
   logLevel: 'warning',
