@@ -137,7 +137,10 @@ class Leaf {
       pathInSchema: chunk.path_in_schema,
       schemaPath: path,
       // Hides the DECIMAL type from hyparquet, which would round decimals to doubles.
-      element: element.converted_type === 'DECIMAL' ? { ...element, converted_type: undefined } : element,
+      element:
+        scaleOf(element) === null
+          ? element
+          : { ...element, converted_type: undefined, logical_type: undefined },
       parsers,
       compressors,
       utf8: false,
@@ -191,10 +194,10 @@ class Leaf {
         this.#dictionary = convert(page.data!, this.#decoder);
         continue;
       }
-      const { converted_type: type, scale = 0 } = this.path.at(-1)!.element;
+      const scale = scaleOf(this.path.at(-1)!.element);
       return {
         data:
-          type === 'DECIMAL'
+          scale !== null
             ? Array.from(page.data as unknown[], (unscaled) => decimalOf(unscaled, scale))
             : page.data!,
         definitions: new Uint8Array(page.definitionLevels ?? []),
@@ -219,6 +222,16 @@ class Leaf {
       }
     }
   }
+}
+
+/** The decimal places of a column, or null if it is no decimal. A file may say that in the old or the new way. */
+function scaleOf({
+  converted_type: old,
+  logical_type: type,
+  scale = 0,
+}: SchemaTree['element']): number | null {
+  if (type?.type === 'DECIMAL') return type.scale;
+  return old === 'DECIMAL' ? scale : null;
 }
 
 /** A decimal is stored as an integer, or as the bytes of one, most significant byte first. */
