@@ -103,7 +103,7 @@ describeInBrowser('the console', (open) => {
       await page.keyboard.press('Enter');
       await hasFocus(heading(page, 'Not found'));
       const titles = await views(page).allTextContents();
-      expect(titles).toHaveLength(13);
+      expect(titles).toHaveLength(14);
       for (const title of titles.toReversed()) {
         const link = views(page).filter({ hasText: title });
         while ((await link.and(page.locator(':focus')).count()) === 0) await page.keyboard.press('Shift+Tab');
