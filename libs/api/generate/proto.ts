@@ -168,7 +168,9 @@ class Schema {
 
   #unused(name: string): string {
     if (this.#own.has(name) || this.#messages.has(name))
-      throw new Error(`there is already a message ${name}: give the schema another id`);
+      throw new Error(
+        `there is already a message ${name}: give the schema another id, or the RPC another name`,
+      );
     return name;
   }
 
