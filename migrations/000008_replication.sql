@@ -316,19 +316,17 @@ comment on table pgquorum.sent is
   'With Kafka: up to this position in its WAL this node had sent everything to its topic, which then ended at log_end.'
   ' When the topic has lost its end, sending begins again at such a position.';
 
-create table pgquorum.published (
-  format text collate "C" not null,
-  age smallint not null,
-  log_id text collate "C" not null,
-  position bigint not null,
-  log_end text collate "C" not null,
-  constraint published_pkey primary key (format, age)
+create unlogged table pgquorum.table_topic_report (
+  only_row boolean not null default true,
+  epoch bigint not null,
+  topics jsonb not null,
+  constraint table_topic_report_pkey primary key (only_row),
+  constraint table_topic_report_only_row check (only_row)
 ) with (fillfactor = 50);
-comment on table pgquorum.published is
-  'With Kafka: how far the changes in this node''s topic were published again in another format, for other programs.';
-comment on column pgquorum.published.age is
-  '0 = now; 1 and 2 = at two earlier times, in case the topic has lost its end.';
-comment on column pgquorum.published.log_end is 'Where the topic of the other format ended then.';
+comment on table pgquorum.table_topic_report is
+  'The state of the table topics, as the replicator of this node has last reported it while it published them.';
+comment on column pgquorum.table_topic_report.epoch is
+  'The epoch of the publisher''s lease. The report is out of date if the lease has another epoch now.';
 
 create table pgquorum.change_anchor (
   only_row boolean not null default true,

@@ -21,6 +21,12 @@ const results = {
     ['1 % pass', 'searches at 0.995, 1 % pass', "Weaviate's rate"],
     ['one write at a time', 'one upsert, one client, median', "Weaviate's time"],
   ],
+  'table-topics': [
+    ['the first snapshot', 'the first snapshot', "Debezium's rate"],
+    ['a comparison', 'a comparison that finds nothing', 'a million in five minutes'],
+    ['memory of the publisher', 'highest memory of the publisher', 'that for a quarter'],
+    ['from a commit to a consumer', 'from a commit to a consumer, 500 rows/s', '50 ms'],
+  ],
   'gateway-levels': [
     ['16 clients write at `quorum`', 'quorum, 16 clients', 'the rate at `one`'],
     ['the same at `all`', 'all, 16 clients', 'the rate at `one`'],

@@ -10551,37 +10551,6 @@ ALTER TABLE ONLY pgquorum.proposal ALTER COLUMN body SET STORAGE EXTERNAL;
 COMMENT ON TABLE pgquorum.proposal IS 'Commands that processes want decided. The Raft member of this node takes them. They may get lost: the proposer asks again.';
 
 --
--- Name: published; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.published (
-    format text NOT NULL COLLATE pg_catalog."C",
-    age smallint NOT NULL,
-    log_id text NOT NULL COLLATE pg_catalog."C",
-    "position" bigint NOT NULL,
-    log_end text NOT NULL COLLATE pg_catalog."C"
-)
-WITH (fillfactor='50');
-
---
--- Name: TABLE published; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.published IS 'With Kafka: how far the changes in this node''s topic were published again in another format, for other programs.';
-
---
--- Name: COLUMN published.age; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.published.age IS '0 = now; 1 and 2 = at two earlier times, in case the topic has lost its end.';
-
---
--- Name: COLUMN published.log_end; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.published.log_end IS 'Where the topic of the other format ended then.';
-
---
 -- Name: pulse; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -11256,6 +11225,30 @@ COMMENT ON COLUMN pgquorum.source.kind IS 'The kind that the topology has decide
 --
 
 COMMENT ON COLUMN pgquorum.source.read_kind IS 'The kind with which the log is read now. The edge reconciles it with the decided kind.';
+
+--
+-- Name: table_topic_report; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.table_topic_report (
+    only_row boolean DEFAULT true NOT NULL,
+    epoch bigint NOT NULL,
+    topics jsonb NOT NULL,
+    CONSTRAINT table_topic_report_only_row CHECK (only_row)
+)
+WITH (fillfactor='50');
+
+--
+-- Name: TABLE table_topic_report; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.table_topic_report IS 'The state of the table topics, as the replicator of this node has last reported it while it published them.';
+
+--
+-- Name: COLUMN table_topic_report.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.table_topic_report.epoch IS 'The epoch of the publisher''s lease. The report is out of date if the lease has another epoch now.';
 
 --
 -- Name: topology; Type: TABLE; Schema: pgquorum; Owner: -
@@ -12458,13 +12451,6 @@ ALTER TABLE ONLY pgquorum.proposal
     ADD CONSTRAINT proposal_pkey PRIMARY KEY (id);
 
 --
--- Name: published published_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.published
-    ADD CONSTRAINT published_pkey PRIMARY KEY (format, age);
-
---
 -- Name: pulse pulse_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -12631,6 +12617,13 @@ ALTER TABLE ONLY pgquorum.signing_key
 
 ALTER TABLE ONLY pgquorum.source
     ADD CONSTRAINT source_pkey PRIMARY KEY (origin, log);
+
+--
+-- Name: table_topic_report table_topic_report_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.table_topic_report
+    ADD CONSTRAINT table_topic_report_pkey PRIMARY KEY (only_row);
 
 --
 -- Name: topology_part topology_part_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

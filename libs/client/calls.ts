@@ -121,6 +121,9 @@ export const routes = {
   setBackupSchedule: { method: 'PUT', path: '/v1/backups/schedule', repeatable: true },
   deleteBackupSchedule: { method: 'DELETE', path: '/v1/backups/schedule', repeatable: true },
   streamChanges: { method: 'GET', path: '/v1/changes/{collection}', repeatable: true },
+  listTableTopics: { method: 'GET', path: '/v1/table-topics', repeatable: true },
+  setTableTopic: { method: 'PUT', path: '/v1/table-topics/{collection}', repeatable: true },
+  deleteTableTopic: { method: 'DELETE', path: '/v1/table-topics/{collection}', repeatable: true },
   reembedCollection: { method: 'POST', path: '/v1/collections/{name}/reembed', repeatable: false },
   listEmbedders: { method: 'GET', path: '/v1/embedders', repeatable: true },
   putDocument: { method: 'PUT', path: '/v1/collections/{collection}/documents', repeatable: true },
@@ -601,6 +604,23 @@ export class BackupsCalls extends Calls {
   }
 }
 
+export class TableTopicsCalls extends Calls {
+  /** The collections that have a table topic, with its lag and its comparisons. */
+  async list(options?: CallOptions): Promise<Api.TableTopicPage['items']> {
+    return (await this.transport.json<Api.TableTopicPage>(requestTo(routes.listTableTopics), options)).items;
+  }
+
+  /** Publishes all rows of a collection to a compacted topic. For an existing topic, starts a comparison. */
+  set(collection: string, body: Api.TableTopicRequest, options?: CallOptions): Promise<Api.TableTopic> {
+    return this.transport.json(requestTo(routes.setTableTopic, { collection }, { body }), options);
+  }
+
+  /** Stops publishing a collection. Its topic stays in Kafka. */
+  delete(collection: string, options?: CallOptions): Promise<void> {
+    return this.transport.json(requestTo(routes.deleteTableTopic, { collection }), options);
+  }
+}
+
 export class DocumentsCalls extends Calls {
   /** The documents of a collection, with the numbers of their passages. */
   list(collection: string, query: Api.DocumentQuery = {}, options?: CallOptions): Promise<Api.DocumentPage> {
@@ -633,6 +653,7 @@ export class Groups {
   readonly embedded: EmbeddedCalls;
   readonly access: AccessCalls;
   readonly backups: BackupsCalls;
+  readonly tableTopics: TableTopicsCalls;
   readonly documents: DocumentsCalls;
   readonly transactions: TransactionsCalls;
 
@@ -649,6 +670,7 @@ export class Groups {
     this.embedded = new EmbeddedCalls(transport);
     this.access = new AccessCalls(transport);
     this.backups = new BackupsCalls(transport);
+    this.tableTopics = new TableTopicsCalls(transport);
     this.documents = new DocumentsCalls(transport);
     this.transactions = new TransactionsCalls(transport);
   }

@@ -1509,6 +1509,8 @@ export interface Health {
   readonly lostWrites?: readonly LostWrites[];
   /** How far the archive of changes reaches. Absent while none is known. */
   readonly archive?: ArchiveStatus;
+  /** Absent if no collection has one. */
+  readonly tableTopics?: readonly TableTopic[];
   /** Absent if there is none. They are a problem only after 30 seconds. */
   readonly transactionsInDoubt?: InDoubtSummary;
   /** The tables of attached schemas that are not replicated. Absent if there is none. */
@@ -1608,7 +1610,9 @@ export interface HealthProblem {
     | 'backup_failed'
     | 'backup_overdue'
     | 'archive_behind'
-    | 'archive_broken';
+    | 'archive_broken'
+    | 'table_topic_behind'
+    | 'table_topic_broken';
   /** The node that has the problem. For an edge, the node that receives the changes. */
   readonly node?: string;
   /** For an edge, the node that the changes come from. */
@@ -1676,6 +1680,42 @@ export interface ArchiveStatus {
   readonly completeAt?: string;
   /** The age of `completeAt`. */
   readonly completeLagMs?: number;
+}
+
+export interface TableTopic {
+  readonly collection: string;
+  readonly topic: string;
+  readonly format: 'debezium' | 'debezium-schema';
+  readonly partitions: number;
+  /** When it was last switched on. */
+  readonly since: string;
+  /** Only `following` means that the topic has all rows, except those that wait. */
+  readonly state: 'starting' | 'comparing' | 'following' | 'waiting' | 'broken' | 'no_collection';
+  /** Why it is `waiting` or `broken`. */
+  readonly problem?: string;
+  /** The node whose replicator publishes. */
+  readonly publisher?: string;
+  /** The nodes from which the rows are read. */
+  readonly sources: readonly string[];
+  /** The rows that are known to differ from the topic. */
+  readonly waitingRows?: number;
+  /** How long the oldest write has waited for the topic. */
+  readonly lagMs?: number;
+  /** A comparison that runs or waits. Until it ends, the topic may lack earlier writes. */
+  readonly comparison?: DueComparison;
+  readonly lastComparison?: LastComparison;
+}
+
+export interface DueComparison {
+  readonly cause: string;
+  readonly dueForMs: number;
+}
+
+export interface LastComparison {
+  readonly cause: string;
+  readonly endedAt: string;
+  readonly tookMs: number;
+  readonly differences: number;
 }
 
 export interface InDoubtSummary {
@@ -2235,6 +2275,18 @@ export interface TransactionPlace {
   readonly last: boolean;
   /** Why the transaction does not come exactly as it was committed. */
   readonly rowByRow?: 'size' | 'fetched' | 'incomplete';
+}
+
+export interface TableTopicPage {
+  readonly items: readonly TableTopic[];
+  readonly nextCursor?: string;
+}
+
+export interface TableTopicRequest {
+  /** Kafka Connect needs the schema in each message. Default: `debezium-schema`. */
+  readonly format?: 'debezium' | 'debezium-schema';
+  /** Fixed when the topic is made. Default: 1. */
+  readonly partitions?: number;
 }
 
 export interface ReembedRequest {

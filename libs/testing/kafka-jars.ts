@@ -3,13 +3,12 @@ import { javaProblem, kafkaJars, kafkaLogging, kafkaVersion } from '#local-clust
 import { mavenJars, type Artifact, type Jars } from '#local-cluster/maven.ts';
 import { skipped } from './variables.ts';
 
-/** Kafka Connect with its file sink, Debezium's JDBC sink, and the classes that Debezium's consumers use. */
+/** Kafka Connect with one connector of Debezium. */
 const debeziumVersion = '3.2.0.Final';
-const connectArtifacts: readonly Artifact[] = [
+const connectArtifacts = (connector: string): Artifact[] => [
   { group: 'org.apache.kafka', name: 'connect-runtime', version: kafkaVersion },
-  { group: 'org.apache.kafka', name: 'connect-file', version: kafkaVersion },
   { group: 'io.debezium', name: 'debezium-core', version: debeziumVersion },
-  { group: 'io.debezium', name: 'debezium-connector-jdbc', version: debeziumVersion },
+  { group: 'io.debezium', name: `debezium-connector-${connector}`, version: debeziumVersion },
   kafkaLogging,
 ];
 
@@ -28,10 +27,13 @@ async function findKafka(): Promise<Jars> {
   return found;
 }
 
-/** Returns Kafka Connect and Debezium's classes, which are downloaded on first use, or why they are not available. */
-export async function connectAvailable(): Promise<Jars> {
+/** Returns Kafka Connect and a connector of Debezium, which are downloaded on first use, or why they are missing. */
+export async function connectAvailable(connector: 'jdbc' | 'postgres' = 'jdbc'): Promise<Jars> {
   const java = await javaProblem();
   return java === undefined
-    ? mavenJars(`connect-${kafkaVersion}-debezium-jdbc-${debeziumVersion}`, connectArtifacts)
+    ? mavenJars(
+        `connect-${kafkaVersion}-debezium-${connector}-${debeziumVersion}`,
+        connectArtifacts(connector),
+      )
     : { kind: 'unavailable', reason: java };
 }

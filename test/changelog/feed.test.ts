@@ -4,7 +4,6 @@ import { expect, test } from '@jest/globals';
 import type pg from 'pg';
 import type { LogBatch } from '#core/model/changes/change.ts';
 import { runFeed, type FeedOptions } from '#core/changelog/kafka/feed.pg.ts';
-import { runRepublish } from '#features/change-streams/formats/republish.pg.ts';
 import { MemoryLog } from '#core/changelog/memory.ts';
 import type { ChangeLogAppender } from '#core/changelog/port.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
@@ -190,35 +189,5 @@ test('messages that the log has lost are sent again, and readers learn what the 
     expect(await gap()).not.toBe(before);
     await run('g');
     expect(lost).toEqual([false, true]);
-  });
-});
-
-test('what a topic for others has lost is published again', async () => {
-  await withFeed(async ({ client, origin, log, feed, keys }) => {
-    feed();
-    const published = new MemoryLog({ origin: origin.number });
-    const publish = async (expected: readonly string[]) => {
-      const stop = new AbortController();
-      const ended = runRepublish(
-        {
-          origin,
-          format: 'debezium',
-          openReader: () => log.reader(),
-          openAppender: () => Promise.resolve(published.appender()),
-        },
-        stop.signal,
-      );
-      await holds(async () => expect(await keysIn(published)).toEqual(expected));
-      stop.abort();
-      await ended;
-    };
-    for (const key of ['a', 'b', 'c']) await insert(client, key);
-    await holds(async () => expect(await keys()).toEqual(['a', 'b', 'c']));
-    await publish(['a', 'b', 'c']);
-    await insert(client, 'd');
-    await holds(async () => expect(await keys()).toContain('d'));
-    await publish(['a', 'b', 'c', 'd']);
-    published.loseEnd(3);
-    await publish(['a', 'a', 'b', 'c', 'd']);
   });
 });

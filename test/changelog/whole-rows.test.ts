@@ -5,8 +5,6 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { changeJson } from '#features/change-streams/formats/change-json.ts';
 import { changeCodec, changeType, PROTOBUF } from '#core/changelog/encoding/codec.ts';
-import { DebeziumEncoder } from '#features/change-streams/formats/debezium.ts';
-import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
 import { Regions } from '#local-cluster/regions.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -54,12 +52,8 @@ function received(batch: LogBatch) {
   const { value } = changeCodec().encode(batch.changes[0]!, batch, 'n1');
   const change = changeCodec().decode(value, PROTOBUF).change as WriteChange;
   const json = JSON.parse(changeJson(change, { commit: batch, origin: 'n1', nameOf: String }));
-  const debezium = new BackwardBytes(1024);
-  new DebeziumEncoder({ name: 'n', cluster: 'c', withSchema: false, tableOf: () => undefined })
-    .record(change, batch, 'n1')
-    .writeValue(debezium);
   const message = changeType().toObject(changeType().decode(value), { defaults: true });
-  return { change, json, message, debezium: JSON.parse(String(debezium.view())), rowByRow: batch.rowByRow };
+  return { change, json, message, rowByRow: batch.rowByRow };
 }
 
 test('an update that left the vector alone has it, and keeps its base', async () => {
@@ -76,7 +70,7 @@ test('an update that left the vector alone has it, and keeps its base', async ()
 test('if the row has changed again, consumers get a whole row and nodes get only what the update wrote', async () => {
   const later = `update docs set embedding = ${wide(7)}, metadata = '{"tag": 2}' where id = 'hot'`;
   const [inserted, updated, again] = (await readLate([insert('hot'), tag('hot', 1), later])).map(received);
-  const { change, json, message, debezium, rowByRow } = updated!;
+  const { change, json, message, rowByRow } = updated!;
   expect(rowByRow).toBeUndefined();
   expect(change.version.dot).not.toEqual(again!.change.version.dot);
   expect(json).toMatchObject({
@@ -86,8 +80,6 @@ test('if the row has changed again, consumers get a whole row and nodes get only
   expect(json.row.embedding[0]).toBe(7);
   expect(message).toMatchObject({ laterColumns: ['embedding'], delta: null });
   expect(message['row'].columns[1].value.vector.dimension).toBe(dimension);
-  expect(debezium).toMatchObject({ op: 'r', source: { later_columns: ['embedding'] } });
-  expect(debezium.after.embedding).toHaveLength(dimension);
   expect(change).toMatchObject({ row: null, base: { dot: inserted!.change.version.dot } });
   expect(change.delta!.values.map((value) => value === undefined)).toEqual([false, true, false]);
 });

@@ -8,6 +8,7 @@ import { parse } from 'yaml';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run } from '#local-cluster/process.ts';
 import { eventually, longWait } from '#testing/wait.ts';
+import { Sink } from '../harness/checkers/sink.ts';
 import { Following } from '../kafka/following.ts';
 import { ComposeCluster, containersSkipped } from './compose-cluster.ts';
 import type { Variables } from './compose-program.ts';
@@ -157,6 +158,10 @@ const agreeMsMax = 300_000;
       { collections: ['docs'] },
     );
     await soon(async () => expect(new Set(consumer.keys)).toEqual(new Set(vectors.map(({ id }) => id))));
+    await soon(() => call('PUT', '/v1/table-topics/docs', {}));
+    await using sink = await Sink.start([cluster.broker], 'pgquorum.default.table.docs');
+    await soon(async () => expect(sink.rows.size).toBe(vectors.length));
+    await soon(() => call('DELETE', '/v1/table-topics/docs'));
   });
 
   /** Connects from this machine, as an application does. */

@@ -8,6 +8,8 @@
  *   PGQUORUM_TEST_SECONDS=<n>    after this time, only the acts that every run needs are played
  */
 import { expect, test } from '@jest/globals';
+import { sharedKafka } from '#testing/broker.kafka.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { askedLog, askedSeconds, skipped } from '#testing/variables.ts';
 import { actsOf, available, finish, play, startChaosCluster, workloads } from '../harness/chaos.ts';
 import { Run } from '../harness/run.ts';
@@ -20,7 +22,10 @@ const env = {
 
 test('all workloads under all faults lose nothing, and leave all nodes equal', async () => {
   const brokers = askedLog === 'kafka' ? 'own' : [];
-  await using cluster = await startChaosCluster({ major: [18, 18, 16, 18], brokers, env });
+  // With the WAL as the change log, the table topics have a broker without faults.
+  const needsBroker = askedLog !== 'kafka' && (await kafkaAvailable()).kind === 'available';
+  const tableTopicBrokers = needsBroker ? (await sharedKafka()).brokers : undefined;
+  await using cluster = await startChaosCluster({ major: [18, 18, 16, 18], brokers, tableTopicBrokers, env });
   const run = await Run.start(cluster, workloads);
   const wanted = actsOf(run).filter(({ faults }) => !faults.some((name) => skipped.has(name)));
   const hasJoin = wanted.some(({ faults }) => faults.includes('node joins'));

@@ -37,6 +37,7 @@ import { lists } from './workloads/lists.ts';
 import { repeats } from './workloads/repeats.ts';
 import { searches } from './workloads/searches.ts';
 import { shop } from './workloads/shop.ts';
+import { tableTopics } from './workloads/table-topics.ts';
 import { tallies } from './workloads/tallies.ts';
 
 export const workloads: readonly Workload[] = [
@@ -57,6 +58,7 @@ export const workloads: readonly Workload[] = [
   lists({ layouts: ['parts', 'everywhere'] }),
   application,
   tallies,
+  tableTopics,
   backups,
 ];
 

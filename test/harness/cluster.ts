@@ -70,6 +70,8 @@ export interface ClusterOptions extends FreshNodesOptions {
   readonly log?: LogName;
   /** Default: `shared`. */
   readonly brokers?: BrokerChoice;
+  /** The brokers to which the replicators publish table topics. Default: those of the change log. */
+  readonly tableTopicBrokers?: readonly string[] | undefined;
   /** The region of each database, which is also its zone. True: each database gets its own region, named after it. */
   readonly regions?: true | readonly string[];
   /**
@@ -247,6 +249,10 @@ export class Cluster implements AsyncDisposable {
     return this.#parts.network.brokersFor();
   }
 
+  get tableTopicBrokers(): readonly string[] {
+    return this.#options.tableTopicBrokers ?? this.brokers;
+  }
+
   /** The brokers that the test may kill. */
   get ownBrokers(): readonly KafkaBroker[] {
     return this.#parts.network.ownBrokers;
@@ -333,6 +339,7 @@ export class Cluster implements AsyncDisposable {
    * `beside`.
    */
   env(beside?: number): Record<string, string> {
+    const { tableTopicBrokers } = this.#options;
     const isRegional = this.#options.regions !== undefined && beside !== undefined;
     const brokers = this.#parts.network.brokersFor(isRegional ? this.regionOf(beside) : undefined);
     return {
@@ -344,6 +351,7 @@ export class Cluster implements AsyncDisposable {
       // Many tests make conflicts on purpose, and expect a healthy cluster afterwards.
       PGQUORUM_LOST_WRITES_MAX: '1000000000',
       ...(this.#knowsBrokers && brokers.length > 0 && { PGQUORUM_KAFKA_BROKERS: brokers.join(',') }),
+      ...(tableTopicBrokers && { PGQUORUM_TABLE_TOPICS_BROKERS: tableTopicBrokers.join(',') }),
       ...(isRegional && { PGQUORUM_ZONE: this.address(beside).zone }),
       ...this.#options.env,
     };

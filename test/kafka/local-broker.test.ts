@@ -9,6 +9,7 @@ import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { readClusterFile } from '#host/cli/cluster-file.ts';
+import { Sink } from '../harness/checkers/sink.ts';
 import { temporaryFolder } from '../features/backup/target-contract.ts';
 import { runCli } from '../cli/run.ts';
 import { AppProcess } from '../harness/processes.ts';
@@ -94,6 +95,15 @@ withKafka('a folder that ran on the WAL moves to the broker, which is restarted 
   signal(brokerProcesses()[0]!.pid, 'SIGKILL');
   await replicates('after a crash');
   expect(output()).toContain('kafka ended unexpectedly');
+
+  expect(output()).toContain('pgquorum topics on <collection>');
+  expect((await runCli(['topics', 'on', 'docs'], { env })).stdout).toContain('pgquorum.default.table.docs');
+  await using sink = await Sink.start(addresses().kafka!, 'pgquorum.default.table.docs');
+  await eventually('the table topic has the rows', () => sink.rows.size === 2, longWait);
+  await eventually('it follows', async () =>
+    (await runCli(['topics'], { env })).stdout.includes('following'),
+  );
+  expect(await runCli(['topics', 'off', 'docs'], { env })).toMatchObject({ code: 0 });
 });
 
 withKafka(

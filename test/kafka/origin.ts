@@ -1,13 +1,11 @@
 /** Simulates a node without Postgres. Writes rows with chosen versions to its topic, with the replicator's writer. */
-import { changeCodec, type ChangeEncoder } from '#core/changelog/encoding/codec.ts';
-import { DebeziumEncoder } from '#features/change-streams/formats/debezium.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import type { Codec } from '#core/changelog/encoding/record-batch.ts';
 import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import type { Change, WriteChange } from '#core/model/changes/change.ts';
 import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
-import { formatTopicName, topicName } from '#core/model/names.ts';
+import { topicName } from '#core/model/names.ts';
 import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
-import type { ChangeFormat } from '#features/change-streams/consumer/index.ts';
 
 export interface Write {
   readonly collection?: string;
@@ -26,7 +24,6 @@ export interface OriginOptions {
   /** How often each batch is appended. 2 simulates the duplicates after a crash. */
   readonly copies?: number;
   readonly compression?: Codec;
-  readonly format?: ChangeFormat;
 }
 
 const columns = [
@@ -63,17 +60,6 @@ export function writeOf(write: Write, origin = 1, counter = 1): WriteChange {
   };
 }
 
-export function encoderOf(format: ChangeFormat, cluster: string, name: string): ChangeEncoder {
-  if (format === 'protobuf') return changeCodec();
-  const withSchema = format === 'debezium-schema';
-  return new DebeziumEncoder({
-    name: topicName(cluster, name),
-    cluster,
-    withSchema,
-    tableOf: () => undefined,
-  });
-}
-
 export class Origin {
   readonly topic: string;
   readonly #options: OriginOptions;
@@ -81,15 +67,15 @@ export class Origin {
   #counter = 0;
 
   static async open(options: OriginOptions): Promise<Origin> {
-    const { brokers, cluster, name, number, compression, format = 'protobuf' } = options;
-    const topic = format === 'protobuf' ? topicName(cluster, name) : formatTopicName(cluster, name, format);
+    const { brokers, cluster, name, number, compression } = options;
+    const topic = topicName(cluster, name);
     const writer = await KafkaLogAppender.open({
       kafka: { brokers },
       topic,
       origin: number as NodeNumber,
       originName: name,
-      codec: encoderOf(format, cluster, name),
-      settings: { usesAllPartitions: format !== 'protobuf' },
+      codec: changeCodec(),
+      settings: {},
       compression,
     });
     return new Origin(options, topic, writer);
@@ -101,11 +87,11 @@ export class Origin {
     this.#writer = writer;
   }
 
-  /** Appends the writes. In the protobuf format, a heartbeat follows them. */
+  /** Appends the writes, and a heartbeat after them. */
   write(...writes: Write[]): Promise<void> {
-    const { number, format = 'protobuf' } = this.#options;
+    const { number } = this.#options;
     const changes = writes.map((write) => writeOf(write, number, (this.#counter += 1)));
-    return this.append(...changes, ...(format === 'protobuf' ? [{ kind: 'heartbeat' } as const] : []));
+    return this.append(...changes, { kind: 'heartbeat' });
   }
 
   append(...changes: Change[]): Promise<void> {

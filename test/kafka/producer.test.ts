@@ -37,7 +37,7 @@ async function newTopic(
       topics: [{ topic: log.topic, numPartitions: partitions, configEntries }],
     }),
   );
-  const inspect = () => ensureTopic(log.kafka, log.topic, { usesAllPartitions: true });
+  const inspect = () => ensureTopic(log.kafka, log.topic, { compacted: { partitions } });
   const producer = new KafkaProducer(
     log.kafka,
     log.topic,

@@ -1,7 +1,6 @@
 /** Transactions in a topic: what its messages say, and what its reader returns. */
 import { describe, expect, test } from '@jest/globals';
-import { changeCodec, changeType, type ChangeEncoder } from '#core/changelog/encoding/codec.ts';
-import { DebeziumEncoder } from '#features/change-streams/formats/debezium.ts';
+import { changeType } from '#core/changelog/encoding/codec.ts';
 import { TopicConnection } from '#core/changelog/kafka/client.kafka.ts';
 import { fetchMessages } from '#core/changelog/kafka/fetch.kafka.ts';
 import { inspectTopic } from '#core/changelog/kafka/topic.kafka.ts';
@@ -36,47 +35,31 @@ async function messagesIn({
   return found;
 }
 
-const formats: [string, ChangeEncoder, (value: Buffer) => unknown][] = [
-  [
-    'protobuf',
-    changeCodec(),
-    (value) => changeType().toObject(changeType().decode(value), { defaults: true })['transaction'],
-  ],
-  [
-    'Debezium',
-    new DebeziumEncoder({ name: 'n', cluster: 'c', withSchema: false, tableOf: () => undefined }),
-    (value) => {
-      const { source } = JSON.parse(String(value));
-      return { index: source.tx_index, last: source.tx_last };
-    },
-  ],
-];
+const placeIn = (value: Buffer): unknown =>
+  changeType().toObject(changeType().decode(value), { defaults: true })['transaction'];
 
 describeWithKafka('a topic', () => {
-  test.each(formats)(
-    'says in %s where a transaction ends, also if its last batch is empty',
-    async (_, codec, placeIn) => {
-      const log = await newLog();
-      const writer = await openAppender(log, { codec });
-      for (const part of log.source.parts(puts('a', 'b', 'c'))) await writer.append([part]);
-      await writer.append([{ ...log.source.batch(puts('d')), rowByRow: 'fetched' }]);
-      const messages = await messagesIn(log);
-      expect(messages.map(({ value }) => placeIn(value))).toMatchObject([
-        { index: 0, last: false },
-        { index: 1, last: false },
-        { index: 2, last: true },
-        { index: 0, last: true },
-      ]);
-      expect(
-        messages.map(({ headers }) => [headers['tx-index'], headers['tx-last'], headers['row-by-row']]),
-      ).toEqual([
-        ['0', undefined, undefined],
-        ['1', undefined, undefined],
-        ['2', 'true', undefined],
-        ['0', 'true', 'fetched'],
-      ]);
-    },
-  );
+  test('says where a transaction ends, also if its last batch is empty', async () => {
+    const log = await newLog();
+    const writer = await openAppender(log);
+    for (const part of log.source.parts(puts('a', 'b', 'c'))) await writer.append([part]);
+    await writer.append([{ ...log.source.batch(puts('d')), rowByRow: 'fetched' }]);
+    const messages = await messagesIn(log);
+    expect(messages.map(({ value }) => placeIn(value))).toMatchObject([
+      { index: 0, last: false },
+      { index: 1, last: false },
+      { index: 2, last: true },
+      { index: 0, last: true },
+    ]);
+    expect(
+      messages.map(({ headers }) => [headers['tx-index'], headers['tx-last'], headers['row-by-row']]),
+    ).toEqual([
+      ['0', undefined, undefined],
+      ['1', undefined, undefined],
+      ['2', 'true', undefined],
+      ['0', 'true', 'fetched'],
+    ]);
+  });
 
   test('returns a transaction once and whole after its feed has crashed in it and gone back', async () => {
     const log = await newLog();

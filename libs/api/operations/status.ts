@@ -9,6 +9,33 @@ import { httpOnly } from '../wire.ts';
 import { embeddingStateFields, indexStateFields } from './collections.ts';
 import { localReasons } from '#core/ddl/existing/local-reasons.ts';
 
+export const tableTopic = z
+  .object({
+    collection: z.string(),
+    topic: z.string(),
+    format: z.enum(['debezium', 'debezium-schema']),
+    partitions: z.int(),
+    since: time.describe('When it was last switched on.'),
+    state: z
+      .enum(['starting', 'comparing', 'following', 'waiting', 'broken', 'no_collection'])
+      .describe('Only `following` means that the topic has all rows, except those that wait.'),
+    problem: z.string().optional().describe('Why it is `waiting` or `broken`.'),
+    publisher: z.string().optional().describe('The node whose replicator publishes.'),
+    sources: z.array(z.string()).describe('The nodes from which the rows are read.'),
+    waitingRows: z.int().optional().describe('The rows that are known to differ from the topic.'),
+    lagMs: z.number().optional().describe('How long the oldest write has waited for the topic.'),
+    comparison: z
+      .object({ cause: z.string(), dueForMs: z.number() })
+      .meta({ id: 'DueComparison' })
+      .optional()
+      .describe('A comparison that runs or waits. Until it ends, the topic may lack earlier writes.'),
+    lastComparison: z
+      .object({ cause: z.string(), endedAt: time, tookMs: z.number(), differences: z.int() })
+      .meta({ id: 'LastComparison' })
+      .optional(),
+  })
+  .meta({ id: 'TableTopic' });
+
 export const node = z
   .object({
     id: z.string(),
@@ -136,6 +163,7 @@ export const health = shows<Health>()(
         .meta({ id: 'ArchiveStatus' })
         .optional()
         .describe('How far the archive of changes reaches. Absent while none is known.'),
+      tableTopics: z.array(tableTopic).optional().describe('Absent if no collection has one.'),
       transactionsInDoubt: z
         .object({
           count: z.int().describe('At least so many.'),

@@ -1,7 +1,17 @@
-/** The stream of the changes of a collection. */
+/** The stream of the changes of a collection, and its table topic. */
 import { z } from 'zod';
-import { operations } from '#api/operation.ts';
-import { inCollection, time } from '#api/schemas.ts';
+import { operations, type InputOf, type ResultOf } from '#api/operation.ts';
+import { tableTopic } from '#api/operations/status.ts';
+import {
+  answer,
+  inCollection,
+  integer,
+  nothing,
+  seesCluster,
+  shortPage,
+  shortPageQuery,
+  time,
+} from '#api/schemas.ts';
 import { lastEventId, stream } from '#api/operations/events.ts';
 
 export const changeData = z
@@ -36,7 +46,7 @@ export const changeData = z
   })
   .meta({ id: 'ChangeData', description: 'docs/guides/changes.md describes the other fields.' });
 
-export const api = operations('streams', {
+const streamOperations = operations('streams', {
   streamChanges: {
     summary: 'Every committed change of a collection.',
     guide: 'guides/changes.md',
@@ -77,3 +87,57 @@ export const api = operations('streams', {
     ),
   },
 });
+
+const guide = 'guides/table-topics.md';
+
+const topicOperations = operations('streams', {
+  listTableTopics: {
+    summary: 'The collections that have a table topic, with its lag and its comparisons.',
+    guide,
+    http: 'GET /v1/table-topics',
+    rpc: 'Replication/ListTableTopics',
+    client: { itemsOf: 'tableTopics.list' },
+    needs: seesCluster,
+    topology: true,
+    query: shortPageQuery,
+    answers: answer('By collection.', shortPage(tableTopic).meta({ id: 'TableTopicPage' })),
+  },
+  setTableTopic: {
+    summary:
+      'Publishes all rows of a collection to a compacted topic. For an existing topic, starts a comparison.',
+    guide,
+    http: 'PUT /v1/table-topics/{collection}',
+    rpc: 'Replication/SetTableTopic',
+    client: 'tableTopics.set',
+    repeatable: true,
+    needs: ['cluster:admin'],
+    audit: { action: 'table-topics.set', fields: ['collection', 'format', 'partitions'] },
+    params: inCollection,
+    body: z
+      .strictObject({
+        format: tableTopic.shape.format
+          .optional()
+          .describe('Kafka Connect needs the schema in each message. Default: `debezium-schema`.'),
+        partitions: integer(1, 256).optional().describe('Fixed when the topic is made. Default: 1.'),
+      })
+      .meta({ id: 'TableTopicRequest' }),
+    answers: answer('The topic.', tableTopic),
+  },
+  deleteTableTopic: {
+    summary: 'Stops publishing a collection. Its topic stays in Kafka.',
+    guide,
+    http: 'DELETE /v1/table-topics/{collection}',
+    rpc: 'Replication/DeleteTableTopic',
+    client: 'tableTopics.delete',
+    repeatable: true,
+    needs: ['cluster:admin'],
+    audit: { action: 'table-topics.delete', fields: ['collection'] },
+    params: inCollection,
+    answers: nothing,
+  },
+});
+
+export const api = { ...streamOperations, ...topicOperations };
+
+export type Input<Id extends keyof typeof api> = InputOf<(typeof api)[Id]>;
+export type Result<Id extends keyof typeof api> = ResultOf<(typeof api)[Id]>;

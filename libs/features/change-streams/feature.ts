@@ -9,4 +9,5 @@ export const changeStreams: Feature = {
   commands,
   gateway: () => import('./gateway/module.ts'),
   replicator: () => import('./replicator.ts'),
+  health: () => import('./health.ts'),
 };

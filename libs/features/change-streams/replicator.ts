@@ -1,19 +1,14 @@
-/** The loops that publish a topic in another format, and that limit the WAL which a node keeps for streams. */
-import { formatTopicName, topicName } from '#core/model/names.ts';
-import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import type { ChangeLogAppender } from '#core/changelog/index.ts';
-import { KafkaLogReader, KafkaLogAppender } from '#core/changelog/index.kafka.ts';
+/** The loops that publish the table topics, and that limit the WAL which a node keeps for streams. */
+import type { KafkaObserver } from '#core/changelog/index.kafka.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import type { Replication, MakeReplicatorPart } from '#host/replicator/replication.ts';
+import { ttlMsOf, type Replication, type MakeReplicatorPart } from '#host/replicator/replication.ts';
 import { kafkaOf, observerOf } from '#host/replicator/change-log.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
-import { Counter } from '#core/platform/observability/metrics.ts';
+import { Counter, type Registry } from '#core/platform/observability/metrics.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
-import { DebeziumEncoder, type DebeziumOptions } from './formats/debezium.ts';
-import { runRepublish } from './formats/republish.pg.ts';
 import { isAnchorOverSql, limitAnchor } from './streams/anchor.pg.ts';
+import { runTableTopics } from './table-topics/publisher.pg.ts';
 
 /** How long a node keeps WAL for change streams after the last stream has ended. */
 const changesUnusedMs = 24 * 3_600_000;
@@ -24,25 +19,15 @@ const unusedMsOf = ({ isMoved }: Replication): number =>
   isMoved ? changesUnusedAfterMoveMs : changesUnusedMs;
 
 export const replicatorPart: MakeReplicatorPart = (settings, registry) => {
-  if (settings.kafkaBrokers === undefined && settings.changeFormat !== 'protobuf')
-    throw new PgquorumError(
-      'settings_invalid',
-      `PGQUORUM_CHANGE_FORMAT=${settings.changeFormat} needs PGQUORUM_KAFKA_BROKERS`,
-    );
-  const published = new Counter({
-    name: 'pgquorum_changes_published_total',
-    help: 'Changes of an origin that were republished in another format.',
-    labelNames: ['origin', 'format'],
-    registers: [registry],
-  });
+  const brokers = settings.tableTopicsBrokers ?? settings.kafkaBrokers;
   return {
     loops: [
       {
-        name: 'publish',
-        everyMs: 0,
-        does: 'republishes its topic in another format',
-        when: ({ log }) => log === 'kafka' && settings.changeFormat !== 'protobuf',
-        run: (r) => publishTopic(r, published),
+        name: 'table-topics',
+        everyMs: 1000,
+        does: 'while it holds the lease, publishes the table topics of the cluster',
+        when: () => brokers !== undefined,
+        run: publishTables(brokers ?? [], countersOf(registry)),
       },
       {
         name: 'anchor',
@@ -78,59 +63,43 @@ const limitKeptWal =
     });
   };
 
-const publishTopic =
-  (r: Replication, published: Counter<'origin' | 'format'>) =>
-  async ({ signal, healthy }: Schedule, origin: ClusterNode): Promise<void> => {
-    const format = r.settings.changeFormat;
-    if (format === 'protobuf') return; // the topic itself has this format
-    await runRepublish(
+const publishTables =
+  (brokers: readonly string[], { rows, comparisons }: ReturnType<typeof countersOf>) =>
+  (r: Replication) =>
+  (schedule: Schedule, node: ClusterNode): Promise<void> => {
+    const { cluster, kafkaReplication: replication, compression } = r.settings;
+    const logger = r.logger.child({ node: node.name });
+    const observer: KafkaObserver = {
+      ...observerOf(r, 'publishing'),
+      unusedPartitions: (found) =>
+        logger.warn(found, 'a table topic has more partitions than it was made with: the others stay empty'),
+    };
+    return runTableTopics(
       {
-        origin,
-        format,
-        openReader: (logId) => openTopic(r, origin, logId),
-        openAppender: (tableOf) => openFormatAppender(r, origin, { format, tableOf }),
-        onHealthy: healthy,
-        onPublished: (changes) => published.inc({ origin: origin.name, format }, changes),
+        cluster,
+        node,
+        nodes: r.nodes,
+        ttlMs: ttlMsOf(r.settings),
+        brokers: { kafka: { ...kafkaOf(r), brokers }, replication, compression, observer },
+        logger,
+        onSent: (collection, count) => rows.inc({ collection }, count),
+        onCompared: (collection) => comparisons.inc({ collection }),
       },
-      signal,
+      schedule,
     );
   };
 
-type JsonFormat = Exclude<Replication['settings']['changeFormat'], 'protobuf'>;
-
-/** Opens a reader of the origin's Kafka topic, to publish its changes again in another format. */
-function openTopic(replication: Replication, origin: ClusterNode, logId: string | null): KafkaLogReader {
-  return new KafkaLogReader({
-    kafka: kafkaOf(replication),
-    topic: topicName(replication.settings.cluster, origin.name),
-    origin: origin.number,
-    codec: changeCodec(),
-    logId,
-    wholeBytesMax: replication.settings.wholeTransactionBytesMax,
-    observer: observerOf(replication, 'publishing'),
-  });
-}
-
-function openFormatAppender(
-  replication: Replication,
-  origin: ClusterNode,
-  { format, tableOf }: { format: JsonFormat; tableOf: DebeziumOptions['tableOf'] },
-): Promise<ChangeLogAppender> {
-  const { settings } = replication;
-  const { cluster } = settings;
-  return KafkaLogAppender.open({
-    kafka: kafkaOf(replication),
-    topic: formatTopicName(cluster, origin.name, format),
-    origin: origin.number,
-    originName: origin.name,
-    settings: { usesAllPartitions: true, replication: settings.kafkaReplication },
-    codec: new DebeziumEncoder({
-      name: topicName(cluster, origin.name),
-      cluster,
-      withSchema: format === 'debezium-schema',
-      tableOf,
-    }),
-    compression: settings.compression,
-    observer: observerOf(replication, 'publishing'),
-  });
-}
+const countersOf = (registry: Registry) => ({
+  rows: new Counter({
+    name: 'pgquorum_table_topic_rows_total',
+    help: 'Rows and deletes that this process has sent to a table topic.',
+    labelNames: ['collection'] as const,
+    registers: [registry],
+  }),
+  comparisons: new Counter({
+    name: 'pgquorum_table_topic_comparisons_total',
+    help: 'Comparisons of a table topic with its table that this process has finished.',
+    labelNames: ['collection'] as const,
+    registers: [registry],
+  }),
+});

@@ -1,13 +1,12 @@
 import type { SettingKit, ValuesOf } from '#core/platform/config/settings.ts';
-import { changeFormats } from '#core/model/names.ts';
 
-export const settings = ({ setting, z, integer, MIB }: SettingKit) => ({
-  changeFormat: setting(
-    'PGQUORUM_CHANGE_FORMAT',
-    z.enum(changeFormats),
-    'protobuf',
-    'Only with Kafka: with any value except `protobuf`, pgquorum also publishes every change as JSON in this ' +
-      'format, in a second topic for each change topic.',
+export const settings = ({ setting, commaList, integer, MIB }: SettingKit) => ({
+  tableTopicsBrokers: setting(
+    'PGQUORUM_TABLE_TOPICS_BROKERS',
+    commaList,
+    undefined,
+    'Comma-separated list of host:port. The replicators publish table topics there, also if the nodes replicate by ' +
+      'WAL. If this is not set, they use PGQUORUM_KAFKA_BROKERS.',
   ),
   changesKeptBytes: setting(
     'PGQUORUM_CHANGES_KEPT_BYTES',

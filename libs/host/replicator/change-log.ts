@@ -10,7 +10,7 @@ import {
   type ReplicaFallbackOptions,
   type SourceState,
 } from '#core/changelog/index.pg.ts';
-import { changeFormats, formatTopicName, topicName, type LogKind } from '#core/model/names.ts';
+import { topicName, type LogKind } from '#core/model/names.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { lsnText, type ChangeLogReader, type ChangeLogAppender } from '#core/changelog/index.ts';
 import { kafkaAddress, kafkaProblem } from '#core/changelog/kafka/address.ts';
@@ -127,7 +127,7 @@ export function observerOf({ logger }: Replication, doing: string, source?: Sour
       logger.warn(
         { topic, partitions },
         'the topic of a change log has several partitions, but only partition 0 is used. No change is lost. To ' +
-          'divide changes among consumers, set PGQUORUM_CHANGE_FORMAT and add partitions to its topics instead. To ' +
+          'divide rows among consumers, use a table topic with several partitions instead. To ' +
           'remove the empty partitions, delete the topic: pgquorum creates it again and resyncs the nodes, but ' +
           'other consumers get a gap',
       ),
@@ -259,17 +259,10 @@ export async function readOwnTopicToEnd(
   await hasAppliedTopic(node, [other], { ...end, withinMs: Infinity, onBehind });
 }
 
-/** Deletes the topics of a node, in all formats. */
 export const deleteTopicsOf = (
   { settings }: Pick<Replication, 'settings'>,
   node: string,
-): Promise<string[]> =>
-  deleteTopics(kafkaAddress(settings), [
-    topicName(settings.cluster, node),
-    ...changeFormats
-      .filter((format) => format !== 'protobuf')
-      .map((format) => formatTopicName(settings.cluster, node, format)),
-  ]);
+): Promise<string[]> => deleteTopics(kafkaAddress(settings), [topicName(settings.cluster, node)]);
 
 export function openAppender(
   replication: Replication,

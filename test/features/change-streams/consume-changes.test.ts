@@ -4,7 +4,6 @@ import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } fr
 import { Kafka, logLevel, type Admin } from 'kafkajs';
 import { codecs } from '#core/changelog/encoding/record-batch.ts';
 import type { ConflictRecord } from '#core/model/changes/change.ts';
-import { changeFormats, formatTopicName } from '#core/model/names.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
@@ -75,13 +74,11 @@ describeWithKafka('consumeChanges', () => {
     for (const compression of codecs) await consumer.has(compression);
   });
 
-  test.each(changeFormats)('reads the format %s, and reports the gaps that nodes mark', async (format) => {
-    const topic = await node(1, { format });
-    const marking = format.startsWith('debezium') ? await node(1) : topic;
-    await topic.write(put('a'));
-    if (marking !== topic) await marking.write(put('only in the first topic'));
-    await marking.append({ kind: 'gap', collection: 'docs', reason: 'not published' });
-    const consumer = follow({ format });
+  test('reports the gaps that nodes mark', async () => {
+    const n1 = await node(1);
+    await n1.write(put('a'));
+    await n1.append({ kind: 'gap', collection: 'docs', reason: 'not published' });
+    const consumer = follow();
     await consumer.until('it has both', () => consumer.keys.includes('a') && consumer.gaps.length > 0);
     expect(consumer.changes).toMatchObject([{ key: 'a', row: { embedding: [1, 0.5, 0] } }]);
     expect(consumer.gaps).toMatchObject([
@@ -172,52 +169,32 @@ describeWithKafka('consumeChanges', () => {
   });
 
   test('one member of a group gets all changes of a row, and another one takes over without loss', async () => {
-    const format = 'debezium';
-    const topics = ['n1', 'n2'].map((name) => ({
-      topic: formatTopicName(cluster, name, format),
-      numPartitions: 3,
-    }));
-    await admin.createTopics({ topics });
-    const nodes = [await node(1, { format }), await node(2, { format })];
-    const members = [follow({ format }), follow({ format })];
+    const nodes = [await node(1), await node(2)];
+    const members = [follow(), follow()];
     await eventually('both are members', async () => (await membersOfGroup()) === 2);
-    const keys = (name: string): string[] => [0, 1, 2].map((shard) => `${name}${shard}`);
-    const write = (at: number, name: string, hlc: bigint): Promise<void> =>
-      nodes[at]!.write(...keys(name).map((key, shard) => put(key, hlc, shard)));
     const all = (): string[] => members.flatMap((member) => member.keys).toSorted();
-    const arrived = (name: string) => eventually(name, () => keys(name).every((key) => all().includes(key)));
-    await write(0, 'a', 200n).then(() => arrived('a'));
-    await write(1, 'a', 100n);
-    await write(1, 'b', 100n).then(() => arrived('b'));
-    expect(members.map((member) => member.keys.length).toSorted((a, b) => a - b)).toEqual([2, 4]);
-    await members[0]!.stop();
-    await write(0, 'c', 100n).then(() => arrived('c'));
-    expect(all()).toEqual(['a', 'b', 'c'].flatMap(keys));
+    const arrived = (key: string) => eventually(key, () => all().includes(key));
+    await nodes[0]!.write(put('a', 200n)).then(() => arrived('a'));
+    await nodes[1]!.write(put('a', 100n), put('b', 100n)).then(() => arrived('b'));
+    expect(members.map((member) => member.keys.length).toSorted((a, b) => a - b)).toEqual([0, 2]);
+    await members.find(({ keys }) => keys.length > 0)!.stop();
+    await nodes[0]!.write(put('c')).then(() => arrived('c'));
+    expect(all()).toEqual(['a', 'b', 'c']);
     expect(members.flatMap(({ gaps }) => gaps)).toEqual([]);
   });
 
-  test('reads partitions that are added while it runs, and empty ones of a change log are no gap', async () => {
-    const format = 'debezium';
-    const log = await node(1);
-    const published = await node(1, { format });
-    const consumer = follow({ format });
-    await published.write(put('before'));
+  test('an empty partition that is added while it runs is no gap', async () => {
+    const n1 = await node(1);
+    const consumer = follow();
+    await n1.write(put('before'));
     await consumer.has('before');
-
-    for (const { topic } of [log, published]) {
-      await admin.createPartitions({ topicPartitions: [{ topic, count: 2 }] });
-      await eventually('the topic has two partitions', async () => {
-        const { topics } = await admin.fetchTopicMetadata({ topics: [topic] });
-        return topics[0]!.partitions.length === 2;
-      });
-    }
-    const restarted = await node(1, { format });
-    await restarted.write(put('in the new partition', 100n, 1));
-    await consumer.has('in the new partition');
-    expect(consumer.changes.map(({ transaction }) => transaction)).toEqual([
-      { index: 0, last: true },
-      undefined,
-    ]);
+    await admin.createPartitions({ topicPartitions: [{ topic: n1.topic, count: 2 }] });
+    await eventually('the group has an offset in the new partition', async () => {
+      const [offsets] = await admin.fetchOffsets({ groupId: cluster, topics: [n1.topic] });
+      return offsets!.partitions.some(({ partition, offset }) => partition === 1 && offset === '0');
+    });
+    await n1.write(put('after'));
+    await consumer.has('after');
     expect(consumer.gaps).toEqual([]);
   });
 

@@ -4,20 +4,19 @@ import { KafkaParser } from '@nestjs/microservices';
 import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
 import type { Change } from '#core/model/changes/change.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
-import { changeFormats } from '#core/model/names.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import {
   ChangeDeserializer,
   MemoryVersions,
   MessageError,
   topicsOf,
-  type ChangeFormat,
   type Upsert,
 } from '#features/change-streams/consumer/index.ts';
-import { encoderOf, writeOf } from '../../kafka/origin.ts';
+import { writeOf } from '../../kafka/origin.ts';
 
-function sent(change: Change, format: ChangeFormat = 'protobuf', node = 'eu') {
+function sent(change: Change, node = 'eu') {
   const commit = { origin: 1 as NodeNumber, commitTimeMs: Date.UTC(2026, 0, 1), commitLsn: 255n };
-  const record = encoderOf(format, 'c', node).record(change, commit, node, { index: 2, last: true });
+  const record = changeCodec().record(change, commit, node, { index: 2, last: true });
   const bytes = new BackwardBytes(1024);
   record.writeValue(bytes);
   const headers = { ...record.headers, ...record.shared?.values };
@@ -39,9 +38,8 @@ const received = (message: object, keepBinary = true) =>
 const hlc = 115_816_896_921_600_001n;
 const upsert = writeOf({ key: 'a', title: 'één', hlc });
 
-test.each(changeFormats)('%s gives the same change, with every digit of its version', (format) => {
-  const metadata = format.startsWith('debezium') ? '{"title": "één"}' : { title: 'één' };
-  const first = received(sent(upsert, format)) as Upsert;
+test('a change has every digit of its version', () => {
+  const first = received(sent(upsert)) as Upsert;
   expect(first).toMatchObject({
     id: sent(upsert).headers['id'],
     op: 'upsert',
@@ -53,28 +51,27 @@ test.each(changeFormats)('%s gives the same change, with every digit of its vers
     lsn: '0/FF',
     transaction: { index: 2, last: true },
     version: { text: '1.1', epoch: '0', hlc: String(hlc), originNumber: 1, counter: '1' },
-    order: (received(sent(upsert)) as Upsert).order,
-    row: { id: 'a', embedding: [1, 0.5, 0], metadata },
+    row: { id: 'a', embedding: [1, 0.5, 0], metadata: { title: 'één' } },
   });
-  const deletion = received(sent(writeOf({ key: 'a', hlc: hlc + 1n }), format)) as Upsert;
+  const deletion = received(sent(writeOf({ key: 'a', hlc: hlc + 1n }))) as Upsert;
   expect(deletion).toMatchObject({ op: 'delete', key: 'a', row: null });
   expect(deletion.order > first.order).toBe(true);
 });
 
-test.each(changeFormats)('%s: a whole number keeps its digits', (format) => {
+test('a whole number keeps its digits', () => {
   const table = { collection: 'docs', columns: [{ name: 'n', type: 'int8', isKey: false }] };
   const row = { table, values: [Buffer.from('0020000000000001', 'hex')] };
-  expect(received(sent({ ...upsert, row }, format))).toMatchObject({ row: { n: 2n ** 53n + 1n } });
+  expect(received(sent({ ...upsert, row }))).toMatchObject({ row: { n: 2n ** 53n + 1n } });
 });
 
-test.each(changeFormats)('%s: a damaged message is refused, and the error says where it is', (format) => {
-  const whole = sent(upsert, format);
+test('a damaged message is refused, and the error says where it is', () => {
+  const whole = sent(upsert);
   expect(() => received(whole, false)).toThrow(/pgquorum.c.eu, partition 0, offset 7 .*keepBinary: true/);
   const damaged = [
     { ...whole, value: null },
     { ...whole, value: whole.value.subarray(0, -1) },
     { ...whole, value: Buffer.from(whole.value.toString('latin1')).subarray(1) },
-    { ...whole, value: sent(writeOf({ key: 'b', title: 'b', hlc }), format).value },
+    { ...whole, value: sent(writeOf({ key: 'b', title: 'b', hlc })).value },
     { ...whole, headers: {} },
     { ...whole, headers: { ...whole.headers, op: 'delete' } },
     { ...whole, headers: { ...whole.headers, 'content-type': 'application/avro' } },
@@ -95,21 +92,17 @@ test('heartbeats and unknown operations are skipped, and gaps are not', () => {
   });
 });
 
-test.each(changeFormats)(
-  '%s: the key of a row is the same on all nodes, and differs between collections',
-  (format) => {
-    const { key } = sent(upsert, format);
-    expect(sent(writeOf({ key: 'a', hlc }), format, 'us').key).toBe(key);
-    expect(sent(writeOf({ collection: 'notes', key: 'a', title: 'a', hlc }), format).key).not.toBe(key);
-  },
-);
+test('the key of a row is the same on all nodes, and differs between collections', () => {
+  const { key } = sent(upsert);
+  expect(sent(writeOf({ key: 'a', hlc }), 'us').key).toBe(key);
+  expect(sent(writeOf({ collection: 'notes', key: 'a', title: 'a', hlc })).key).not.toBe(key);
+});
 
-test('the topics of a cluster are not those of another cluster or format', () => {
-  const topics = ['a.eu', 'a.us', 'ab.eu', 'a-b.eu', 'a.eu.debezium', 'a.eu.debezium-schema'];
+test('the topics of a cluster are not those of another cluster, or those of tables', () => {
+  const topics = ['a.eu', 'a.us', 'ab.eu', 'a-b.eu', 'a.table.docs'];
   const matching = (pattern: RegExp): string[] => topics.filter((topic) => pattern.test(`pgquorum.${topic}`));
   expect(matching(topicsOf('a'))).toEqual(['a.eu', 'a.us']);
   expect(matching(topicsOf('a-b'))).toEqual(['a-b.eu']);
-  expect(matching(topicsOf('a', 'debezium'))).toEqual(['a.eu.debezium']);
 });
 
 test('the memory keeps the rows that changed last, and never more than twice as many', () => {

@@ -313,6 +313,7 @@ async function serve(
     await starting.close();
   }
   if (!namesNodes(settings) && !stop.signal.aborted) await switchOnSchemaChanges(nodes, topology);
+  if (kafka !== undefined) print('for a copy of a collection in Kafka, run: pgquorum topics on <collection>');
   const watched = new Nodes(nodes, {
     poolMax: 1,
     application: 'pgquorum up',

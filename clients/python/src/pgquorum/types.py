@@ -1859,7 +1859,7 @@ class HealthProblem(TypedDict):
         "merge_unfit", "schemas_differ", "rows_unversioned", "index_broken", "index_failed", "index_invalid",
         "sql_needs_index", "search_memory_full", "codes_unreadable", "embedding_behind", "embedding_failed",
         "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind",
-        "archive_broken"]
+        "archive_broken", "table_topic_behind", "table_topic_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""
@@ -1910,6 +1910,45 @@ class ArchiveStatus(TypedDict):
     """The archive has all that any node had committed by then. Absent while that is not known."""
     completeLagMs: NotRequired[float]
     """The age of `completeAt`."""
+
+
+@final
+class DueComparison(TypedDict):
+    cause: str
+    dueForMs: float
+
+
+@final
+class LastComparison(TypedDict):
+    cause: str
+    endedAt: str
+    tookMs: float
+    differences: int
+
+
+@final
+class TableTopic(TypedDict):
+    collection: str
+    topic: str
+    format: Literal["debezium", "debezium-schema"]
+    partitions: int
+    since: str
+    """When it was last switched on."""
+    state: Literal["starting", "comparing", "following", "waiting", "broken", "no_collection"]
+    """Only `following` means that the topic has all rows, except those that wait."""
+    problem: NotRequired[str]
+    """Why it is `waiting` or `broken`."""
+    publisher: NotRequired[str]
+    """The node whose replicator publishes."""
+    sources: Sequence[str]
+    """The nodes from which the rows are read."""
+    waitingRows: NotRequired[int]
+    """The rows that are known to differ from the topic."""
+    lagMs: NotRequired[float]
+    """How long the oldest write has waited for the topic."""
+    comparison: NotRequired[DueComparison]
+    """A comparison that runs or waits. Until it ends, the topic may lack earlier writes."""
+    lastComparison: NotRequired[LastComparison]
 
 
 @final
@@ -2011,6 +2050,8 @@ class Health(TypedDict):
     """The collections in which writes have lost a conflict lately. Absent if there is none."""
     archive: NotRequired[ArchiveStatus]
     """How far the archive of changes reaches. Absent while none is known."""
+    tableTopics: NotRequired[Sequence[TableTopic]]
+    """Absent if no collection has one."""
     transactionsInDoubt: NotRequired[InDoubtSummary]
     """Absent if there is none. They are a problem only after 30 seconds."""
     localTables: NotRequired[Sequence[LocalTable]]
@@ -2561,6 +2602,20 @@ class ChangeData(TypedDict):
     row: NotRequired[Mapping[str, Any] | None]
     laterColumns: NotRequired[Sequence[str]]
     """Columns that this change did not write, and that have the values of a later change."""
+
+
+@final
+class TableTopicPage(TypedDict):
+    items: Sequence[TableTopic]
+    nextCursor: NotRequired[str]
+
+
+@final
+class TableTopicRequest(TypedDict):
+    format: NotRequired[Literal["debezium", "debezium-schema"]]
+    """Kafka Connect needs the schema in each message. Default: `debezium-schema`."""
+    partitions: NotRequired[int]
+    """Fixed when the topic is made. Default: 1."""
 
 
 @final

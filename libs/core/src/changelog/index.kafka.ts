@@ -1,8 +1,17 @@
 /** Other folders import changelog/ through this file. These parts talk to Kafka. */
-export { TopicConnection, type KafkaAddress, type KafkaObserver } from './kafka/client.kafka.ts';
+export { AcknowledgedOffsets } from './kafka/acknowledged.ts';
+export { fetchMessages } from './kafka/fetch.kafka.ts';
+export { encodeBatch, isTooLarge, KafkaProducer } from './kafka/producer.kafka.ts';
+export {
+  kafkaLibrary,
+  TopicConnection,
+  type KafkaAddress,
+  type KafkaObserver,
+} from './kafka/client.kafka.ts';
 export { KafkaLogReader } from './kafka/reader.kafka.ts';
 export {
   deleteTopics,
+  ensureTopic,
   heldPositions,
   inspectTopic,
   topicEnd,

@@ -43,6 +43,7 @@ export {
   type NewSlot,
   type SlotWait,
 } from './wal/create-slot.pg.ts';
+export { fingerprintsSql, versionsOidSql, type Fingerprints } from './wal/fingerprints.pg.ts';
 export { runHeartbeat } from './wal/heartbeat.pg.ts';
 export { WalChangeLog } from './wal/log.pg.ts';
 export { foreignOriginsSql } from './wal/origins.pg.ts';

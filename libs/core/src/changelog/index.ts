@@ -4,11 +4,13 @@ export type { ChangeLogReader, ChangeLogAppender, HeldPositions } from './port.t
 
 export { jsonValue, numericBytes, numericText } from './encoding/json-value.ts';
 export type { Commit, TransactionPlace } from './encoding/message.ts';
-export type { RecordContent } from './encoding/record-batch.ts';
+export { BackwardBytes } from './encoding/backward-bytes.ts';
+export { SharedHeaders, type Codec, type RecordContent } from './encoding/record-batch.ts';
 export { TransactionPlaces, type PlacedChange } from './encoding/transaction-places.ts';
 
 export { FetchQueue } from './kafka/fetch-queue.ts';
-export { offsetOf } from './kafka/offset-position.ts';
+export { offsetOf, type TopicExtent } from './kafka/offset-position.ts';
+export { messageBytesMax } from './kafka/topic-settings.ts';
 
-export { parsePgoutput, Tuple, type PgoutputMessage, type Relation } from './wal/pgoutput.ts';
+export { hasSeen, parsePgoutput, Tuple, type PgoutputMessage, type Relation } from './wal/pgoutput.ts';
 export { isKeyType, readKeyText } from './wal/values.ts';

@@ -34,6 +34,7 @@ export {
   type Explanation,
   type Finding,
   type Health,
+  type TableTopicState,
 } from './problems/problem.ts';
 
 export { doubtStates } from './status/in-doubt.ts';

@@ -59,17 +59,7 @@ export const archiveSlotPattern = '^pgquorum_.+_[0-9]+_a_[0-9a-f]+$';
 
 export const topicName = (cluster: string, originName: string): string => `pgquorum.${cluster}.${originName}`;
 
-/**
- * A second topic with the same changes in another format, for consumers outside the cluster. Node names contain no `.`,
- * so this name cannot collide with the topic of another node.
- */
-export const formatTopicName = (cluster: string, originName: string, format: string): string =>
-  `${topicName(cluster, originName)}.${format}`;
-
 export type LogKind = 'wal' | 'kafka';
 
 /** The prefix of the names of a node's replication origins. The full name ends with a number. */
 export const originPrefix = (cluster: string, node: string): string => `pgquorum_${cluster}/${node}/`;
-
-/** The formats in which the changes of a node can be published. */
-export const changeFormats = ['protobuf', 'debezium', 'debezium-schema'] as const;

@@ -9,7 +9,7 @@ import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { gzip } from 'node:zlib';
 import type pg from 'pg';
-import { lsnText, parsePgoutput, type PgoutputMessage } from '#core/changelog/index.ts';
+import { hasSeen, lsnText, parsePgoutput, type PgoutputMessage } from '#core/changelog/index.ts';
 import { SlotStream } from '#core/changelog/index.pg.ts';
 import type { Position } from '#core/model/changes/change.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
@@ -64,12 +64,8 @@ export class Frontier {
   }
 
   advance({ position, snapshot }: Checked): void {
-    const [, next, ...running] = snapshot
-      .match(/\d+/g)!
-      .map((xid) => Number(BigInt.asUintN(32, BigInt(xid))));
     this.#position = position;
-    // The difference is taken in 32 bits, because transaction ids wrap around.
-    this.#isSeen = (xid) => ((xid - next!) | 0) < 0 && !running.includes(xid);
+    this.#isSeen = (xid) => hasSeen(snapshot, xid);
     this.#wake?.();
   }
 

@@ -24,7 +24,8 @@ import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
 import { findManifest } from '../format/backups.ts';
 import { openTarget, type TargetSettings } from '../targets/open.ts';
 import { archiveFolder, reachedName } from './files.ts';
-import { driftOf, fingerprintsSql, type ArchivedTable, type Fingerprints } from './shape.pg.ts';
+import { fingerprintsSql, type Fingerprints } from '#core/changelog/index.pg.ts';
+import { driftOf, type ArchivedTable } from './shape.pg.ts';
 import { archiveColumnsSql, archiveTablesSql, type ArchiveFacts } from './state.ts';
 import { Archiver, Frontier, type Checked } from './archiver.pg.ts';
 
@@ -127,7 +128,7 @@ class Keeper implements AsyncDisposable {
     );
     const { rows } = await client.query<{ fingerprints: Fingerprints; snapshot: string }>({
       name: 'fingerprints',
-      text: `select ${fingerprintsSql} as fingerprints, pg_current_snapshot()::text as snapshot`,
+      text: `select ${fingerprintsSql()} as fingerprints, pg_current_snapshot()::text as snapshot`,
     });
     const now = { position: BigInt(ends[0]!.position), ...rows[0]! };
     for (const [slot, kept] of this.#kept)

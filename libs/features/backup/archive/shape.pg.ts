@@ -4,7 +4,7 @@
  * ones.
  */
 import type pg from 'pg';
-import { columnsFingerprintSql } from '#core/postgres/expressions.ts';
+import { fingerprintsSql, versionsOidSql, type Fingerprints } from '#core/changelog/index.pg.ts';
 import { columnsFrom } from '#core/postgres/columns.pg.ts';
 import { publicationName } from '#core/model/names.ts';
 
@@ -27,58 +27,6 @@ export interface ArchivedTable {
   readonly columns: readonly ArchivedColumn[];
 }
 
-/** Fingerprints: texts that change when a collection is altered. */
-interface CollectionFingerprints {
-  /** Tells the collection from a later one of the same name. pgquorum.received reads it too. */
-  readonly created: string;
-  readonly relation: string;
-  /** Covers the collection's tables, their columns and partitions, and their membership in the publication. */
-  readonly tables: string;
-  /** Changes whenever a column is altered in any way. */
-  readonly columnRows: string | null;
-  /** Changes when the table is rewritten. */
-  readonly file: string | null;
-  readonly definition: string;
-}
-
-export interface Fingerprints {
-  /** Covers the publication, and pgquorum's own tables in it. */
-  readonly publication: string | null;
-  readonly collections: Readonly<Record<string, CollectionFingerprints>>;
-}
-
-const memberSql = (relation: string): string =>
-  `(select m.oid from pg_publication_rel m join pg_publication p on p.oid = m.prpubid
-    where p.pubname = '${publicationName}' and m.prrelid = ${relation})`;
-
-const versionsOidSql = `(select v.oid from pg_class v where v.relnamespace = 'pgquorum'::regnamespace
-  and v.relname = ('version_' || c.name)::name)`;
-
-/**
- * SQL: the enum labels that the table uses. A dump has only the labels that existed at its snapshot, so a row with a
- * label that was added later cannot be restored on top of it.
- */
-const labelsSql = `(select coalesce(string_agg(e.enumlabel, ',' order by e.oid), '')
-  from ${columnsFrom('typeOid')} a join pg_type t on t.oid = a."typeOid"
-  join pg_enum e on e.enumtypid in (t.oid, t.typelem, t.typbasetype) where a.relation = c.relation)`;
-
-export const fingerprintsSql = `jsonb_build_object(
-  'publication', (select concat_ws(' ', p.oid, p.pubinsert, p.pubupdate, p.pubviaroot,
-    ${memberSql(`'pgquorum.conflict'::regclass`)}, ${memberSql(`'pgquorum.transaction_writers'::regclass`)},
-    ${memberSql(`'pgquorum.heartbeat'::regclass`)}, ${columnsFingerprintSql(`'pgquorum.conflict'::regclass`)})
-    from pg_publication p where p.pubname = '${publicationName}'),
-  'collections', (select coalesce(jsonb_object_agg(c.name, jsonb_build_object(
-    'created', extract(epoch from c.created_at)::text, 'relation', c.relation::oid::text,
-    'tables', concat_ws(' ', ${columnsFingerprintSql('c.relation')}, ${memberSql('c.relation')},
-      ${columnsFingerprintSql(versionsOidSql)}, ${memberSql(versionsOidSql)},
-      md5(nullif(pgquorum.partitions_of(c.relation), '{}')::text)),
-    'columnRows', (select sum(a.xmin::text::bigint)::text from pg_attribute a
-      where a.attrelid = c.relation and a.attnum > 0),
-    'file', (select string_agg(r.relfilenode::text, ' ' order by r.oid) from pg_class r
-      where r.oid = any (pgquorum.tree_of(c.relation))),
-    'definition', encode(sha256(convert_to(c.definition::text || ${labelsSql}, 'UTF8')), 'hex'))), '{}')
-    from pgquorum.collection c))`;
-
 const tablesSql = `select r.oid::bigint::float8 as oid, r.kind, r.collection, r.key_columns as "keyColumns",
   (select coalesce(jsonb_agg(jsonb_build_object('name', a.name, 'type', a."baseType",
       'named', case when a.named then format_type(a."typeOid", null) end) order by a.number), '[]')
@@ -96,7 +44,7 @@ export async function readShapes(
 ): Promise<{ tables: ArchivedTable[]; fingerprints: Fingerprints }> {
   const tables = await client.query<ArchivedTable>(tablesSql);
   const fingerprints = await client.query<{ fingerprints: Fingerprints }>(
-    `select ${fingerprintsSql} as fingerprints`,
+    `select ${fingerprintsSql()} as fingerprints`,
   );
   return { tables: tables.rows, fingerprints: fingerprints.rows[0]!.fingerprints };
 }

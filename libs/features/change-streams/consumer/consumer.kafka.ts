@@ -16,7 +16,6 @@ import {
   decodeMessage,
   headerOf,
   topicsOf,
-  type ChangeFormat,
   type ConflictMessage,
   type Gap,
   type ReceivedMessage,
@@ -32,8 +31,6 @@ export interface ConsumeOptions<Row = VectorRow> {
   readonly groupId: string;
   /** The name of the cluster, as in PGQUORUM_CLUSTER. Default: `default`. */
   readonly cluster?: string;
-  /** Default: `protobuf`, which every cluster writes. */
-  readonly format?: ChangeFormat;
   /** The collections whose changes are delivered. Default: all. */
   readonly collections?: readonly string[];
   /** Gets each upsert and delete that is newer than what `versions` has for its row. */
@@ -80,7 +77,7 @@ const retryBackoff = { firstMs: 250, maxMs: 10_000 };
  * same message. Other failures of Kafka are logged, and the consumer retries without a limit.
  */
 export async function consumeChanges<Row = VectorRow>(options: ConsumeOptions<Row>): Promise<void> {
-  const { groupId, cluster = 'default', format, signal = new AbortController().signal } = options;
+  const { groupId, cluster = 'default', signal = new AbortController().signal } = options;
   addCodecs();
   const { Kafka, logLevel } = kafkajs;
   const kafka = new Kafka({ clientId: 'pgquorum-consumer', logLevel: logLevel.WARN, ...options.kafka });
@@ -88,7 +85,7 @@ export async function consumeChanges<Row = VectorRow>(options: ConsumeOptions<Ro
   const group: Group = {
     kafka,
     config: { ...options.consumer, groupId },
-    patterns: [topicsOf(cluster, format), ...(delivery.gapTopics === null ? [] : [delivery.gapTopics])],
+    pattern: topicsOf(cluster),
     topicsEveryMs: options.topicsEveryMs ?? 5000,
     read: new Map(),
     onMessage: (message) => delivery.message(message),
@@ -114,22 +111,18 @@ const refusals =
   /SASLAuthentication|AUTHORIZATION_FAILED|INVALID_SESSION_TIMEOUT|INCONSISTENT_GROUP_PROTOCOL/;
 
 class Delivery<Row> {
-  /** Debezium's formats cannot report a gap, so the protobuf topics are read too, only for their gap messages. */
-  readonly gapTopics: RegExp | null;
   readonly #options: ConsumeOptions<Row>;
   readonly #versions: VersionStore;
 
   constructor(options: ConsumeOptions<Row>) {
     this.#options = options;
     this.#versions = options.versions ?? new MemoryVersions();
-    this.gapTopics = options.format?.startsWith('debezium') ? topicsOf(options.cluster ?? 'default') : null;
   }
 
   async message(received: ReceivedMessage): Promise<void> {
     const { collections, onConflict } = this.#options;
     const collection = headerOf(received, header.collection) ?? anyCollection;
     if (collection !== anyCollection && collections?.includes(collection) === false) return;
-    if (this.gapTopics?.test(received.topic) && headerOf(received, header.operation) !== 'gap') return;
     const message = decodeMessage<Row>(received);
     if (message.op === 'gap') await this.gap(message);
     else if (message.op === 'conflict') await onConflict?.(message);

@@ -7,7 +7,6 @@ export { ChangeDeserializer } from './deserializer.ts';
 export {
   MessageError,
   topicsOf,
-  type ChangeFormat,
   type ChangeVersion,
   type ConflictMessage,
   type Delete,

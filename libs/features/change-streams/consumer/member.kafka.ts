@@ -28,7 +28,7 @@ import { gapIn, headerOf, type Gap, type Partition, type ReceivedMessage } from 
 export interface Group {
   readonly kafka: Kafka;
   readonly config: ConsumerConfig;
-  readonly patterns: readonly RegExp[];
+  readonly pattern: RegExp;
   readonly topicsEveryMs: number;
   /**
    * The partitions whose offsets this process has committed. Kafka forgets the offsets of a deleted topic, so this map
@@ -121,7 +121,7 @@ export class Member {
   }
 
   async #consume(): Promise<void> {
-    const { kafka, patterns, read, topicsEveryMs } = this.#group;
+    const { kafka, pattern, read, topicsEveryMs } = this.#group;
     const { signal } = this.#ended;
     await this.#admin.connect();
     const partitionCounts = await this.#partitionCounts();
@@ -131,8 +131,7 @@ export class Member {
       if (!(await this.#report(gapIn(partition, 'replaced', 'the topic was deleted')))) return;
       read.delete(name);
     }
-    if (!topics.some((topic) => patterns[0]!.test(topic)))
-      kafka.logger().warn(`no topic matches ${patterns[0]} yet: check the cluster's name and the format`);
+    if (topics.length === 0) kafka.logger().warn(`no topic matches ${pattern} yet: check the cluster's name`);
     if (topics.length > 0) {
       await this.#consumer.connect();
       await this.#consumer.subscribe({ topics, fromBeginning: true });
@@ -152,7 +151,7 @@ export class Member {
   /** Maps each topic that the group reads to the number of its partitions. */
   async #partitionCounts(): Promise<Map<string, number>> {
     const { topics } = await this.#admin.fetchTopicMetadata();
-    const wanted = topics.filter(({ name }) => this.#group.patterns.some((pattern) => pattern.test(name)));
+    const wanted = topics.filter(({ name }) => this.#group.pattern.test(name));
     return new Map(wanted.map(({ name, partitions }) => [name, partitions.length]));
   }
 
@@ -332,8 +331,8 @@ function gapAtStart(
 }
 
 /**
- * Gives a member the same partitions of all topics. A row has the same partition in each topic, so one process sees all
- * its changes, and can compare them. kafkajs's own assigner would spread them over the members.
+ * Gives a member the same partitions of all topics. So one process sees all changes of a row, and can compare
+ * them. kafkajs's own assigner would spread them over the members.
  */
 const byPartitionNumber: PartitionAssigner = ({ cluster }) => {
   const { MemberAssignment, MemberMetadata } = kafkajs.AssignerProtocol;

@@ -1,19 +1,17 @@
 /**
- * The messages of a cluster's topics as consumers get them, whatever their format. The messages have the same fields as
+ * The messages of a cluster's topics as consumers get them. The messages have the same fields as
  * the gateway's change stream, because the same code builds both.
  */
 import { changeCodec, eventId, header, PROTOBUF } from '#core/changelog/encoding/codec.ts';
 import { changeJson } from '../formats/change-json.ts';
 import { anyCollection } from '#core/model/changes/change.ts';
-import { formatTopicName, topicName } from '#core/model/names.ts';
+import { topicName } from '#core/model/names.ts';
 import { versionOrder } from '#core/model/versioning/version.ts';
 import type { Metadata, TransactionPlace } from '../../../client/types.ts';
 
-export type ChangeFormat = 'protobuf' | 'debezium' | 'debezium-schema';
-
-/** Matches the topics of all nodes of a cluster in one format. */
-export function topicsOf(cluster: string, format: ChangeFormat = 'protobuf'): RegExp {
-  const name = format === 'protobuf' ? topicName(cluster, '\0') : formatTopicName(cluster, '\0', format);
+/** Matches the topics of all nodes of a cluster. */
+export function topicsOf(cluster: string): RegExp {
+  const name = topicName(cluster, '\0');
   return new RegExp(`^${name.replaceAll(/[^\w\0]/g, '\\$&').replace('\0', '[^.]+')}$`);
 }
 
@@ -34,8 +32,8 @@ export interface ChangeVersion {
   readonly hlc: string;
   readonly originNumber: number;
   readonly counter: string;
-  /** Which earlier writes of the row this write had seen. Missing in Debezium's formats. */
-  readonly clock?: Readonly<Record<string, string>>;
+  /** Which earlier writes of the row this write had seen. */
+  readonly clock: Readonly<Record<string, string>>;
 }
 
 interface AboutRow {
@@ -49,8 +47,7 @@ interface AboutRow {
   readonly origin: string;
   readonly committedAt: string;
   readonly lsn: string;
-  /** Missing in a JSON topic with several partitions, which have no common order. */
-  readonly transaction?: TransactionPlace;
+  readonly transaction: TransactionPlace;
 }
 
 interface Write extends AboutRow {
@@ -204,14 +201,8 @@ type Content =
 
 function contentOf(value: Buffer, message: ReceivedMessage): Content {
   const type = headerOf(message, header.contentType);
-  if (type === PROTOBUF) return fromProtobuf(value);
-  if (type !== 'application/json')
+  if (type !== PROTOBUF)
     throw new Error(`this version does not know the content type ${JSON.stringify(type ?? '')}`);
-  const json = parseJson(utf8.decode(value));
-  return fromDebezium(json as Envelope | { payload: Envelope }, message);
-}
-
-function fromProtobuf(value: Buffer): Content {
   const commit = changeCodec().decode(value, PROTOBUF);
   const { change, originName: origin, place } = commit;
   if (change.kind === 'heartbeat') throw new Error('its value is a heartbeat');
@@ -222,49 +213,6 @@ function fromProtobuf(value: Buffer): Content {
   return parseJson(changeJson(change, { commit, origin, nameOf, place })) as Content;
 }
 
-interface Envelope {
-  readonly op: string;
-  readonly after: VectorRow | null;
-  readonly ts_ms: number;
-  readonly source: Pick<AboutRow, 'id' | 'key' | 'shard' | 'origin'> &
-    Record<'epoch' | 'hlc' | 'counter', number | bigint> &
-    Record<'origin_number' | 'tx_index', number> & {
-      readonly table: string;
-      readonly tx_last: boolean;
-      readonly row_by_row: NonNullable<TransactionPlace['rowByRow']> | 'partitions' | null;
-      readonly later_columns: string[] | null;
-    };
-}
-
-/** Converts a Debezium message. The column values stay as Debezium encodes them. */
-function fromDebezium(json: Envelope | { payload: Envelope }, message: ReceivedMessage): Content {
-  const { op, after, ts_ms: timeMs, source } = 'payload' in json ? json.payload : json;
-  const { id, key, shard, origin, origin_number: originNumber } = source;
-  const epoch = String(source.epoch);
-  const hlc = String(source.hlc);
-  const counter = String(source.counter);
-  return {
-    id,
-    ...(op === 'd' ? { op: 'delete', row: null } : { op: 'upsert', row: after! }),
-    collection: source.table,
-    key,
-    shard,
-    origin,
-    committedAt: new Date(timeMs).toISOString(),
-    lsn: headerOf(message, header.lsn) ?? '',
-    ...transactionOf(source),
-    version: { text: `${originNumber}.${counter}`, epoch, hlc, originNumber, counter },
-    ...(source.later_columns === null ? {} : { laterColumns: source.later_columns }),
-  };
-}
-
-function transactionOf(source: Envelope['source']): Pick<AboutRow, 'transaction'> {
-  const { tx_index: index, tx_last: last, row_by_row: rowByRow } = source;
-  if (rowByRow === 'partitions') return {};
-  return { transaction: { index, last, ...(rowByRow === null ? {} : { rowByRow }) } };
-}
-
-const utf8 = new TextDecoder('utf-8', { fatal: true });
 const longInteger = /(?<![\d".])\d{16}/;
 
 /**

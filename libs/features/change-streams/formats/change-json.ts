@@ -17,9 +17,7 @@ export const jsonObject = (fields: readonly (readonly [name: string, json: strin
   `{${fields.map(([name, json]) => `${JSON.stringify(name)}:${json}`).join(',')}}`;
 
 export const rowJson = ({ table, values }: RowImage): string =>
-  jsonObject(
-    table.columns.map(({ name, type }, at) => [name, jsonValue(type, values[at] ?? null, 'plain')] as const),
-  );
+  jsonObject(table.columns.map(({ name, type }, at) => [name, jsonValue(type, values[at] ?? null)] as const));
 
 /** Two writes of a key are ordered by (epoch, hlc, origin, counter), so the JSON has all of these. */
 const orderedVersion = (version: Version, nameOf: NameOfNode): object => ({

@@ -13,9 +13,10 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { provide, SETTINGS } from '#host/gateway/core.module.ts';
 import { ChangesController } from './changes.controller.ts';
 import { ChangeOperations } from './changes.ts';
+import { TableTopicsController } from './table-topics.ts';
 
 @Module({
-  controllers: [ChangesController],
+  controllers: [ChangesController, TableTopicsController],
   providers: [
     provide(
       ChangeOperations,

@@ -24,6 +24,7 @@ import {
 } from './definition.tsx';
 import { indexesOf } from './values.ts';
 import { Embedder } from './embedder.tsx';
+import { TableTopic } from './table-topic.tsx';
 
 const drop = (name: string): void =>
   confirm({
@@ -63,6 +64,7 @@ export function Details({ collection }: { readonly collection: Collection }) {
         <Embedder collection={collection} />
       )}
       {definition.index.type === 'async' && may('getCollection', name) && <IndexStates name={name} />}
+      {may('listTableTopics') && <TableTopic name={name} />}
       {may('listShards', name) && <Shards name={name} />}
       {definition.attached && may('detachTable', name) && (
         <Card

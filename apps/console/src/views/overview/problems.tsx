@@ -128,6 +128,7 @@ const places: Partial<Record<OperationId, (input: Input) => string>> = {
   getJob: ({ id }) => href(['jobs'], { job: id }),
   getBackupSchedule: () => href(['backups']),
   getCollection: ({ name }) => href(['collections', name!]),
+  listTableTopics: () => href(['collections']),
   listWriters: () => href(['leases']),
   listConflicts: ({ collection }) => href(['conflicts'], { collection, state: 'all' }),
   getClash: () => href(['clashes']),

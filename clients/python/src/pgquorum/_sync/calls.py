@@ -2377,6 +2377,49 @@ class BackupsCalls(Calls):
         self._transport.json(request)
 
 
+class TableTopicsCalls(Calls):
+    def list(self) -> Sequence[api.TableTopic]:
+        """The collections that have a table topic, with its lag and its comparisons."""
+        request = Request(
+            "GET",
+            "/v1/table-topics",
+            repeat="always",
+        )
+        return cast(Sequence[api.TableTopic], (self._transport.json(request))["items"])
+
+    def set(
+        self,
+        collection: str,
+        *,
+        format: Literal["debezium", "debezium-schema"] | None = None,
+        partitions: int | None = None,
+    ) -> api.TableTopic:
+        """Publishes all rows of a collection to a compacted topic. For an existing topic, starts a comparison.
+
+        Args:
+            format: Kafka Connect needs the schema in each message. Default: `debezium-schema`.
+            partitions: Fixed when the topic is made. Default: 1.
+        """
+        request = Request(
+            "PUT",
+            "/v1/table-topics/{collection}",
+            params={"collection": collection},
+            body={"format": format, "partitions": partitions},
+            repeat="always",
+        )
+        return cast(api.TableTopic, self._transport.json(request))
+
+    def delete(self, collection: str) -> None:
+        """Stops publishing a collection. Its topic stays in Kafka."""
+        request = Request(
+            "DELETE",
+            "/v1/table-topics/{collection}",
+            params={"collection": collection},
+            repeat="always",
+        )
+        self._transport.json(request)
+
+
 class DocumentsCalls(Calls):
     def _put(
         self,
@@ -2704,5 +2747,6 @@ class Groups:
         self.embedded = EmbeddedCalls(transport)
         self.access = AccessCalls(transport)
         self.backups = BackupsCalls(transport)
+        self.table_topics = TableTopicsCalls(transport)
         self.documents = DocumentsCalls(transport)
         self.transactions = TransactionsCalls(transport)

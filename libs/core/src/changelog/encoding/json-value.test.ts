@@ -33,9 +33,8 @@ test('a numeric keeps its digits and its zeros', () => {
   expect(numericText(numeric([3], 2, 0, 0))).toBe('300000000');
   expect(numericText(numeric([], 0, 0, 3))).toBe('0.000');
   expect(numericText(numeric([], 0, 0xc000, 0))).toBe('NaN');
-  expect(jsonValue('numeric', numeric([], 0, 0xd000, 0), 'plain')).toBe('"Infinity"');
-  expect(jsonValue('numeric', numeric([7], 0, 0, 1), 'plain')).toBe('7.0');
-  expect(jsonValue('numeric', numeric([7], 0, 0, 1), 'debezium')).toBe('"7.0"');
+  expect(jsonValue('numeric', numeric([], 0, 0xd000, 0))).toBe('"Infinity"');
+  expect(jsonValue('numeric', numeric([7], 0, 0, 1))).toBe('7.0');
 });
 
 const integers = (...parts: [bytes: 2 | 4 | 8, value: number][]): Buffer =>
@@ -56,40 +55,24 @@ const floats = (...values: number[]): Buffer =>
     }),
   );
 
-test('each type has its form in either style', () => {
-  const both = (type: string, value: Buffer | null) => [
-    jsonValue(type, value, 'plain'),
-    jsonValue(type, value, 'debezium'),
-  ];
-  expect(both('text', null)).toEqual(['null', 'null']);
-  expect(both('text', Buffer.from('a"é\n'))).toEqual(['"a\\"é\\n"', '"a\\"é\\n"']);
-  expect(both('json', Buffer.from('{"a":\n 1e400}'))).toEqual(['{"a":  1e400}', '"{\\"a\\":\\n 1e400}"']);
-  expect(both('int8', integers([8, -5]))).toEqual(['-5', '-5']);
-  expect(both('bool', Buffer.from([1]))).toEqual(['true', 'true']);
-  expect(both('float8', Buffer.from('7ff8000000000000', 'hex'))).toEqual(['"NaN"', '"NaN"']);
-  expect(both('date', integers([4, 1]))).toEqual(['"2000-01-02"', '10958']);
-  expect(jsonValue('date', integers([4, 0x7fffffff]), 'debezium')).toBe('2147483647');
-  expect(both('timestamp', integers([8, 1_500_000]))).toEqual([
-    '"2000-01-01T00:00:01.500000"',
-    '946684801500000',
-  ]);
-  expect(both('timestamptz', integers([8, 0]))).toEqual(Array(2).fill('"2000-01-01T00:00:00.000000Z"'));
-  expect(both('bytea', Buffer.from([255]))).toEqual(['"/w=="', '"/w=="']);
-  expect(both('inet', Buffer.from([1, 2]))).toEqual(['{"base64":"AQI="}', '"AQI="']);
-  expect(both('vector', Buffer.concat([integers([2, 2], [2, 0]), floats(0.1, -3)]))).toEqual(
-    Array(2).fill('[0.1,-3]'),
-  );
+test('each type has its form', () => {
+  expect(jsonValue('text', null)).toBe('null');
+  expect(jsonValue('text', Buffer.from('a"é\n'))).toBe('"a\\"é\\n"');
+  expect(jsonValue('json', Buffer.from('{"a":\n 1e400}'))).toBe('{"a":  1e400}');
+  expect(jsonValue('int8', integers([8, -5]))).toBe('-5');
+  expect(jsonValue('bool', Buffer.from([1]))).toBe('true');
+  expect(jsonValue('float8', Buffer.from('7ff8000000000000', 'hex'))).toBe('"NaN"');
+  expect(jsonValue('date', integers([4, 1]))).toBe('"2000-01-02"');
+  expect(jsonValue('timestamp', integers([8, 1_500_000]))).toBe('"2000-01-01T00:00:01.500000"');
+  expect(jsonValue('timestamptz', integers([8, 0]))).toBe('"2000-01-01T00:00:00.000000Z"');
+  expect(jsonValue('bytea', Buffer.from([255]))).toBe('"/w=="');
+  expect(jsonValue('inet', Buffer.from([1, 2]))).toBe('{"base64":"AQI="}');
+  expect(jsonValue('vector', Buffer.concat([integers([2, 2], [2, 0]), floats(0.1, -3)]))).toBe('[0.1,-3]');
   const halves = Buffer.from('3c00c000000103ff', 'hex'); // 1, -2, and the smallest and greatest subnormal numbers
-  expect(jsonValue('halfvec', Buffer.concat([integers([2, 4], [2, 0]), halves]), 'plain')).toBe(
+  expect(jsonValue('halfvec', Buffer.concat([integers([2, 4], [2, 0]), halves]))).toBe(
     `[1,-2,${singleText(2 ** -24)},${singleText(1023 * 2 ** -24)}]`,
   );
   const sparse = Buffer.concat([integers([4, 9], [4, 2], [4, 0], [4, 0], [4, 7]), floats(1.5, 2)]);
-  expect(both('sparsevec', sparse)).toEqual([
-    '{"indices":[0,7],"values":[1.5,2],"dimension":9}',
-    '"{1:1.5,8:2}/9"',
-  ]);
-  expect(both('bit', Buffer.concat([integers([4, 5]), Buffer.from([0b10110000])]))).toEqual([
-    '"10110"',
-    '"10110"',
-  ]);
+  expect(jsonValue('sparsevec', sparse)).toBe('{"indices":[0,7],"values":[1.5,2],"dimension":9}');
+  expect(jsonValue('bit', Buffer.concat([integers([4, 5]), Buffer.from([0b10110000])]))).toBe('"10110"');
 });

@@ -1,43 +1,36 @@
 /**
  * Converts a value of a row from Postgres's binary format to JSON text. Pure.
  *
- * `plain` is the format of the API: json is embedded, vectors are arrays, times follow RFC 3339. `debezium` is the
- * format of Debezium's Postgres connector: json and numeric are strings, dates are days, timestamps are microseconds,
- * bytes are base64. Numbers are written as text from their digits, so they lose no precision.
+ * This is the format of the API: json is embedded, vectors are arrays, times follow RFC 3339. Numbers are written as
+ * text from their digits, so they lose no precision.
  */
 import { SwappedElements } from './backward-bytes.ts';
 import { toForm, type ValueForm } from './column-value.ts';
 
-export type JsonStyle = 'plain' | 'debezium';
-
 const isJsonType = (type: string): boolean => type === 'json' || type === 'jsonb';
 
-export function jsonValue(type: string, value: Buffer | null, style: JsonStyle): string {
+export function jsonValue(type: string, value: Buffer | null): string {
   if (value === null) return 'null';
-  if (type === 'numeric') return numericJson(value, style);
-  if (style === 'debezium') {
-    const special = debeziumTime(type, value);
-    if (special !== null) return special;
-  }
-  return formJson(type, toForm(type, value), style);
+  if (type === 'numeric') return numericJson(value);
+  return formJson(type, toForm(type, value));
 }
 
-function formJson(type: string, form: ValueForm, style: JsonStyle): string {
-  if (form.text !== undefined) return textJson(type, form.text, style);
+function formJson(type: string, form: ValueForm): string {
+  if (form.text !== undefined) return textJson(type, form.text);
   if (form.integer !== undefined) return integerText(form.integer);
   if (form.number !== undefined) return numberJson(type, form.number);
   if (form.boolean !== undefined) return String(form.boolean);
   if (form.vector !== undefined) return numbersJson(floats(form.vector.values, 'vector'));
   if (form.halfvec !== undefined) return numbersJson(floats(form.halfvec.values, 'halfvec'));
-  if (form.sparsevec !== undefined) return sparseJson(form.sparsevec, style);
+  if (form.sparsevec !== undefined) return sparseJson(form.sparsevec);
   if (form.bits !== undefined) return JSON.stringify(bitText(form.bits));
-  return bytesJson(type, form.binary ?? Buffer.alloc(0), style);
+  return bytesJson(type, form.binary ?? Buffer.alloc(0));
 }
 
 /** Line breaks in embedded JSON are replaced by spaces. This is safe, because JSON allows them only as white space. */
-function textJson(type: string, text: string | Uint8Array, style: JsonStyle): string {
+function textJson(type: string, text: string | Uint8Array): string {
   const string = typeof text === 'string' ? text : Buffer.from(text).toString('utf8');
-  return isJsonType(type) && style === 'plain' ? string.replaceAll(/[\r\n]+/g, ' ') : JSON.stringify(string);
+  return isJsonType(type) ? string.replaceAll(/[\r\n]+/g, ' ') : JSON.stringify(string);
 }
 
 const integerText = (value: NonNullable<ValueForm['integer']>): string =>
@@ -52,9 +45,9 @@ function numberJson(type: string, value: number): string {
   return type === 'float4' ? singleText(value) : Object.is(value, -0) ? '-0' : String(value);
 }
 
-function numericJson(value: Buffer, style: JsonStyle): string {
+function numericJson(value: Buffer): string {
   const text = numericText(value);
-  return style === 'plain' && /^-?\d/.test(text) ? text : JSON.stringify(text);
+  return /^-?\d/.test(text) ? text : JSON.stringify(text);
 }
 
 /** `singleText` tries 3, 6, 8 and 10 decimal places. Hand-written numbers need few places, and embeddings many. */
@@ -104,20 +97,14 @@ function halfNumber(bits: number): number {
   return sign * (exponent === 0 ? fraction * 2 ** -24 : (1 + fraction / 1024) * 2 ** (exponent - 15));
 }
 
-/**
- * In `plain` style, indices start at 0, as in the API. Debezium style uses pgvector's own text, which databases can
- * read and in which indices start at 1.
- */
-function sparseJson(
-  { dimension = 0, indices = [], values = new Uint8Array() }: NonNullable<ValueForm['sparsevec']>,
-  style: JsonStyle,
-): string {
+/** Indices start at 0, as in the API. */
+function sparseJson({
+  dimension = 0,
+  indices = [],
+  values = new Uint8Array(),
+}: NonNullable<ValueForm['sparsevec']>): string {
   const numbers = floats(values, 'vector').map(singleText);
-  if (style === 'plain')
-    return `{"indices":[${indices.join(',')}],"values":[${numbers.join(',')}],"dimension":${dimension}}`;
-  return JSON.stringify(
-    `{${indices.map((index, at) => `${index + 1}:${numbers[at]!}`).join(',')}}/${dimension}`,
-  );
+  return `{"indices":[${indices.join(',')}],"values":[${numbers.join(',')}],"dimension":${dimension}}`;
 }
 
 function bitText({ length = 0, data = new Uint8Array() }: NonNullable<ValueForm['bits']>): string {
@@ -126,30 +113,10 @@ function bitText({ length = 0, data = new Uint8Array() }: NonNullable<ValueForm[
 }
 
 /** Types without a readable form are sent in Postgres's binary format. */
-function bytesJson(type: string, bytes: Uint8Array, style: JsonStyle): string {
+function bytesJson(type: string, bytes: Uint8Array): string {
   const base64 = Buffer.from(bytes).toString('base64');
-  return style === 'plain' && type !== 'bytea' ? JSON.stringify({ base64 }) : JSON.stringify(base64);
+  return type !== 'bytea' ? JSON.stringify({ base64 }) : JSON.stringify(base64);
 }
-
-const epochDays = 10_957; // days from 1970-01-01 to 2000-01-01
-const epochMicros = 946_684_800_000_000n;
-
-/**
- * Converts to io.debezium.time.Date and MicroTimestamp. Postgres stores infinity and -infinity as the greatest and the
- * least integer. These two values are passed on unchanged.
- */
-function debeziumTime(type: string, value: Buffer): string | null {
-  if (type === 'date' && value.length === 4) {
-    const days = value.readInt32BE(0);
-    return String(isExtreme(BigInt(days), 31n) ? days : days + epochDays);
-  }
-  if (type !== 'timestamp' || value.length !== 8) return null;
-  const micros = value.readBigInt64BE(0);
-  return String(isExtreme(micros, 63n) ? micros : micros + epochMicros);
-}
-
-const isExtreme = (value: bigint, bits: bigint): boolean =>
-  value === 2n ** bits - 1n || value === -(2n ** bits);
 
 /* Converts Postgres's binary numeric to decimal text with all its digits, including trailing zeros. */
 

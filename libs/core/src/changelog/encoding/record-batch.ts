@@ -11,6 +11,8 @@ export interface RecordContent {
   readonly headers: Readonly<Record<string, string>>;
   /** More headers, written after `headers`. */
   readonly shared?: SharedHeaders | undefined;
+  /** Set if the value is null, which deletes the key from a compacted topic. `writeValue` then writes nothing. */
+  readonly isNull?: boolean;
   writeValue(into: BackwardBytes): void;
 }
 
@@ -49,6 +51,8 @@ export interface Stamp {
 export const codecs = ['none', 'gzip', 'snappy', 'lz4', 'zstd'] as const;
 export type Codec = (typeof codecs)[number];
 const magic = 2;
+/** The length -1, in the zigzag encoding. */
+const nullLength = 1;
 
 /** Offsets of fields in a batch. */
 const at = { crc: 17, attributes: 21, producerId: 43, epoch: 51, sequence: 53, records: 61 } as const;
@@ -71,7 +75,8 @@ function writeRecord(into: BackwardBytes, offsetDelta: number, content: RecordCo
   into.zigzag(writeHeaders(content.headers, into) + (shared?.count ?? 0));
   const beforeValue = into.length;
   content.writeValue(into);
-  into.zigzag(into.length - beforeValue);
+  if (content.isNull === true) into.uint8(nullLength);
+  else into.zigzag(into.length - beforeValue);
   writeText(into, content.key);
   into.zigzag(offsetDelta);
   into.zigzag(0); // milliseconds after the time of the batch

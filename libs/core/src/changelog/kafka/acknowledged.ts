@@ -32,6 +32,11 @@ export class AcknowledgedOffsets {
     return this.#next.length;
   }
 
+  /** The offset of the next message in each partition. */
+  get next(): readonly bigint[] {
+    return this.#next;
+  }
+
   /** The offsets up to which Kafka has acknowledged all messages, as the JSON text of a `StoredEnd`. */
   get end(): string {
     const kept: StoredEnd = { logId: this.#logId, next: this.#next.map(String) };

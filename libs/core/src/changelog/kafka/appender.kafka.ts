@@ -1,17 +1,10 @@
-/**
- * Appends the changes of an origin to its topic. The caller is notified when all changes are durable.
- *
- * A change log uses one partition. A topic for other consumers may use several (`TopicSettings.usesAllPartitions`).
- * Each change goes to the lane of its partition; a lane is a queue with its own producer.
- */
-import type { CompressionAlgorithmSpecification } from '@platformatic/kafka';
+/** Appends the changes of an origin to its topic. The caller is notified when all changes are durable. */
 import { isDataChange, rowBytes, type Change, type LogBatch } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { wallClockMs } from '../../platform/runtime.ts';
 import { BackwardBytes } from '../encoding/backward-bytes.ts';
 import type { ChangeEncoder } from '../encoding/codec.ts';
-import { writeBatchHeader, writeRecords, type Codec } from '../encoding/record-batch.ts';
+import type { Codec } from '../encoding/record-batch.ts';
 import type { ChangeLogAppender } from '../port.ts';
 import type { Commit, TransactionPlace } from '../encoding/message.ts';
 import { TransactionPlaces } from '../encoding/transaction-places.ts';
@@ -19,18 +12,15 @@ import { AcknowledgedOffsets } from './acknowledged.ts';
 import {
   Retries,
   isUnknownTopic,
-  kafkaLibrary,
   rootCause,
   type KafkaError,
   type KafkaAddress,
   type KafkaObserver,
 } from './client.kafka.ts';
 import { logPartition } from './offset-position.ts';
-import { KafkaProducer, type PartitionBatch } from './producer.kafka.ts';
+import { encodeBatch, isTooLarge, KafkaProducer, type PartitionBatch } from './producer.kafka.ts';
 import { messageBytesMax, type TopicSettings } from './topic-settings.ts';
 import { ensureTopic, translate } from './topic.kafka.ts';
-
-const lanesDefault = 4;
 
 /** A call of `append` that waits until its messages are durable. */
 class Append {
@@ -60,7 +50,7 @@ class Append {
 export class KafkaLogAppender implements ChangeLogAppender {
   readonly #ended = new AbortController();
   readonly #outstanding = new Set<Append>();
-  readonly #lanes: readonly Lane[];
+  readonly #sender: Sender;
   readonly #acknowledged: AcknowledgedOffsets;
   readonly #places = new TransactionPlaces();
   #failure: PgquorumError | null = null;
@@ -73,17 +63,8 @@ export class KafkaLogAppender implements ChangeLogAppender {
 
   private constructor(options: KafkaAppenderOptions, acknowledged: AcknowledgedOffsets) {
     this.#acknowledged = acknowledged;
-    const count = Math.min(options.lanes ?? lanesDefault, acknowledged.partitions);
-    this.#lanes = Array.from(
-      { length: count },
-      () =>
-        new Lane({
-          ...options,
-          acknowledged,
-          signal: this.#ended.signal,
-          fail: (error) => this.#fail(error),
-        }),
-    );
+    const { signal } = this.#ended;
+    this.#sender = new Sender({ ...options, acknowledged, signal, fail: (error) => this.#fail(error) });
   }
 
   /**
@@ -95,9 +76,9 @@ export class KafkaLogAppender implements ChangeLogAppender {
     const append = new Append();
     this.#outstanding.add(append);
     for (const batch of batches) {
-      for (const message of this.#messagesOf(batch)) {
+      for (const placed of this.#places.place(batch, batch.changes)) {
         append.left += 1;
-        this.#lanes[message.partition % this.#lanes.length]!.add({ ...message, waiting: append });
+        this.#sender.add({ ...placed, waiting: append });
       }
     }
     // An append without changes is durable when all earlier appends are.
@@ -106,21 +87,6 @@ export class KafkaLogAppender implements ChangeLogAppender {
         [...this.#outstanding].filter((other) => other !== append).map(({ done }) => done),
       ).then(append.resolve, append.reject);
     return append.done.finally(() => this.#outstanding.delete(append));
-  }
-
-  #messagesOf(batch: LogBatch): Omit<Item, 'waiting'>[] {
-    const { partitions } = this.#acknowledged;
-    if (partitions === 1)
-      return this.#places
-        .place(batch, batch.changes)
-        .map((placed) => ({ ...placed, partition: logPartition }));
-    // All changes of a key go to one partition, so they keep their order.
-    return batch.changes.map((change) => ({
-      change,
-      commit: batch,
-      place: undefined,
-      partition: isDataChange(change) ? change.shard % partitions : 0,
-    }));
   }
 
   get end(): string {
@@ -140,7 +106,7 @@ export class KafkaLogAppender implements ChangeLogAppender {
     this.#failure ??= error;
     this.#ended.abort();
     for (const append of this.#outstanding) append.reject(this.#failure);
-    for (const lane of this.#lanes) lane.close();
+    this.#sender.close();
   }
 }
 
@@ -153,37 +119,28 @@ const requestMessagesMax = 500;
 /** The largest buffer that is kept for the next request. Only a large row needs a larger one. */
 const keptBytesMax = 1024 * 1024;
 
-export interface Item {
+interface Item {
   readonly change: Change;
   readonly commit: Commit;
-  /** Undefined if the changes are spread over several partitions, which have no common order. */
-  readonly place: TransactionPlace | undefined;
-  readonly partition: number;
+  readonly place: TransactionPlace;
   readonly waiting: { held(): void };
 }
 
-export interface LaneOptions extends KafkaAppenderOptions {
+interface SenderOptions extends KafkaAppenderOptions {
   readonly acknowledged: AcknowledgedOffsets;
   readonly signal: AbortSignal;
   fail(error: PgquorumError): void;
 }
 
-/** The messages for one partition in one request. */
-interface Part {
-  readonly items: readonly Item[];
-  readonly batch: PartitionBatch;
-}
-
 /**
- * Appends messages to some of the partitions of a topic.
+ * The queue of the messages, and the loop that sends them.
  *
- * Order: each partition belongs to one lane, and a lane has only one request per leader at a time. It sends the next
- * request when the messages before are durable, so a retry never overtakes later messages. Throughput comes from
- * several lanes with a producer each, and from large requests with all messages that queued up meanwhile. Messages are
- * encoded once, directly into the memory from which they are sent. The next request uses that memory again.
+ * Order: only one request runs at a time. The next one is sent when the messages before are durable, so a retry never
+ * overtakes later messages. Throughput comes from large requests with all messages that queued up meanwhile. Messages
+ * are encoded once, directly into the memory from which they are sent. The next request uses that memory again.
  */
-class Lane {
-  readonly #options: LaneOptions;
+class Sender {
+  readonly #options: SenderOptions;
   readonly #retries: Retries;
   readonly #producer: KafkaProducer;
   #bytes = new BackwardBytes(requestBytesMax * 1.25);
@@ -192,7 +149,7 @@ class Lane {
   #head = 0;
   #sending = false;
 
-  constructor(options: LaneOptions) {
+  constructor(options: SenderOptions) {
     this.#options = options;
     this.#retries = new Retries({ topic: options.topic, doing: 'appending' }, options.observer ?? {});
     this.#producer = new KafkaProducer(options.kafka, options.topic, options.acknowledged);
@@ -249,66 +206,38 @@ class Lane {
 
   async #append(items: readonly Item[]): Promise<void> {
     if (this.#bytes.capacity > keptBytesMax) this.#bytes = new BackwardBytes(requestBytesMax * 1.25);
-    const parts = Map.groupBy(await this.#encode(items), ({ batch }) => batch.bytes.length > messageBytesMax);
-    const refused = await this.#deliver(parts.get(false) ?? []);
-    for (const part of [...(parts.get(true) ?? []), ...refused]) await this.#appendHalves(part);
-  }
-
-  /** Encodes the items into memory that the next call uses again. */
-  async #encode(items: readonly Item[]): Promise<Part[]> {
-    const { codec, originName, compression = 'none' } = this.#options;
-    const groups = [...Map.groupBy(items, ({ partition }) => partition)];
-    const bytes = this.#bytes;
-    bytes.rewind();
-    const timeMs = wallClockMs();
-    const finished: (() => Part)[] = [];
-    for (const [partition, group] of groups) {
-      const count = group.length;
-      const before = bytes.length;
-      writeRecords(bytes, count, (index) => {
-        const { change, commit, place } = group[index]!;
-        return codec.record(change, commit, originName, place);
-      });
-      if (compression !== 'none') {
-        const records = await compressed(compression, bytes.view(before));
-        bytes.rewind(before);
-        bytes.bytes(records);
-      }
-      writeBatchHeader(bytes, { count, recordBytes: bytes.length - before, timeMs, codec: compression });
-      const after = bytes.length;
-      finished.push(() => ({
-        items: group,
-        batch: { partition, count, bytes: bytes.view(before, after), state: 'waiting' },
-      }));
-    }
-    // Create the views only after everything is written, because the buffer may have been replaced by a larger one.
-    return finished.map((finish) => finish());
+    const { codec, originName, compression } = this.#options;
+    const recordAt = (index: number) => {
+      const { change, commit, place } = items[index]!;
+      return codec.record(change, commit, originName, place);
+    };
+    const content = { partition: logPartition, count: items.length, recordAt, compression };
+    const batch = await encodeBatch(this.#bytes, content);
+    if (batch.bytes.length > messageBytesMax || !(await this.#deliver(batch)))
+      await this.#appendHalves(items);
   }
 
   /**
-   * Sends the parts until they are durable, however long that takes. Returns the parts that are too large. Throws if
-   * another attempt cannot help.
+   * Sends the batch until it is durable, however long that takes. Returns false if it is too large. Throws if another
+   * attempt cannot help.
    */
-  async #deliver(parts: readonly Part[]): Promise<Part[]> {
+  async #deliver(batch: PartitionBatch): Promise<boolean> {
     const { signal } = this.#options;
-    const tooLarge: Part[] = [];
-    let left = parts;
-    while (left.length > 0 && !signal.aborted) {
-      const failure: unknown = await this.#producer.send(left.map(({ batch }) => batch)).then(
+    while (!signal.aborted) {
+      const failure: unknown = await this.#producer.send([batch]).then(
         () => null,
         (error: unknown) => error,
       );
       if (failure === null) this.#retries.succeeded();
-      tooLarge.push(...left.filter(({ batch }) => isTooLarge(batch.state)));
-      left = left.filter(({ batch }) => batch.state !== 'durable' && !isTooLarge(batch.state));
-      if (left.length === 0 || signal.aborted) break;
+      if (isTooLarge(batch)) return false;
+      if (batch.state === 'durable' || signal.aborted) break;
       if (failure instanceof PgquorumError) throw failure;
-      await this.#prepareRetry(rootCause(failure), left);
+      await this.#prepareRetry(rootCause(failure), batch);
     }
-    return tooLarge;
+    return true;
   }
 
-  async #appendHalves({ items }: Part): Promise<void> {
+  async #appendHalves(items: readonly Item[]): Promise<void> {
     if (this.#options.signal.aborted) return;
     if (items.length === 1) return this.#append([this.#gapOf(items[0]!)]);
     const half = Math.ceil(items.length / 2);
@@ -333,32 +262,21 @@ class Lane {
     const reason =
       `a row of ${rowBytes(change)} bytes is larger than the topic ${this.#options.topic} accepts ` +
       '(max.message.bytes)';
-    const place = item.place && { ...item.place, rowByRow: item.place.rowByRow ?? 'size' };
+    const place = { ...item.place, rowByRow: item.place.rowByRow ?? 'size' };
     return { ...item, place, change: { kind: 'gap', collection: change.collection, reason } };
   }
 
-  async #prepareRetry(cause: KafkaError, left: readonly Part[]): Promise<void> {
+  async #prepareRetry(cause: KafkaError, batch: PartitionBatch): Promise<void> {
     const { kafka, topic, settings, signal } = this.#options;
     this.#producer.disconnect();
     await this.#retries.wait(cause, signal);
     if (signal.aborted) return;
-    if (left.some(({ batch }) => isSequence(batch.state))) this.#producer.forget();
+    if (isSequence(batch.state)) this.#producer.forget();
     // Either some brokers do not know the topic yet, or it was deleted. A deleted topic is created again, and the
     // producer notices that the topic id has changed. If creating it fails, the next attempt reports the error.
     if (isUnknownTopic(cause)) await ensureTopic(kafka, topic, settings).catch(() => undefined);
   }
 }
-
-async function compressed(codec: Codec, bytes: Buffer): Promise<Buffer> {
-  const algorithm: CompressionAlgorithmSpecification = (await kafkaLibrary()).compressionsAlgorithms[codec];
-  return algorithm.compress?.(bytes) ?? algorithm.compressSync(bytes);
-}
-
-const idOf = (state: PartitionBatch['state']): string | undefined =>
-  state instanceof Error ? state.apiId : undefined;
-
-const isTooLarge = (state: PartitionBatch['state']): boolean =>
-  ['MESSAGE_TOO_LARGE', 'RECORD_LIST_TOO_LARGE'].includes(idOf(state) ?? '');
 
 /** Whether the broker and the producer disagree about the last sequence number. Only a new producer id solves that. */
 const isSequence = (state: PartitionBatch['state']): boolean =>
@@ -368,7 +286,7 @@ const isSequence = (state: PartitionBatch['state']): boolean =>
     'UNKNOWN_PRODUCER_ID',
     'INVALID_PRODUCER_EPOCH',
     'INVALID_PRODUCER_ID_MAPPING',
-  ].includes(idOf(state) ?? '');
+  ].includes((state instanceof Error && state.apiId) || '');
 
 export interface KafkaAppenderOptions {
   readonly kafka: KafkaAddress;
@@ -380,6 +298,4 @@ export interface KafkaAppenderOptions {
   readonly codec: ChangeEncoder;
   readonly compression?: Codec | undefined;
   readonly observer?: KafkaObserver | undefined;
-  /** How many requests may run at once. Default: 4. */
-  readonly lanes?: number | undefined;
 }

@@ -9,6 +9,8 @@ import { logPartition } from './offset-position.ts';
 
 export interface FetchOptions {
   readonly topic: string;
+  /** Default: that of a change log. */
+  readonly partition?: number;
   readonly offset: bigint;
   /** The leader epoch that was last read. The broker refuses the request if the epoch has changed since. */
   readonly leaderEpoch: number;
@@ -32,12 +34,12 @@ const noSession = { id: 0, epoch: -1 } as const;
  */
 export function fetchMessages(
   leader: Connection,
-  { topic, offset, leaderEpoch, waitMs, bytesMax }: FetchOptions,
+  { topic, partition = logPartition, offset, leaderEpoch, waitMs, bytesMax }: FetchOptions,
   kafka: KafkaLibrary,
 ): Promise<Fetched> {
   const { createAPI, FetchIsolationLevels, fetchV10 } = kafka;
   const asked = {
-    partition: logPartition,
+    partition,
     currentLeaderEpoch: leaderEpoch,
     fetchOffset: offset,
     lastFetchedEpoch: -1,

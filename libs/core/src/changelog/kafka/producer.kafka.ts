@@ -7,7 +7,7 @@
  * The library's own producer is not used, because it creates its own batches and gives a message a new sequence number
  * on each attempt.
  */
-import type { Connection, Writer } from '@platformatic/kafka';
+import type { CompressionAlgorithmSpecification, Connection, Writer } from '@platformatic/kafka';
 import type { produceV7 } from '@platformatic/kafka/apis';
 import type { AcknowledgedOffsets } from './acknowledged.ts';
 import {
@@ -17,7 +17,15 @@ import {
   type KafkaError,
   type KafkaLibrary,
 } from './client.kafka.ts';
-import { stampBatch } from '../encoding/record-batch.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
+import type { BackwardBytes } from '../encoding/backward-bytes.ts';
+import {
+  stampBatch,
+  writeBatchHeader,
+  writeRecords,
+  type Codec,
+  type RecordContent,
+} from '../encoding/record-batch.ts';
 import { inspectTopic } from './topic.kafka.ts';
 
 /** How long a leader waits for its replicas. */
@@ -33,6 +41,33 @@ export interface PartitionBatch {
   readonly bytes: Buffer;
   /** `state` is an error if the broker has refused this batch or has not answered for it. */
   state: 'waiting' | 'durable' | KafkaError;
+}
+
+export const isTooLarge = ({ state }: PartitionBatch): boolean =>
+  state instanceof Error && ['MESSAGE_TOO_LARGE', 'RECORD_LIST_TOO_LARGE'].includes(state.apiId ?? '');
+
+interface BatchContent extends Pick<PartitionBatch, 'partition' | 'count'> {
+  readonly recordAt: (index: number) => RecordContent;
+  readonly compression?: Codec | undefined;
+}
+
+/** Overwrites `into`. The batch is a view of that memory, and is valid until the memory is used again. */
+export async function encodeBatch(
+  into: BackwardBytes,
+  { partition, count, recordAt, compression = 'none' }: BatchContent,
+): Promise<PartitionBatch> {
+  into.rewind();
+  writeRecords(into, count, recordAt);
+  if (compression !== 'none') {
+    const algorithm: CompressionAlgorithmSpecification = (await kafkaLibrary()).compressionsAlgorithms[
+      compression
+    ];
+    const records = await (algorithm.compress?.(into.view()) ?? algorithm.compressSync(into.view()));
+    into.rewind();
+    into.bytes(records);
+  }
+  writeBatchHeader(into, { count, recordBytes: into.length, timeMs: wallClockMs(), codec: compression });
+  return { partition, count, bytes: into.view(), state: 'waiting' };
 }
 
 /** The producer id, by which Kafka recognizes batches that it already has. */

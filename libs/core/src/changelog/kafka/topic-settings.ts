@@ -5,11 +5,8 @@
  */
 
 export interface TopicSettings {
-  /**
-   * Set for a topic that no node reads. pgquorum creates every topic with one partition. If an operator gives this
-   * topic more, its changes are spread over all of them.
-   */
-  readonly usesAllPartitions?: boolean;
+  /** Set for a topic that keeps the last message of each key. A change log has one partition, and is not compacted. */
+  readonly compacted?: { readonly partitions: number };
   /** Default: 3, or the number of brokers if there are fewer. */
   readonly replication?: number | undefined;
   /**
@@ -29,13 +26,23 @@ export const messageBytesMax = 64 * 1024 * 1024;
 
 export type TopicConfig = Readonly<Record<string, string>>;
 
+/**
+ * A consumer may be away for 30 days without missing a delete. Each batch is flushed, because stock consumers do not
+ * notice when a topic loses its end in a power failure and uses the offsets again.
+ */
+const compactedConfig = {
+  'cleanup.policy': 'compact',
+  'delete.retention.ms': String(30 * dayMs),
+  'flush.messages': '1',
+};
+
 export const configOf = (
-  { retentionMs = retentionMsDefault }: Pick<TopicSettings, 'retentionMs'>,
+  { retentionMs = retentionMsDefault, compacted }: Pick<TopicSettings, 'retentionMs' | 'compacted'>,
   replicas: number,
 ): TopicConfig => ({
-  'cleanup.policy': 'delete',
-  'retention.ms': String(retentionMs),
-  'retention.bytes': '-1',
+  ...(compacted === undefined
+    ? { 'cleanup.policy': 'delete', 'retention.ms': String(retentionMs), 'retention.bytes': '-1' }
+    : compactedConfig),
   // Retention counts from the arrival in Kafka. If it counted from the commit, changes that a long outage delayed could
   // expire before anyone read them.
   'message.timestamp.type': 'LogAppendTime',
@@ -70,9 +77,9 @@ export function reviewSettings(found: readonly FoundSetting[], wanted: TopicConf
 }
 
 function isUnsafe({ name, value }: FoundSetting, wanted: string): boolean {
-  if (name === 'cleanup.policy') return value.includes('compact');
+  if (name === 'cleanup.policy') return wanted === 'compact' || value.includes('compact');
   if (name === 'unclean.leader.election.enable') return true;
-  if (name === 'max.message.bytes') return Number(value) < Number(wanted);
+  if (name === 'max.message.bytes' || name === 'delete.retention.ms') return Number(value) < Number(wanted);
   // -1 means no limit.
   if (name === 'retention.ms' || name === 'retention.bytes')
     return value !== '-1' && (wanted === '-1' || Number(value) < Number(wanted));

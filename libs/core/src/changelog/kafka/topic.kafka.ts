@@ -39,10 +39,10 @@ export const ensureTopic = (
 ): Promise<TopicExtent> =>
   withTopic(address, topic, async (connection) => {
     const isNew = !(await exists(connection)) && (await createTopic(connection, settings));
-    const extent = await extentOnceVisible(connection, settings.usesAllPartitions === true ? Infinity : 1);
+    const extent = await extentOnceVisible(connection, settings.compacted?.partitions ?? 1);
     if (extent.partitionCount > extent.partitions.size)
       observer.unusedPartitions?.({ topic, partitions: extent.partitionCount });
-    if (!isNew) await reconcileConfig(connection, settings, observer);
+    if (!isNew || settings.compacted !== undefined) await reconcileConfig(connection, settings, observer);
     return extent;
   });
 
@@ -66,9 +66,12 @@ async function createTopic(connection: TopicConnection, settings: TopicSettings)
   const admin = await connection.admin();
   const brokers = (await admin.metadata({ forceUpdate: true })).brokers.size;
   const replicas = settings.replication ?? Math.min(3, brokers);
-  const configs = Object.entries(configOf(settings, replicas)).map(([name, value]) => ({ name, value }));
+  const partitions = settings.compacted?.partitions ?? 1;
+  // Hosted brokers may refuse this option. `reconcileConfig` sets it afterwards, and only warns if it cannot.
+  const { 'flush.messages': _, ...config } = configOf(settings, replicas);
+  const configs = Object.entries(config).map(([name, value]) => ({ name, value }));
   try {
-    await admin.createTopics({ topics: [{ topic, partitions: 1, replicas }], configs });
+    await admin.createTopics({ topics: [{ topic, partitions, replicas }], configs });
     return true;
   } catch (error) {
     if (rootCause(error).apiId !== 'TOPIC_ALREADY_EXISTS') throw error;
@@ -103,12 +106,12 @@ async function reconcileConfig(
   }));
   const { toSet, unsafe } = reviewSettings(found, wanted);
   // Refuse a compacted topic. Compaction removes messages without expiring an offset, and a reader that was behind
-  // would have to copy all states.
+  // would have to copy all states. A topic that should be compacted loses rows if it deletes old messages.
   if ('cleanup.policy' in unsafe)
     throw new PgquorumError(
       'preflight_failed',
-      `the topic ${topic} is compacted, so it loses changes. Change its configuration with ` +
-        `${configCommand(topic, unsafe)}`,
+      `the topic ${topic} ${settings.compacted ? 'deletes old messages' : 'is compacted'}, so it loses changes. ` +
+        `Change its configuration with ${configCommand(topic, unsafe)}`,
     );
   const refused = await setConfig(admin, topic, toSet);
   const left = refused === null ? unsafe : { ...toSet, ...unsafe };

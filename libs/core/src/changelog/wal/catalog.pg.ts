@@ -15,7 +15,7 @@ import { isKind } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { RelationUsage } from './join.ts';
-import type { Relation } from './pgoutput.ts';
+import { hasSeen, type Relation } from './pgoutput.ts';
 import { isKeyType } from './values.ts';
 
 /** `type` is the base type, as in a TableImage. */
@@ -93,14 +93,6 @@ type FormerTable = Pick<KnownCollection, 'collection' | 'keyColumns'> & { readon
  * server uses half of the ids in this time. So `hasSeen` can compare them with the snapshot.
  */
 const snapshotMsMax = 600_000;
-
-/** Whether a transaction had ended when the snapshot was taken. `snapshot` is the text of a pg_snapshot. */
-function hasSeen(snapshot: string, xid: number): boolean {
-  const [, next, ...running] = snapshot
-    .match(/\d+/g)!
-    .map((text) => Number(BigInt.asUintN(32, BigInt(text))));
-  return ((xid - next!) | 0) < 0 && !running.includes(xid);
-}
 
 const columnFacts = ['name', 'baseType', 'plainType', 'typeOid', 'send', 'named'] as const;
 

@@ -107,6 +107,15 @@ export type PgoutputMessage =
   | { readonly kind: 'origin' }
   | { readonly kind: 'ignored' };
 
+/** Whether a transaction had ended when the snapshot was taken. `snapshot` is the text of a pg_snapshot. */
+export function hasSeen(snapshot: string, xid: number): boolean {
+  const [, next, ...running] = snapshot
+    .match(/\d+/g)!
+    .map((text) => Number(BigInt.asUintN(32, BigInt(text))));
+  // The difference is taken in 32 bits, because transaction ids wrap around.
+  return ((xid - next!) | 0) < 0 && !running.includes(xid);
+}
+
 /** Milliseconds from 1970 to 2000, where Postgres's timestamps start. */
 const postgresEpochMs = 946_684_800_000;
 

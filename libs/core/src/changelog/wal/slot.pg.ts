@@ -30,6 +30,7 @@ import { holdsLockSql } from '../../postgres/lock-owners.pg.ts';
 import { hasCondition, type Condition } from '../../postgres/sqlstate.ts';
 import { lsnFromText, lsnText } from '../lsn.ts';
 import { requireConfirmedOn } from './confirmed.pg.ts';
+import { watchSlotCreation, type SlotWait } from './create-slot.pg.ts';
 import { KeepaliveLimit } from './keepalives.ts';
 import { maySkipReplicated } from './origins.pg.ts';
 import { readPublicationsId } from './publication.pg.ts';
@@ -51,6 +52,11 @@ export interface SlotOptions {
    * `from`. The copy is dropped with the connection.
    */
   readonly copyOf?: readonly string[] | undefined;
+  /**
+   * If set, `slot` is created as a temporary slot, and the stream begins at its start instead of `from`. Abort the
+   * signal before the stream is closed, or the server goes on creating the slot.
+   */
+  readonly temporary?: SlotWait | undefined;
   /**
    * Set if only the caller may read the slot. Any other reader is then a leftover of an earlier process, and is
    * terminated.
@@ -103,7 +109,7 @@ class Arena {
 }
 
 export class SlotStream {
-  private readonly options: SlotOptions;
+  private options: SlotOptions;
   private readonly client: pg.Client;
   private readonly queue: SlotMessage[] = [];
   private head = 0;
@@ -184,11 +190,12 @@ export class SlotStream {
 
   /** Connects, checks the slot, and reads it until the stream ends. */
   private async stream(started: () => void): Promise<void> {
-    const { node, slot, from } = this.options;
+    const { node, slot, temporary } = this.options;
     const client = await openCounted(node, this.client);
     // The stream may have been closed while this waited for a free connection.
     if (this.ended) return destroySocket(client);
     if (this.options.confirmed !== undefined) await requireConfirmedOn(client, this.options.confirmed);
+    if (temporary !== undefined) await this.createTemporary(client, temporary);
     await this.copySlot(client);
     await this.lock(client);
     await this.checkSlot(client);
@@ -199,7 +206,8 @@ export class SlotStream {
     // If no other program uses replication origins, the server need not send what replication applied. This only saves
     // bytes: the reader would skip such writes anyway, because their versions have `applied` set.
     if (this.skipsReplicated) options.push(`origin 'none'`);
-    const command = `START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${lsnText(from)} (${options.join(', ')})`;
+    const from = lsnText(this.options.from);
+    const command = `START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${from} (${options.join(', ')})`;
     await startReplication(client, command, {
       started: (sendStatus) => {
         this.send = sendStatus;
@@ -248,6 +256,14 @@ export class SlotStream {
       return false;
     };
     await until(mayRead, { everyMs: 20 });
+  }
+
+  private async createTemporary(client: pg.Client, wait: SlotWait): Promise<void> {
+    const slot = quoteText(this.options.slot);
+    const sql = `select lsn::text from pg_create_logical_replication_slot(${slot}, 'pgoutput', true)`;
+    const { rows } = await watchSlotCreation(client, wait, () => client.query<{ lsn: string }>(sql));
+    this.confirmed = lsnFromText(rows[0]!.lsn);
+    this.options = { ...this.options, from: this.confirmed };
   }
 
   /**

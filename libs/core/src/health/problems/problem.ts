@@ -79,6 +79,8 @@ export const problemCodes = [
   'backup_overdue',
   'archive_behind',
   'archive_broken',
+  'table_topic_behind',
+  'table_topic_broken',
 ] as const;
 
 /** The cause of a problem, as a code for programs. Several problems may have the same cause. */
@@ -134,6 +136,30 @@ export interface ArchiveStatus {
   readonly completeLagMs?: number | undefined;
 }
 
+/** The compacted topic of a collection. libs/api/operations/status.ts describes the fields. */
+export interface TableTopicState {
+  readonly collection: string;
+  readonly topic: string;
+  readonly format: 'debezium' | 'debezium-schema';
+  readonly partitions: number;
+  readonly since: string;
+  readonly state: 'starting' | 'comparing' | 'following' | 'waiting' | 'broken' | 'no_collection';
+  readonly problem?: string | undefined;
+  readonly publisher?: string | undefined;
+  readonly sources: readonly string[];
+  readonly waitingRows?: number | undefined;
+  readonly lagMs?: number | undefined;
+  readonly comparison?: { readonly cause: string; readonly dueForMs: number } | undefined;
+  readonly lastComparison?:
+    | {
+        readonly cause: string;
+        readonly endedAt: string;
+        readonly tookMs: number;
+        readonly differences: number;
+      }
+    | undefined;
+}
+
 /** The kinds of requests that can be unavailable. `current_reads`: reads succeed, but may return old rows. */
 export const requestKinds = [
   'reads',
@@ -178,6 +204,8 @@ export interface Health {
   readonly lostWrites?: readonly LostWrites[] | undefined;
   /** Absent if no node that answers has the archive of a whole backup. */
   readonly archive?: ArchiveStatus | undefined;
+  /** Absent if no collection has one. */
+  readonly tableTopics?: readonly TableTopicState[] | undefined;
   /** Absent if there is none. A transaction in doubt becomes a problem only after some time. */
   readonly transactionsInDoubt?: InDoubtSummary | undefined;
   /** The tables of attached schemas that are not replicated. Absent if there is none. */

@@ -52,6 +52,7 @@ export const actions = {
   leader: () => harmless('Show the leader', ['leader'], 'getLeader'),
   job: (id: string) => harmless('Show the job', ['jobs', 'show', id], 'getJob', { id }),
   backupSchedule: () => harmless('Show the schedule', ['backup', 'schedule'], 'getBackupSchedule'),
+  tableTopics: () => harmless('Show the table topics', ['topics'], 'listTableTopics'),
   writer: () => harmless('Show the writer', ['writer'], 'getWriter'),
   letWriterMove: () =>
     destroying('Accept late commits', ['writer', 'failover', 'move'], 'setWriterFailover', {

@@ -89,7 +89,7 @@ export class LateCommits {
 
 /** Most readers of JSON would round long numbers. So a value that may have one is given as a string. */
 function exactJson(type: string, value: Buffer | null): string {
-  const json = jsonValue(type, value, 'plain');
+  const json = jsonValue(type, value);
   const mayBeLong = ['int8', 'numeric'].includes(type) ? /^-?\d/ : /^[^"].*\d{16}|^\d{16}/s;
   return type !== 'float8' && mayBeLong.test(json) ? JSON.stringify(json) : json;
 }
