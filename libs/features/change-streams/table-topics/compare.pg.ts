@@ -5,6 +5,7 @@
  * The headers of the topic go into a temporary table on each source, so the memory of this process does not grow with
  * the table. They are compared in pages, so that no long snapshot holds back vacuum.
  */
+import { addAbortListener } from 'node:events';
 import type pg from 'pg';
 import { keyText, type KeyTexts } from '#core/model/changes/change.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
@@ -51,6 +52,7 @@ export async function compare(options: CompareOptions): Promise<number> {
     const { node } = share;
     const client = await connect(node.address, { ...sourceConnection, answerWithinMs: 60_000 });
     stack.defer(() => closeClient(client));
+    stack.use(addAbortListener(signal, () => void closeClient(client)));
     // A transaction may have written before the slot began, or while its table was not published.
     await waitForRunningTransactions(client, signal, { node, onWaiting });
     parts.push(await SourceComparison.begin(client, share, options));

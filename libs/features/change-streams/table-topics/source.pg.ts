@@ -17,7 +17,7 @@ import type { CollectionDefinition } from '#core/tables/definition.ts';
 import { epochSql } from '#core/tables/epoch.ts';
 import type { Offer } from './choose-sources.ts';
 import { isSoundSql, SourceTable } from './table.pg.ts';
-import type { TopicChoices } from './topics.ts';
+import type { TopicChoices, TopicFormat } from './topics.ts';
 
 export const sourceConnection = {
   application: 'pgquorum table topics',
@@ -26,13 +26,19 @@ export const sourceConnection = {
   answerWithinMs: 10_000,
 } as const;
 
-/** All joins go by key. The lock timeout keeps a table that is being altered from holding up the other tables. */
+/**
+ * All joins go by key. The lock timeout keeps a table that is being altered from holding up the other tables. A policy
+ * must cause an error instead of hiding rows, which would be deleted in all sinks.
+ */
 export const prepareSession = (client: pg.Client): Promise<unknown> =>
-  client.query('set enable_hashjoin = off; set enable_mergejoin = off; set lock_timeout = 200');
+  client.query(
+    'set enable_hashjoin = off; set enable_mergejoin = off; set lock_timeout = 200; set row_security = off',
+  );
 
 export interface SourceOffer extends Offer {
   /** Null if the node does not have the collection. */
   readonly table: SourceTable | null;
+  readonly format: TopicFormat;
   /** Changes whenever rows may have changed without a write in the slot. */
   readonly fingerprint: string;
 }
@@ -136,6 +142,7 @@ export class Source implements AsyncDisposable {
         behind,
         farBehind,
         table,
+        format,
         fingerprint,
       });
     }

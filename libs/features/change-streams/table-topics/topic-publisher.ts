@@ -9,6 +9,7 @@
 import type { TableTopicState } from '#core/health/index.ts';
 import { keyText, type KeyTexts } from '#core/model/changes/change.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
+import { backoffMs } from '#core/platform/backoff.ts';
 import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { monotonicMs, pause, wallClockText } from '#core/platform/runtime.ts';
@@ -52,9 +53,13 @@ interface Cause {
   readonly sinceMs: number;
 }
 
+/** What can fail. `transactions` are those for which a comparison waits. */
+type Part = 'topic' | 'sources' | 'read' | 'transactions' | 'comparison';
+
 const batchKeysMax = 1000;
 const checkEndEveryMs = 2000;
 const retryMs = 1000;
+const comparisonBackoff = { firstMs: 500, maxMs: 15_000 };
 /** Finds what no other cause covers, such as rows that were written with the triggers off. */
 const compareEveryMs = 24 * 3_600_000;
 /** A failure is reported when it has lasted this long. */
@@ -81,8 +86,10 @@ export class TopicPublisher implements AsyncDisposable {
   #cause: Cause | null = { why: 'the publisher has started', sinceMs: monotonicMs() };
   #comparison: (Cause & { readonly ended: Promise<void> }) | null = null;
   #last: { readonly atMs: number; readonly state: TableTopicState['lastComparison'] } | null = null;
-  readonly #failures = new Map<'topic' | 'sources' | 'read' | 'comparison', Cause>();
-  /** Why the topic cannot be continued. Only a whole comparison shows that this has ended. */
+  readonly #failures = new Map<Part, Cause>();
+  /** The comparisons that have failed in a row, and when the next may begin. */
+  #retry = { failures: 0, atMs: 0 };
+  /** Why the topic cannot be continued. */
   #misfit: string | null = null;
   #foreignAtMs: number[] = [];
   readonly #tooLarge = new Set<string>();
@@ -103,7 +110,7 @@ export class TopicPublisher implements AsyncDisposable {
    */
   follow(nodes: readonly Source[], whyNot: string): ReadonlySet<Source> {
     const { collection } = this.#options;
-    this.#nodes = nodes.filter(({ offers }) => offers.has(collection));
+    this.#nodes = nodes.filter(({ offers }) => offers.get(collection)?.format === this.choice.format);
     const offerOf = (source: Source) => source.offers.get(collection)!;
     this.#sources = chooseSources(new Map(this.#nodes.map((node) => [node, offerOf(node)])), this.#sources);
     const used = new Set(this.#sources.filter((source) => source !== null));
@@ -162,7 +169,10 @@ export class TopicPublisher implements AsyncDisposable {
           keyShape,
         };
         using topic = await TableTopic.open(options, signal);
-        if (topic.end !== end) this.#needComparison('the topic has other messages than were sent');
+        if (topic.end !== end) {
+          this.#misfit = null;
+          this.#needComparison('the topic has other messages than were sent');
+        }
         this.#open = { topic, signal: AbortSignal.any([signal, closed.signal]) };
         signal.addEventListener('abort', () => topic[Symbol.dispose](), { signal: closed.signal });
         await this.#sendAll(topic).finally(() => (end = topic.end));
@@ -227,7 +237,7 @@ export class TopicPublisher implements AsyncDisposable {
     const groups = [...Map.groupBy(taken.keys, ({ key }) => this.#sourceOf(key))];
     await Promise.all(groups.flatMap(([source, keys]) => (source === null ? [] : [readFrom(source, keys)])));
     if (failure === null) {
-      this.#note('read', null);
+      if (messages.length > 0) this.#note('read', null);
       // The sizes of all taken keys are measured, so do not take many more than fit.
       const fitted = unread.length > 0 ? Math.ceil(1.25 * messages.length) + 1 : 2 * this.#batchKeys;
       this.#batchKeys = Math.min(batchKeysMax, fitted);
@@ -264,6 +274,7 @@ export class TopicPublisher implements AsyncDisposable {
   #compareIfNeeded(sources: ReadonlySet<Source>): void {
     const [cause, open] = [this.#cause, this.#open];
     if (cause === null || open === null || this.#comparison !== null) return;
+    if (monotonicMs() < this.#retry.atMs) return;
     const shares = [...sources].map((source): Share => {
       const shards = this.#sources.flatMap((own, shard) => (own === source ? [shard] : []));
       return { node: source.node, table: this.#tableOn(source), shards: new Set(shards) };
@@ -275,7 +286,15 @@ export class TopicPublisher implements AsyncDisposable {
       .catch((failure: unknown) => {
         this.#needComparison(cause.why, cause.sinceMs);
         if (failure instanceof TopicMisfit) this.#misfit = failure.detail;
-        if (!open.signal.aborted) this.#fail('comparison', failure);
+        this.#note('transactions', null);
+        if (open.signal.aborted) return;
+        const { failures } = this.#retry;
+        this.#retry = {
+          failures: failures + 1,
+          atMs: monotonicMs() + backoffMs(comparisonBackoff, failures),
+        };
+        // The next comparison may take long, so one failure is not reported as a problem for all that time.
+        if (failures > 0) this.#fail('comparison', failure);
       })
       .finally(() => (this.#comparison = null));
     this.#comparison = { ...cause, ended };
@@ -295,7 +314,7 @@ export class TopicPublisher implements AsyncDisposable {
       dirty: this.#dirty,
       shares,
       replicas: () => this.#replicas(),
-      onWaiting: (what) => this.#note('comparison', what),
+      onWaiting: (what) => this.#note('transactions', what),
       logger,
     });
     const tookMs = Math.round(monotonicMs() - beganMs);
@@ -304,6 +323,9 @@ export class TopicPublisher implements AsyncDisposable {
       state: { cause: why, endedAt: wallClockText(), tookMs, differences },
     };
     this.#misfit = null;
+    this.#retry = { failures: 0, atMs: 0 };
+    this.#note('comparison', null);
+    if (this.#cause === null) this.#note('read', null);
     logger.info({ cause: why, tookMs, differences }, 'a table topic was compared with its table');
     onCompared();
   }
@@ -319,7 +341,7 @@ export class TopicPublisher implements AsyncDisposable {
   // State
   // ---------------------------------------------------------------------------
 
-  #fail(part: 'topic' | 'read' | 'comparison', cause: unknown): void {
+  #fail(part: Part, cause: unknown): void {
     if (this.#ended.signal.aborted) return;
     const why = isPgquorumError(cause) ? cause.detail : problemText(cause);
     if (why !== this.#failures.get(part)?.why)
@@ -327,7 +349,7 @@ export class TopicPublisher implements AsyncDisposable {
     this.#note(part, why);
   }
 
-  #note(part: 'topic' | 'sources' | 'read' | 'comparison', why: string | null): void {
+  #note(part: Part, why: string | null): void {
     if (why === null) this.#failures.delete(part);
     else this.#failures.set(part, { why, sinceMs: this.#failures.get(part)?.sinceMs ?? monotonicMs() });
   }

@@ -21,6 +21,7 @@ import {
   type KafkaObserver,
 } from '#core/changelog/index.kafka.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
+import { unlessAborted } from '#core/platform/runtime.ts';
 
 export interface TopicOptions {
   readonly kafka: KafkaAddress;
@@ -81,7 +82,10 @@ export class TableTopic implements Disposable {
   /** Creates the topic if it is missing. Throws `TopicMisfit` if its messages have keys of another shape. */
   static async open(options: TopicOptions, signal: AbortSignal): Promise<TableTopic> {
     const { kafka, topic, partitions, replication, observer } = options;
-    const extent = await ensureTopic(kafka, topic, { compacted: { partitions }, replication }, observer);
+    const extent = await unlessAborted(
+      ensureTopic(kafka, topic, { compacted: { partitions }, replication }, observer),
+      signal,
+    );
     if (extent.partitionCount < partitions)
       throw new TopicMisfit(topic, `has ${extent.partitionCount} partitions instead of ${partitions}`);
     const opened = new TableTopic(options, extent);
