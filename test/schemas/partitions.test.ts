@@ -365,7 +365,7 @@ test('a node that joins gets all rows, and verification finds no difference', as
   const refused = await cluster.call<{ job: { id: string } }>('POST', path, { name, url, zone });
   // The error contains the statements that create the tables which were attached individually.
   const { error } = await cluster.finished(refused.job.id);
-  for (const [statements] of error!.detail.matchAll(/create table "one".*?(?=; and n3 |$)/gs))
+  for (const [statements] of error!.detail.matchAll(/CREATE TABLE one\..*?(?=; and n3 |$)/gs))
     await cluster.query(2, statements);
   await job(path, { name, url, zone });
   cluster.places = [0, 1, 2];
