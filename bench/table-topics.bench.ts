@@ -1,7 +1,6 @@
 /**
  * Measures a table topic with rows of 768 dimensions: its first snapshot beside that of Debezium's connector for
  * Postgres, a comparison that finds nothing, the memory of the publisher, and the time from a commit to a consumer.
- * The collections have no vector index, because neither publisher reads it.
  *
  *     BENCH_ROWS=1000000 npm run bench table-topics
  */
@@ -16,9 +15,11 @@ import { startConnect } from '#testing/connect.ts';
 import { connectAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { finish, median, quantile, rate, rounds, say, show, size, title, whole } from './setup/figures.ts';
+import { awaitIndexes, startIndexers } from './setup/indexer.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { rowId, RowSource, upsertMany, upsertOne } from './setup/rows.ts';
-import { clusterName, makeCollection, noIndex, settle, startPair } from './setup/servers.ts';
+import { clusterName, makeCollection, settle, startPair } from './setup/servers.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
 const rows = size('ROWS', 100_000);
 const liveRows = { perSecond: 500, seconds: 10 };
@@ -34,17 +35,26 @@ const admin = kafka.admin();
 const source = await RowSource.of(pair.atOrigin);
 const sizes = { quarter: Math.ceil(rows / 4), whole: rows };
 for (const [name, count] of Object.entries(sizes)) {
-  await makeCollection(pair.servers.nodes, name, noIndex);
+  await makeCollection(pair.servers.nodes, name, index);
   for (const batch of source.batches(name, count, 500)) await upsertMany(pair.atOrigin, name, batch);
 }
-// The peer has no brokers, so the origin's replicator publishes.
-await using _peer = await ReplicatorProcess.start({ pair, serves: [pair.peer.name] });
+// The peer has no brokers, so the origin's replicator publishes. Between two publishers, the peer has no majority, and
+// would warn of that.
+await using _peer = await ReplicatorProcess.start({
+  pair,
+  serves: [pair.peer.name],
+  settings: { PGQUORUM_LOG_LEVEL: 'error' },
+});
 await eventually(
   'the peer has all rows',
   async () =>
     (await pair.atPeer.query('select from whole where id = $1', [rowId('whole', rows - 1)])).rowCount === 1,
   patiently,
 );
+if (byIndex(true, false)) {
+  await using _ = startIndexers([pair.origin]);
+  for (const name of Object.keys(sizes)) await awaitIndexes(pair.servers.nodes, name);
+}
 await settle(pair.servers.nodes, { skipsToast: true });
 
 const startPublisher = () =>
@@ -144,7 +154,7 @@ async function measureDebezium(round: number, jars: string): Promise<number> {
 
 /** Each row is a transaction of its own. Returns the ms from the start of each insert to its message. */
 async function measureLatencies(): Promise<number[]> {
-  await makeCollection(pair.servers.nodes, 'live', noIndex);
+  await makeCollection(pair.servers.nodes, 'live', index);
   await using _ = await startPublisher();
   await compared(await choose('live'));
   const sentMs = new Map<string, number>();

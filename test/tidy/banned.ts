@@ -146,9 +146,9 @@ const banned: readonly Banned[] = [
     pattern: /\bpg_attribute\b/,
     instead: 'describeTable, describeTableSql or columnsFrom of postgres/columns.pg.ts',
     where: product,
-    // snapshot and shape: a backup watches the catalog rows themselves for changes, also those of dropped columns.
+    // snapshot and fingerprints: they watch the catalog rows themselves for changes, also those of dropped columns.
     // quantized: it reads the column of an index, in a statement that is sent with each search and must stay short.
-    except: /\/(postgres\/columns\.pg|take\/snapshot\.pg|archive\/shape\.pg|queries\/quantized)\.ts$/,
+    except: /\/(postgres\/columns\.pg|take\/snapshot\.pg|wal\/fingerprints\.pg|queries\/quantized)\.ts$/,
     broken: inProduct('select a.attname from pg_attribute a'),
   },
   {

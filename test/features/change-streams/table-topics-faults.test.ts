@@ -36,7 +36,9 @@ describeWithKafka('a table topic', () => {
       replicators: 'each',
       started: 'gateways',
     });
-    const [source, next, other] = [0, 1, 2];
+    const source = 0;
+    const next = 1;
+    const other = 2;
     await Promise.all(
       cluster.replicators.map((replicator, at) => replicator.start(at === source ? {} : noBrokers)),
     );

@@ -20,6 +20,8 @@ const python =
 const missing = [connect, python].find((need) => need.kind === 'unavailable');
 if (missing) process.stderr.write(`skipped: the sinks of table topics (${missing.reason})\n`);
 
+const testWithSinks = missing === undefined ? test : test.skip;
+
 const guide = readFileSync(join(projectRoot, 'docs/guides/table-topics.md'), 'utf8');
 const recipe = (language: string): string => new RegExp(`\`\`\`${language}\\n([^]*?)\`\`\``).exec(guide)![1]!;
 const rowsOf = async (url: string, sql: string): Promise<Record<string, unknown>[]> =>
@@ -32,7 +34,7 @@ const newColumns = `add column n int8 default 9007199254740993, add column price
 const newValues = `n::text, price::text, on_day::text, extract(epoch from at)::text as at, local::text, ok, f::text,
   raw::text, tags::text`;
 
-(missing ? test.skip : test)(
+testWithSinks(
   'the JDBC sink and a Python consumer end equal after a lost slot, a restore, a migration and a lost node (25)',
   async () => {
     if (connect.kind !== 'available' || python.kind !== 'available') throw new Error('a sink is missing');

@@ -5,7 +5,7 @@ export type { ChangeLogReader, ChangeLogAppender, HeldPositions } from './port.t
 export { jsonValue, numericBytes, numericText } from './encoding/json-value.ts';
 export type { Commit, TransactionPlace } from './encoding/message.ts';
 export { BackwardBytes } from './encoding/backward-bytes.ts';
-export { SharedHeaders, type Codec, type RecordContent } from './encoding/record-batch.ts';
+export { SharedHeaders, type Codec } from './encoding/record-batch.ts';
 export { TransactionPlaces, type PlacedChange } from './encoding/transaction-places.ts';
 
 export { FetchQueue } from './kafka/fetch-queue.ts';

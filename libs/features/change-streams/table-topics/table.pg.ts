@@ -126,7 +126,8 @@ export class SourceTable {
     const isSame = `(select ${isSoundSql} and not c.refill and ${epochSql(name)} = ${epoch}
       and ${columnsFingerprintSql('c.relation')} = ${quoteText(published.columnsFingerprint)}
       from pgquorum.node n, pgquorum.collection c where c.name = ${name})`;
-    const shards = `array(select r.shard from pgquorum.shard_role r where r.collection = ${name} and r.role = 'replica')`;
+    const shards = `array(select r.shard from pgquorum.shard_role r
+      where r.collection = ${name} and r.role = 'replica')`;
     const bytes = published.columns.map((column) => bytesSql(`t.${quoteName(column.name)}`)).join(' + ');
     const rowsOfKeys = (keys: string): string =>
       `left join ${this.rows} t on ${hasGivenKeySql(keyed, 't', keys)}`;

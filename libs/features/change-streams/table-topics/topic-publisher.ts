@@ -272,7 +272,8 @@ export class TopicPublisher implements AsyncDisposable {
   }
 
   #compareIfNeeded(sources: ReadonlySet<Source>): void {
-    const [cause, open] = [this.#cause, this.#open];
+    const cause = this.#cause;
+    const open = this.#open;
     if (cause === null || open === null || this.#comparison !== null) return;
     if (monotonicMs() < this.#retry.atMs) return;
     const shares = [...sources].map((source): Share => {
