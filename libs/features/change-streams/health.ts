@@ -62,7 +62,9 @@ function findingsOf({ collection, topic, state, problem = '', lagMs = 0 }: Table
     problem === noPublisher
       ? 'give the replicators the brokers, or solve the other problems'
       : advise`remove the cause; the topic then catches up by itself, and ${show} shows how far it is`;
-  const why = problem || 'rows are written faster than the publisher can send them';
+  const why =
+    problem ||
+    'rows are written faster than the publisher can send them, or a commit on a source waits for a standby';
   const what = `the topic ${topic} lacks changes of its table`;
   const cause = why.startsWith('Kafka') && { cause: 'kafka' as const };
   return [{ code: 'table_topic_behind', collection, what, ...otherwise(why, next), ...cause }];
@@ -73,5 +75,8 @@ function remedyOf(problem: string): string {
     return 'make the row smaller; or raise that limit, and switch the topic on again, which compares it';
   if (problem.startsWith('another program')) return 'stop that program, or give each cluster its own name';
   if (problem.includes('kafka-configs')) return 'run that command';
-  return 'delete the topic, empty its sinks, and reset their offsets; pgquorum then fills a new topic';
+  const anew = 'delete the topic, empty its sinks, and reset their offsets; pgquorum then fills a new topic';
+  return problem.includes('partition')
+    ? `if only the format or the partitions differ, switch the topic on with those that it has; otherwise ${anew}`
+    : anew;
 }

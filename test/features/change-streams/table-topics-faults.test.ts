@@ -99,6 +99,7 @@ describeWithKafka('a table topic', () => {
     ];
     const sentSql = `select from pg_stat_replication where application_name like '%\\_f\\_%' and sent_lsn >= '${lsn}'`;
     await eventually('the slot has sent it', async () => (await cluster.asSuper(0, sentSql)).length > 0);
+    await eventually('the lag shows the wait', async () => (await published.state()).lagMs! > 500);
     await cluster.asSuper(0, 'alter system reset synchronous_standby_names');
     await cluster.asSuper(0, 'select pg_reload_conf()');
     await committing;

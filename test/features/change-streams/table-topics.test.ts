@@ -188,11 +188,24 @@ describeWithKafka('a table topic', () => {
     ])
       await published.comparesAfter(() => migrate(sql));
 
+    await published.comparesAfter(() => migrate('alter table orders rename to purchases'));
+    await published.comparesAfter(() => migrate('alter table purchases rename to orders'));
+
+    await migrate('create table moods (id mood primary key)');
+    await migrate(`insert into moods values ('bad')`);
+    await using moods = await Published.start(shop, 'moods');
+    await moods.isEqual();
+    await published.comparesAfter(() => migrate(`alter type mood rename value 'bad' to 'sad'`));
+    await moods.reaches({
+      state: 'broken',
+      problem: expect.stringContaining('a key that the table cannot have'),
+    });
+
     const before = published.sink.messages.length;
     await migrate('alter table orders rename column id to number');
     await migrate('update orders set amount = 1');
     await followAdvice(shop.gateway, { code: 'table_topic_broken', collection: 'orders' }, async (advice) => {
-      expect(advice.why).toMatch(/has keys as .*id int64.* but now needs .*number int64/);
+      expect(advice.why).toMatch(/has keys as .*id int8.* but now needs .*number int8/);
       expect(await published.sink.isAtEnd()).toBe(true);
       expect(published.sink.messages.length).toBe(before);
       advice.says(/delete the topic, empty its sinks/);
@@ -200,6 +213,21 @@ describeWithKafka('a table topic', () => {
     });
     await published.resetSink();
     await published.isEqual();
+  });
+
+  test('gets no delete if its table is replaced by hand on the source', async () => {
+    await using published = await publish('replaced', 5);
+    const source = await published.source();
+    const { name } = cluster.nodes[source]!;
+    await cluster.query(
+      source,
+      'alter table replaced rename to aside; create table replaced (like aside including all)',
+    );
+    await cluster.client().tableTopics.set('replaced', {});
+    await published.reaches({ state: 'following', sources: [expect.not.stringMatching(name)] });
+    await cluster.query(source, 'drop table replaced; alter table aside rename to replaced');
+    await published.isEqual();
+    expect(published.sink.messages.filter(({ value }) => value?.op !== 'r')).toEqual([]);
   });
 
   test('of a dropped collection is left alone, and gets the rows of the next one (28)', async () => {

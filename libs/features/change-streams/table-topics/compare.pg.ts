@@ -13,13 +13,14 @@ import type { Logger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { quoteName } from '#core/postgres/identifier.ts';
+import { hasCondition, problemText } from '#core/postgres/sqlstate.ts';
 import { NodeCopy, waitForRunningTransactions } from '#core/replication/index.pg.ts';
 import { inVersions, keyColumnsSql, keyEqualsSql, shardOfKeySql } from '#core/tables/key-sql.ts';
 import { keyPartTextsSql, keyTextSql } from '#core/tables/trigger.ts';
 import type { DirtyKeys } from './dirty-keys.ts';
 import { prepareSession, sourceConnection } from './source.pg.ts';
 import { orderSql, type SourceTable } from './table.pg.ts';
-import type { MessageHeaders, TableTopic } from './topic.kafka.ts';
+import { TopicMisfit, type MessageHeaders, type TableTopic } from './topic.kafka.ts';
 
 /** The shards that one node has, or publishes. */
 export interface Share {
@@ -37,11 +38,14 @@ export interface CompareOptions {
   /** Returns the sound replicas that can be reached now. */
   readonly replicas: () => readonly Share[];
   readonly onWaiting: (what: string | null) => void;
+  /** How many comparisons have failed before this one. */
+  readonly failures: number;
   readonly logger: Logger;
   readonly signal: AbortSignal;
 }
 
-const pageKeys = 2000;
+/** After failures, the pages are shorter, because a page of large rows may take too long. */
+const pageKeysOf = ({ failures }: CompareOptions): number => Math.ceil(2000 / 4 ** Math.min(failures, 3));
 
 /** Resolves when the keys that differ are sent, and returns their number. */
 export async function compare(options: CompareOptions): Promise<number> {
@@ -111,13 +115,22 @@ class SourceComparison {
     const parts = key.map(
       ({ type }, at) => `(${key.length === 1 ? 'u.key' : `u.key::json ->> ${at}`})::${type}`,
     );
-    await this.#client.query(
-      `insert into pg_temp.topic select ${parts.join(', ')}, u.version, u.hash
+    await this.#client
+      .query(
+        `insert into pg_temp.topic select ${parts.join(', ')}, u.version, u.hash
         from unnest($1::text[], $2::text[], $3::text[]) u (key, version, hash)
         on conflict (${keyColumnsSql(this.#stored)})
         do update set __order = excluded.__order, __hash = excluded.__hash`,
-      [last.map((message) => message.key), last.map(({ order }) => order), last.map(({ hash }) => hash)],
-    );
+        [last.map((message) => message.key), last.map(({ order }) => order), last.map(({ hash }) => hash)],
+      )
+      .catch((cause: unknown) => {
+        // For example, a label of the key's enum was renamed.
+        if (!hasCondition(cause, 'any_data_exception')) throw cause;
+        throw new TopicMisfit(
+          this.#options.topic.name,
+          `has a key that the table cannot have: ${problemText(cause)}`,
+        );
+      });
   }
 
   /** Visits each key once: first those with a row, then those with only a version, then those only in the topic. */
@@ -160,7 +173,7 @@ class SourceComparison {
     const order = `${orderSql} collate "C"`;
     return `with p (${keyColumnsSql(stored)}) as materialized (
         select ${columns} from ${pass.from} ${hasStart ? `where (${columns}) > (${start})` : ''}
-        order by ${columns} limit ${pageKeys}
+        order by ${columns} limit ${pageKeysOf(this.#options)}
       ), compared as materialized (
         select p.*, m.__order > ${order} as is_ahead, case
           when not (${pass.only} and ${isOwn}) then false

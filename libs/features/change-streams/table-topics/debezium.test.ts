@@ -65,4 +65,5 @@ test('a key keeps its bytes when its column gets a wider type of the same kind',
   expect(of('int4')).toEqual(of('int8'));
   expect(of('varchar')).toEqual(of('text'));
   expect(of('int8')[0]).not.toBe(of('text')[0]);
+  expect(of('numeric')[0]).not.toBe(of('text')[0]);
 });

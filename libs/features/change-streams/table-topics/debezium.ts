@@ -44,14 +44,14 @@ export class DebeziumEncoder {
   constructor(table: TopicTable, format: TopicFormat) {
     const { cluster, topic, schema, collection, columns, keyColumns } = table;
     this.#table = table;
-    // A key keeps its bytes when its column grows from `integer` to `bigint`.
+    // A key keeps its bytes when its column grows from `integer` to `bigint`, or from `varchar` to `text`.
     this.#key = keyColumns.map((name) => {
       const { type } = columns.find((column) => column.name === name)!;
-      return { name, type: type.replace(/^int[24]$/, 'int8') };
+      return { name, type: type.replace(/^int[24]$/, 'int8').replace(/^varchar$/, 'text') };
     });
     this.#keyObject = objectWriter(this.#key);
     this.#rowObject = objectWriter(columns);
-    const keyTypes = this.#key.map(({ name, type }) => `${name} ${formOf(type).name ?? formOf(type).type}`);
+    const keyTypes = this.#key.map(({ name, type }) => `${name} ${type}`);
     this.keyShape = `${format} (${keyTypes.join(', ')})`;
     const keySchema = struct(`${topic}.Key`, false, fieldsOf(this.#key, keyColumns));
     this.#schemas =

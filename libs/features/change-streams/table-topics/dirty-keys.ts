@@ -32,6 +32,8 @@ export class DirtyKeys {
   readonly #taken = new Set<Taken>();
   readonly #waiting = new Set<() => void>();
   readonly #onOverflow: () => void;
+  /** When the oldest forgotten key was marked. It counts for the lag until `caughtUp` is called. */
+  #forgottenMs = Infinity;
 
   /** `onOverflow` is called when keys were forgotten. */
   constructor(onOverflow: () => void) {
@@ -48,9 +50,14 @@ export class DirtyKeys {
     const nowMs = monotonicMs();
     const oldestMs = [...this.#live.values(), ...taken].reduce(
       (oldest, { sinceMs }) => Math.min(oldest, sinceMs ?? nowMs),
-      nowMs,
+      Math.min(nowMs, this.#forgottenMs),
     );
     return { keys: this.size + taken.length, lagMs: Math.round(nowMs - oldestMs) };
+  }
+
+  /** Call this when a comparison has ended, and no other one is due. */
+  caughtUp(): void {
+    this.#forgottenMs = Infinity;
   }
 
   markLive(key: KeyTexts): void {
@@ -71,6 +78,7 @@ export class DirtyKeys {
     if (dirty.sinceMs === null) return void this.#found.set(text, dirty);
     if (dirty.sinceMs < (this.#live.get(text)?.sinceMs ?? Infinity)) this.#live.set(text, dirty);
     if (this.#live.size <= liveKeysMax) return;
+    this.#forgottenMs = monotonicMs() - this.backlog.lagMs;
     this.#live.clear();
     this.#onOverflow();
   }

@@ -190,7 +190,8 @@ class Publisher implements AsyncDisposable {
     const whyNot =
       [...this.#failures]
         .map(([name, why]) => (why.includes(name) ? why : `node ${name}: ${why}`))
-        .join('; ') || 'the replicas that can be reached are being filled';
+        .join('; ') ||
+      'the replicas that can be reached are being filled, or their table was changed by hand';
     const used = new Set([...this.#topics.values()].flatMap((topic) => [...topic.follow(usable, whyNot)]));
     for (const source of usable)
       if (used.has(source)) source.watch();

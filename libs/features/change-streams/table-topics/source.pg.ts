@@ -11,7 +11,7 @@ import { fingerprintsSql, OriginCatalog, SlotStream } from '#core/changelog/inde
 import type { KeyTexts } from '#core/model/changes/change.ts';
 import { followSlot } from '#core/model/names.ts';
 import { until } from '#core/platform/loops.ts';
-import { randomHex, timeoutSignal } from '#core/platform/runtime.ts';
+import { monotonicMs, randomHex, timeoutSignal } from '#core/platform/runtime.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { CollectionDefinition } from '#core/tables/definition.ts';
 import { epochSql } from '#core/tables/epoch.ts';
@@ -65,7 +65,8 @@ const factsSql = `select w.name as collection, ${epochSql('w.name')}::float8 as 
       and not own.refill and n.number = $2 and ${isSoundSql}) as shards,
     ${behindSql(10)} as behind, ${behindSql(20)} as "farBehind",
     concat_ws(' ', ${fingerprintsSql('c.name = w.name')}, (select sum(s.synced) from pgquorum.source s),
-      exists (select from pgquorum.resync)) as fingerprint
+      exists (select from pgquorum.resync), own.relation, own.table_schema, own.table_name,
+      own.key_columns) as fingerprint
   from unnest($1::text[]) w (name) cross join pgquorum.node n
     left join pgquorum.collection own on own.name = w.name collate "C"`;
 
@@ -95,6 +96,8 @@ export class Source implements AsyncDisposable {
   offers: ReadonlyMap<string, SourceOffer> = new Map();
   /** From `watching` on, no write of the node is missed. */
   slot: 'none' | 'creating' | 'watching' = 'none';
+  /** Since when the slot waits for a commit to become visible. All later writes wait behind it. */
+  stalledSinceMs: number | null = null;
   /** Why the slot has failed. */
   failure: unknown = null;
   readonly #options: SourceOptions;
@@ -131,7 +134,8 @@ export class Source implements AsyncDisposable {
         if (!isLoaded) await this.#catalog.reload();
         isLoaded = true;
         const published = this.#catalog.find(collection);
-        if (published !== undefined)
+        // Somebody may have renamed the table or a key column by hand.
+        if (published?.keyColumns.every((key) => published.columns.some(({ name }) => name === key)))
           table = new SourceTable({ cluster, format, published, definition, epoch });
       }
       const shardCount = definition?.shards ?? 0;
@@ -223,7 +227,9 @@ export class Source implements AsyncDisposable {
       const { rows } = await this.client.query<{ snapshot: string }>({ name: 'snapshot', text });
       return hasSeen((this.#snapshot = rows[0]!.snapshot), xid);
     };
+    this.stalledSinceMs = monotonicMs();
     await until(isVisible, { everyMs: (pauses) => Math.min(2 ** pauses, 100), signal: this.signal });
+    this.stalledSinceMs = null;
   }
 
   async #versionTableOf(

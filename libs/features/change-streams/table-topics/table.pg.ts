@@ -73,6 +73,8 @@ export class SourceTable {
    * message has of the row, because rows also change without a new version: by CRDT operations, merges and DDL.
    */
   readonly hashSql: string;
+  /** Fewer keys are read at once if the schema makes each message long. */
+  readonly #keysMax: number;
   readonly #read: { readonly name: string; readonly text: string };
 
   constructor(options: TableOptions) {
@@ -87,6 +89,7 @@ export class SourceTable {
     const topic = tableTopicName(cluster, collection);
     this.encoder = new DebeziumEncoder({ cluster, topic, schema, collection, columns, keyColumns }, format);
     this.hashSql = hashSqlOf(columns);
+    this.#keysMax = Math.ceil((4 * readBytesMax) / this.encoder.value([], null, 0, 0).length);
     const text = this.#readSql(options, columns);
     this.#read = { name: `table topic ${hash('sha256', text, 'base64url')}`, text };
   }
@@ -95,7 +98,8 @@ export class SourceTable {
    * Reads the present rows of the keys, and encodes them. A key without a row becomes a delete. The same statement
    * checks that the node is still a replica, because a node that has given up a shard has no rows of it either.
    */
-  async read(client: pg.Client, keys: readonly KeyTexts[]): Promise<RowsRead> {
+  async read(client: pg.Client, wanted: readonly KeyTexts[]): Promise<RowsRead> {
+    const keys = wanted.slice(0, this.#keysMax);
     const shards = keys.map((key) => shardOf(keyText(key), this.definition));
     const values = [shards, ...this.keyed.key.map((_, at) => keys.map((key) => key[at]))];
     const { rows } = await client.query<ReadRow>({ ...this.#read, values, rowMode: 'array' });
@@ -124,6 +128,7 @@ export class SourceTable {
     const arrays = keyed.key.map((_, at) => `$${at + 2}::text[]`).join(', ');
     const names = keyed.key.map((_, at) => `k${at}`).join(', ');
     const isSame = `(select ${isSoundSql} and not c.refill and ${epochSql(name)} = ${epoch}
+      and c.relation = ${quoteText(this.rows)}::regclass
       and ${columnsFingerprintSql('c.relation')} = ${quoteText(published.columnsFingerprint)}
       from pgquorum.node n, pgquorum.collection c where c.name = ${name})`;
     const shards = `array(select r.shard from pgquorum.shard_role r

@@ -12,7 +12,7 @@ import { shardOf } from '#core/model/placement/partitioning.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
-import { monotonicMs, pause, wallClockText } from '#core/platform/runtime.ts';
+import { monotonicMs, pause, unlessAborted, wallClockText } from '#core/platform/runtime.ts';
 import { hasCondition, problemText } from '#core/postgres/sqlstate.ts';
 import { chooseSources } from './choose-sources.ts';
 import { compare, type Share } from './compare.pg.ts';
@@ -46,6 +46,7 @@ interface Batch {
   readonly taken: Taken;
   readonly messages: readonly TopicMessage[];
   readonly unread: readonly DirtyKey[];
+  readonly tooLarge: readonly string[];
 }
 
 interface Cause {
@@ -92,7 +93,9 @@ export class TopicPublisher implements AsyncDisposable {
   /** Why the topic cannot be continued. */
   #misfit: string | null = null;
   #foreignAtMs: number[] = [];
+  /** Some of the keys whose rows were not sent, and whether there are more. */
   readonly #tooLarge = new Set<string>();
+  #hasMoreTooLarge = false;
 
   constructor(options: TopicPublisherOptions) {
     this.#options = options;
@@ -215,6 +218,7 @@ export class TopicPublisher implements AsyncDisposable {
     const taken = this.#dirty.take(this.#batchKeys);
     const messages: TopicMessage[] = [];
     const unread: DirtyKey[] = [];
+    const tooLarge: string[] = [];
     let failure: unknown = null;
     const readFrom = async (source: Source, keys: DirtyKey[]): Promise<void> => {
       try {
@@ -224,7 +228,7 @@ export class TopicPublisher implements AsyncDisposable {
           source.client,
           keys.map(({ key }) => key),
         );
-        for (const key of read.tooLarge) this.#tooLarge.add(key);
+        tooLarge.push(...read.tooLarge);
         messages.push(...read.messages);
         unread.push(...keys.slice(read.count));
       } catch (cause) {
@@ -245,23 +249,31 @@ export class TopicPublisher implements AsyncDisposable {
       this.#fail('read', failure);
       await pause(retryMs / 2, this.#ended.signal);
     }
-    return { taken, messages, unread };
+    return { taken, messages, unread, tooLarge };
   }
 
-  async #send(topic: TableTopic, { taken, messages, unread }: Batch): Promise<void> {
+  async #send(topic: TableTopic, { taken, messages, unread, tooLarge }: Batch): Promise<void> {
     let unsent = taken.keys;
     try {
       this.#ended.signal.throwIfAborted();
       if (!this.#options.isLeaseHeld()) throw new Error('the lease of the publisher has expired');
-      const tooLarge = await topic.send(messages);
+      const refused = await topic.send(messages);
       unsent = unread;
-      if (this.#tooLarge.size > 0) for (const { headers } of messages) this.#tooLarge.delete(headers.key);
-      for (const { headers } of tooLarge)
-        if (this.#tooLarge.size < batchKeysMax) this.#tooLarge.add(headers.key);
-      this.#options.onSent(messages.length - tooLarge.length);
+      this.#noteTooLarge(messages, [...tooLarge, ...refused.map(({ headers }) => headers.key)]);
+      this.#options.onSent(messages.length - refused.length);
     } finally {
       taken.end(unsent);
     }
+  }
+
+  #noteTooLarge(tried: readonly TopicMessage[], keys: readonly string[]): void {
+    if (this.#tooLarge.size > 0) for (const { headers } of tried) this.#tooLarge.delete(headers.key);
+    for (const key of keys)
+      if (this.#tooLarge.size < batchKeysMax) this.#tooLarge.add(key);
+      else this.#hasMoreTooLarge = true;
+    if (this.#tooLarge.size > 0 || !this.#hasMoreTooLarge) return;
+    this.#hasMoreTooLarge = false;
+    this.#needComparison('more rows were too large');
   }
 
   // Comparing
@@ -282,8 +294,9 @@ export class TopicPublisher implements AsyncDisposable {
     });
     if (shares.some(({ table }) => table.encoder.keyShape !== open.topic.keyShape)) return;
     this.#cause = null;
-    const ended = this.#options
-      .inTurn(() => this.#compare(cause, shares, open))
+    const compared = this.#options.inTurn(() => this.#compare(cause, shares, open));
+    // A topic that ends must not wait for the comparison of another topic, behind which its own is queued.
+    const ended = unlessAborted(compared, open.signal)
       .catch((failure: unknown) => {
         this.#needComparison(cause.why, cause.sinceMs);
         if (failure instanceof TopicMisfit) this.#misfit = failure.detail;
@@ -316,6 +329,7 @@ export class TopicPublisher implements AsyncDisposable {
       shares,
       replicas: () => this.#replicas(),
       onWaiting: (what) => this.#note('transactions', what),
+      failures: this.#retry.failures,
       logger,
     });
     const tookMs = Math.round(monotonicMs() - beganMs);
@@ -326,7 +340,10 @@ export class TopicPublisher implements AsyncDisposable {
     this.#misfit = null;
     this.#retry = { failures: 0, atMs: 0 };
     this.#note('comparison', null);
-    if (this.#cause === null) this.#note('read', null);
+    if (this.#cause === null) {
+      this.#note('read', null);
+      this.#dirty.caughtUp();
+    }
     logger.info({ cause: why, tookMs, differences }, 'a table topic was compared with its table');
     onCompared();
   }
@@ -356,7 +373,9 @@ export class TopicPublisher implements AsyncDisposable {
   }
 
   get state(): TableTopicState {
-    const { keys: waitingRows, lagMs } = this.#dirty.backlog;
+    const { keys: waitingRows, lagMs: ofKeysMs } = this.#dirty.backlog;
+    const stalledMs = this.#sources.map((source) => monotonicMs() - (source?.stalledSinceMs ?? Infinity));
+    const lagMs = Math.round(Math.max(ofKeysMs, ...stalledMs));
     const cause = this.#comparison ?? this.#cause;
     const common = {
       collection: this.#options.collection,

@@ -67,6 +67,7 @@ const fetchBytes = 4 * 1024 * 1024;
 const anyEpoch = -1;
 
 export class TableTopic implements Disposable {
+  readonly name: string;
   readonly keyShape: string;
   readonly #options: TopicOptions;
   readonly #logId: string | null;
@@ -95,6 +96,7 @@ export class TableTopic implements Disposable {
 
   private constructor(options: TopicOptions, extent: TopicExtent) {
     const { kafka, topic, keyShape, partitions } = options;
+    this.name = topic;
     this.keyShape = keyShape;
     this.#options = options;
     this.#logId = extent.logId;
