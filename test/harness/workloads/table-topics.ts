@@ -26,6 +26,7 @@ export const tableTopics: Workload = async (run) => {
     pauseMs: 0,
     check: async () => {
       for (const [at, sink] of sinks.entries()) await sinkIsEqual(cluster, collections[at]!, sink);
+      run.say(`  the sinks of ${sinks.length} table topics are equal to their tables`);
     },
   };
 };
