@@ -442,6 +442,21 @@ describeInBrowser('the collections', (open) => {
     expect(await textsOf('select count(*) from parts_losers')).toEqual(['1']);
   });
 
+  test('a table topic is switched on and off, and says why nobody publishes it', async () => {
+    await client.collections.put('copied', { dimension: 1 });
+    const { page } = await visit('/copied');
+    const dialog = page.getByRole('dialog');
+    await page.getByRole('tab', { name: 'Details' }).click();
+    await press(page, 'Switch on');
+    await press(dialog, 'Publish');
+    await page.getByText(`pgquorum.${cluster.name}.table.copied, in 1 partition`).waitFor();
+    await page.getByText('no replicator publishes the table topics').first().waitFor();
+    await press(page, 'Switch off');
+    await press(dialog, 'Stop publishing');
+    await page.getByText('No Kafka topic has a copy of the rows.').waitFor();
+    expect(await client.tableTopics.list()).toEqual([]);
+  });
+
   test('an alias is created, switched and removed', async () => {
     for (const name of ['blue', 'green']) await client.collections.put(name, { dimension: 1 });
     const { page } = await visit('');
