@@ -13,6 +13,8 @@ COPY package.json package-lock.json .npmrc ./
 # Nothing that is needed here or at run time comes from an install script, so none gets to run.
 FROM manifest AS modules
 RUN npm ci --omit=dev --ignore-scripts && npm sbom --omit=dev --package-lock-only --sbom-format=cyclonedx > sbom.json
+# Node needs this library, which the image of Postgres may lack.
+RUN cp --dereference /usr/lib/*/libatomic.so.1 .
 
 FROM manifest AS build
 RUN npm ci --ignore-scripts
@@ -25,6 +27,7 @@ RUN rm -r dist/libs/testing && find dist -name '*.testing.*' -delete
 
 FROM ${POSTGRES_IMAGE}
 COPY --from=manifest /usr/local/bin/node /usr/local/bin/node
+COPY --from=modules /app/libatomic.so.1 /usr/lib/
 RUN useradd --uid 1000 --create-home node \
  && install --directory --owner node --mode 700 /var/backups/pgquorum /var/lib/pgquorum \
  && ln -s /app/scripts/run.mjs /usr/local/bin/pgquorum \

@@ -198,7 +198,8 @@ function makeCache(): string {
 
 async function must(file: string, args: readonly string[]): Promise<void> {
   const { code, stdout, stderr } = await run(file, args, { timeoutMs: 15 * minuteMs });
-  if (code === 127)
+  // A build also ends with this code if a program in the image cannot start.
+  if (code === 127 && stdout === '')
     throw new Error(
       `${file} is needed to make test images (Debian: apt-get install ${file === 'docker' ? 'docker.io' : file})`,
     );
