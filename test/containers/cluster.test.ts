@@ -49,7 +49,7 @@ const agreeMsMax = 300_000;
     });
     const text = await answer.text();
     if (!answer.ok) throw new Error(`${method} ${path}: ${answer.status} ${text}`);
-    return JSON.parse(text);
+    return text === '' ? null : JSON.parse(text);
   }
 
   const write = (id: string, embedding: number[]) =>
