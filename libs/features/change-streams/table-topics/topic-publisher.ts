@@ -54,8 +54,12 @@ interface Cause {
   readonly sinceMs: number;
 }
 
-/** What can fail. `transactions` are those for which a comparison waits. */
-type Part = 'topic' | 'sources' | 'read' | 'transactions' | 'comparison';
+/**
+ * The parts that can fail. Each needs those before it, so the first that fails is reported: a read also fails when its
+ * source is gone. `transactions` are those for which a comparison waits.
+ */
+const parts = ['topic', 'sources', 'read', 'transactions', 'comparison'] as const;
+type Part = (typeof parts)[number];
 
 const batchKeysMax = 1000;
 const checkEndEveryMs = 2000;
@@ -389,7 +393,9 @@ export class TopicPublisher implements AsyncDisposable {
     const known = { ...common, waitingRows, lagMs, ...(comparison && { comparison }) };
     const damage = this.#damage();
     if (damage !== null) return { ...known, state: 'broken', problem: damage };
-    const lasting = this.#failures.values().find(({ sinceMs }) => monotonicMs() - sinceMs > patienceMs);
+    const lasting = parts
+      .flatMap((part) => this.#failures.get(part) ?? [])
+      .find(({ sinceMs }) => monotonicMs() - sinceMs > patienceMs);
     if (lasting !== undefined) return { ...known, state: 'waiting', problem: lasting.why };
     return { ...known, state: cause === null ? 'following' : 'comparing' };
   }
