@@ -159,17 +159,21 @@ $$;
 comment on function pgquorum.index_question(real[], real[], text, double precision) is
   'Prepares a vector for the comparison with binary codes. Each plane has one of four bits of every element.';
 
-create function pgquorum.index_cutoff(costs double precision[], deviation double precision, recall double precision)
-  returns double precision language sql immutable
-  return (select case when deviation = 0 or abs(l.last) = 'Infinity' then l.last else l.last + deviation / 2
-      * greatest(0, ln((select avg(exp(greatest(-50, 2 * (c - l.last) / deviation))) from unnest(costs) c)
-        / (1 - recall))) end
+create function pgquorum.index_cutoff(
+  costs double precision[], typical double precision, smallest double precision, recall double precision
+) returns double precision language sql immutable
+  return (select case when typical = 0 or abs(l.last) = 'Infinity' then l.last else l.last + (
+      select beyond_margin * case when beyond_margin > 0 then typical else smallest end
+      from (select greatest(0, ln(2 * avg(exp(greatest(-50, 2 * (c - l.last) / typical))) / (1 - recall))) / 2 - 2
+        from unnest(costs) c) z (beyond_margin)) end
     from (select costs[cardinality(costs)] as last) l);
-comment on function pgquorum.index_cutoff(double precision[], double precision, double precision) is
-  'The estimate up to which entries must be ranked, so that rows with these sorted costs are found with this recall.';
+comment on function pgquorum.index_cutoff(double precision[], double precision, double precision, double precision) is
+  'The estimate up to which entries must be ranked, so that rows with these sorted costs are found with this recall.'
+  ' typical and smallest are standard deviations of the estimates.';
 
-create function pgquorum.key_part_text(part anyelement) returns text
-  language sql stable set datestyle = 'ISO, YMD' set timezone = 'UTC' set bytea_output = hex set extra_float_digits = 1
+-- Without the label, no search could use parallel workers.
+create function pgquorum.key_part_text(part anyelement) returns text language sql stable parallel restricted
+  set datestyle = 'ISO, YMD' set timezone = 'UTC' set bytea_output = hex set extra_float_digits = 1
   as 'select part::pg_catalog.text';
 comment on function pgquorum.key_part_text(anyelement) is 'The text of a key column, whatever the session has set.';
 
@@ -288,9 +292,11 @@ declare
   keys text[] := '{}';
   ranked integer := 0;
   squares double precision := 0;
+  smallest double precision;
   cutoff double precision;
 begin
   for entry in execute format('select * from pgquorum.index_nearest_%s', plan.edition) loop
+    smallest := least(smallest, entry.deviation);
     if entry.estimate > cutoff or cardinality(keys) >= greatest(4 * k, ranked) then
       select * into ids, distances from pgquorum.rank_rows(plan, target, k, by_key, ids || keys);
       ranked := ranked + cardinality(keys);
@@ -298,7 +304,7 @@ begin
       if cardinality(ids) = k then
         cutoff := pgquorum.index_cutoff(
           array(select case plan.metric when 'l2' then d * d / 2 else d end from unnest(distances) d),
-          sqrt(squares / ranked), recall);
+          sqrt(squares / ranked), smallest, recall);
         if entry.estimate >= cutoff then return; end if;
       end if;
       if ranked > 2000 + plan.entries / 4 then

@@ -3704,18 +3704,18 @@ $$;
 COMMENT ON FUNCTION pgquorum.hold_shards(of_collection text, wanted integer[]) IS 'The roles of this node for these shards. They stay the same until the end of the transaction.';
 
 --
--- Name: index_cutoff(double precision[], double precision, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: index_cutoff(double precision[], double precision, double precision, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.index_cutoff(costs double precision[], deviation double precision, recall double precision) RETURNS double precision
+CREATE FUNCTION pgquorum.index_cutoff(costs double precision[], typical double precision, smallest double precision, recall double precision) RETURNS double precision
     LANGUAGE sql IMMUTABLE
-    RETURN (SELECT CASE WHEN ((index_cutoff.deviation = (0)::double precision) OR (abs(l.last) = 'Infinity'::double precision)) THEN l.last ELSE (l.last + ((index_cutoff.deviation / (2)::double precision) * GREATEST((0)::double precision, ln(((SELECT avg(exp(GREATEST(('-50'::integer)::double precision, (((2)::double precision * (c.c - l.last)) / index_cutoff.deviation)))) AS avg FROM unnest(index_cutoff.costs) c(c)) / ((1)::double precision - index_cutoff.recall)))))) END AS "case" FROM (SELECT (index_cutoff.costs)[cardinality(index_cutoff.costs)] AS last) l);
+    RETURN (SELECT CASE WHEN ((index_cutoff.typical = (0)::double precision) OR (abs(l.last) = 'Infinity'::double precision)) THEN l.last ELSE (l.last + (SELECT (z.beyond_margin * CASE WHEN (z.beyond_margin > (0)::double precision) THEN index_cutoff.typical ELSE index_cutoff.smallest END) FROM (SELECT ((GREATEST((0)::double precision, ln((((2)::double precision * avg(exp(GREATEST(('-50'::integer)::double precision, (((2)::double precision * (c.c - l.last)) / index_cutoff.typical))))) / ((1)::double precision - index_cutoff.recall)))) / (2)::double precision) - (2)::double precision) AS "?column?" FROM unnest(index_cutoff.costs) c(c)) z(beyond_margin))) END AS "case" FROM (SELECT (index_cutoff.costs)[cardinality(index_cutoff.costs)] AS last) l);
 
 --
--- Name: FUNCTION index_cutoff(costs double precision[], deviation double precision, recall double precision); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION index_cutoff(costs double precision[], typical double precision, smallest double precision, recall double precision); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.index_cutoff(costs double precision[], deviation double precision, recall double precision) IS 'The estimate up to which entries must be ranked, so that rows with these sorted costs are found with this recall.';
+COMMENT ON FUNCTION pgquorum.index_cutoff(costs double precision[], typical double precision, smallest double precision, recall double precision) IS 'The estimate up to which entries must be ranked, so that rows with these sorted costs are found with this recall. typical and smallest are standard deviations of the estimates.';
 
 --
 -- Name: index_fingerprint(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6620,9 +6620,11 @@ declare
   keys text[] := '{}';
   ranked integer := 0;
   squares double precision := 0;
+  smallest double precision;
   cutoff double precision;
 begin
   for entry in execute format('select * from pgquorum.index_nearest_%s', plan.edition) loop
+    smallest := least(smallest, entry.deviation);
     if entry.estimate > cutoff or cardinality(keys) >= greatest(4 * k, ranked) then
       select * into ids, distances from pgquorum.rank_rows(plan, target, k, by_key, ids || keys);
       ranked := ranked + cardinality(keys);
@@ -6630,7 +6632,7 @@ begin
       if cardinality(ids) = k then
         cutoff := pgquorum.index_cutoff(
           array(select case plan.metric when 'l2' then d * d / 2 else d end from unnest(distances) d),
-          sqrt(squares / ranked), recall);
+          sqrt(squares / ranked), smallest, recall);
         if entry.estimate >= cutoff then return; end if;
       end if;
       if ranked > 2000 + plan.entries / 4 then

@@ -88,6 +88,10 @@ export const searchAnswer = shows<SearchResult>()(
               .describe(
                 'With the index `async`: who has compared the codes. The node does while the gateway lacks them.',
               ),
+            compared: z
+              .int()
+              .optional()
+              .describe('How many codes the gateway has compared. Cells and filters make it less than all.'),
             candidates: z
               .int()
               .optional()

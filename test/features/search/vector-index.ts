@@ -46,9 +46,11 @@ export const indexedOn = (
     longWait,
   );
 
-/** Does the steps of the indexer at once, on the only node of a cluster without a replicator. Returns the edition. */
-export async function buildIndex(cluster: Cluster, collection: string): Promise<number> {
-  await using client = await cluster.session(0);
+/** Does the steps of the indexer at once, on a node of a cluster without a replicator. Returns the edition. */
+export async function buildIndex(cluster: Cluster, collection: string, place = 0): Promise<number> {
+  await using client = await cluster.session(place);
+  // The codes depend on a random sample, and the recall on the codes.
+  await client.query('select setseed(0)');
   const read = async () => (await listIndexed(client)).find(({ name }) => name === collection)!;
   const before = await read();
   await eventually('the edition begins', () => beginEdition(client, before));

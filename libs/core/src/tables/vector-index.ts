@@ -50,6 +50,8 @@ export const indexedRowsMin = 500;
 export const wholeDimensionMax = 2000;
 /** Each element of a query vector is rounded to this many bits. pgquorum.index_question has the same number. */
 export const queryBits = 4;
+/** Each estimate is lowered by this many of its standard deviations. pgquorum.index_cutoff has the same number. */
+export const marginDeviations = 2;
 /** Postgres moves a value that is larger than this out of its row, to TOAST. */
 const toastedBytes = 2000;
 
@@ -130,6 +132,7 @@ export interface QueryVectorSql {
   readonly step: string;
   readonly shift: string;
   readonly weight: string;
+  readonly spread: string;
 }
 
 /** The result of pgquorum.index_question, as `q`. */
@@ -138,17 +141,19 @@ export const computedQuery: QueryVectorSql = {
   step: 'q.step',
   shift: 'q.shift',
   weight: 'q.weight',
+  spread: 'q.spread',
 };
 
 /** SQL: the estimate of the entry `e`. For whole vectors as codes, the query vector is a prepared vector. */
 export function estimateSql(vectors: Vectors, query: QueryVectorSql | string): string {
   if (typeof query === 'string') return `(e.base + ${costSql(vectors, 'e.code', query)})`;
-  const { planes, step, shift, weight } = query;
+  const { planes, step, shift, weight, spread } = query;
   const differing = planes
     .map((plane) => `public.hamming_distance(e.code, ${plane})`)
     .reduce((higher, lower) => `(2 * ${higher} + ${lower})`);
   const most = (vectors.dimension * (2 ** queryBits - 1)) / 2;
-  return `(${shift} + ${weight} * e.base - e.scale * ${step} * (${most} - ${differing}))`;
+  return `(${shift} + ${weight} * e.base
+    - e.scale * (${step} * (${most} - ${differing}) + ${marginDeviations} * ${spread}))`;
 }
 
 /** Creates the log, the function and the view of an edition. Needs the collections lock. */

@@ -5,7 +5,7 @@
  */
 import compile from 'watr/compile';
 import type { Metric } from '#core/tables/definition.ts';
-import { codeBytes, queryBits, type Codebook } from '#core/tables/vector-index.ts';
+import { codeBytes, marginDeviations, queryBits, type Codebook } from '#core/tables/vector-index.ts';
 import type { QueryVector } from './query-vector.ts';
 
 /** The offsets of the fields of a record, in bytes. store.ts says what the fields mean. */
@@ -53,12 +53,13 @@ export function encodeQuery(query: QueryVector, { bytes }: Layout, dimension: nu
     encoded.set(new Uint8Array(buffer, byteOffset, byteLength), field.code + at * bytes);
   if (query.kind === 'whole') return encoded;
   const { shift, weight, step, signStep, signError } = query;
+  const margin = marginDeviations * query.spread;
   const values = {
     shift,
     weight,
-    roughMost: signStep * dimension + roughMargin * signError,
+    roughMost: signStep * dimension + roughMargin * signError + margin,
     roughStep: 2 * signStep,
-    most: (step * dimension * (2 ** queryBits - 1)) / 2,
+    most: (step * dimension * (2 ** queryBits - 1)) / 2 + margin,
     step,
   };
   new Float32Array(encoded.buffer).set(factors.map((name) => values[name]));

@@ -94,12 +94,13 @@ export function boundEstimateSql({ vectors }: Codebook, query: QueryVector, bind
       code instanceof Float32Array ? `${bind(`[${code.join()}]`)}::${typeSql.vector}` : bits(code),
     );
   }
-  const { planes, step, shift, weight } = query;
+  const { planes, step, shift, weight, spread } = query;
   return estimateSql(vectors, {
     planes: planes.map(bits),
     step: number(step),
     shift: number(shift),
     weight: number(weight),
+    spread: number(spread),
   });
 }
 
@@ -221,6 +222,8 @@ export async function scanLog(
     deviations: scales.map((scale) => scale * spread),
     bound,
     judgedUpTo: Infinity,
+    compared: null,
+    late: null,
     position,
   };
 }

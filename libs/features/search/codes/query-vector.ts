@@ -3,9 +3,12 @@
  *
  * A row's cost is its distance from the query vector; for the metric l2 it is half the square of the distance. A code
  * gives an estimate of the cost. The functions index_question and index_cutoff do the same arithmetic in SQL.
+ *
+ * Each estimate is lowered by a margin of twice its own standard deviation. Long rows have much larger errors than the
+ * others, and would otherwise stand so far behind that no search reaches them.
  */
 import type { Metric } from '#core/tables/definition.ts';
-import { queryBits, type Codebook } from '#core/tables/vector-index.ts';
+import { marginDeviations, queryBits, type Codebook } from '#core/tables/vector-index.ts';
 
 /** The vector to search near: its numbers, or the packed bits of a bit vector. */
 export type Near = Float32Array | Buffer;
@@ -20,8 +23,8 @@ export interface WholeQuery {
 }
 
 /**
- * For binary codes. An entry's estimate is `shift + weight * base - scale * product`, where `product` is the inner
- * product of the entry's signs and the centred query vector.
+ * For binary codes. An entry's estimate is `shift + weight * base - scale * (product + margin)`, where `product` is the
+ * inner product of the entry's signs and the centred query vector, and `margin` is `marginDeviations * spread`.
  */
 export interface SignsQuery {
   readonly kind: 'signs';
@@ -91,14 +94,22 @@ function planesOf(centred: Float64Array, step: number): Buffer[] {
   return Array.from({ length: queryBits }, (_, plane) => packed.subarray(plane * bytes, (plane + 1) * bytes));
 }
 
+/** The standard deviations of the estimates of the nearest entries. */
+export interface Deviations {
+  readonly typical: number;
+  readonly least: number;
+}
+
 /**
  * Returns the estimate up to which entries must be ranked, so that rows with these costs are found with this recall.
- * `costs` is sorted. An estimate is too high by more than z deviations with a probability of about exp(-2z).
+ * `costs` is sorted. Without its margin, an estimate is too high by more than z deviations with a probability of at
+ * most 1.4 exp(-2z). The factor 2 leaves some of the allowed misses to other causes. If the margin is more than the
+ * recall needs, the cutoff is lowered, but only by what every entry has got.
  */
-export function cutoffFor(costs: readonly number[], deviation: number, recall: number): number {
+export function cutoffFor(costs: readonly number[], { typical, least }: Deviations, recall: number): number {
   const last = costs.at(-1)!;
-  if (deviation === 0 || !Number.isFinite(last)) return last;
-  const missed =
-    costs.reduce((sum, cost) => sum + Math.exp((2 * (cost - last)) / deviation), 0) / costs.length;
-  return last + (deviation / 2) * Math.max(0, Math.log(missed / (1 - recall)));
+  if (typical === 0 || !Number.isFinite(last)) return last;
+  const missed = costs.reduce((sum, cost) => sum + Math.exp((2 * (cost - last)) / typical), 0) / costs.length;
+  const beyondMargin = Math.max(0, Math.log((2 * missed) / (1 - recall))) / 2 - marginDeviations;
+  return last + beyondMargin * (beyondMargin > 0 ? typical : least);
 }

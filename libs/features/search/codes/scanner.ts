@@ -15,6 +15,9 @@ export const kernelName = ({ kind, bytes }: Layout): string => `${kind} ${bytes}
 /** The first half holds the query vector, and the second what a kernel returns for one page. */
 export const scratchBytes = 32_768;
 
+/** The number of all stages that a scan would have left out if it were no trial. */
+export const lateStage = 0xff_ff;
+
 /** A kernel gets so many scattered records at once. They fit into the processor's fastest cache. */
 const scatteredAtOnce = 64;
 
@@ -33,8 +36,11 @@ export interface Pages {
 export interface ScanGoal {
   /** How many records to return at most. */
   readonly count: number;
-  /** A scan leaves out the further stages when one has found at most `gainMax` of the `best` records so far. */
-  readonly enough: { readonly best: number; readonly gainMax: number } | null;
+  /**
+   * A scan leaves out the further stages when one has found at most `gainMax` of the `best` records so far. A trial
+   * reads them nevertheless, and tells what it has found there.
+   */
+  readonly enough: { readonly best: number; readonly gainMax: number; readonly isTrial: boolean } | null;
 }
 
 export interface ScanTask extends ScanGoal {
@@ -46,8 +52,12 @@ export interface ScanTask extends ScanGoal {
 export interface Scanned {
   readonly addresses: Uint32Array;
   readonly estimates: Float32Array;
+  /** For each record, the stage that has found it. */
+  readonly stages: Uint16Array;
   /** The scan has left out some stages. */
   readonly isPartial: boolean;
+  /** How many records it has read. */
+  readonly compared: number;
 }
 
 export class Scanner {
@@ -74,14 +84,17 @@ export class Scanner {
     const best = new Best(count);
     const out = this.#out;
     let stage = 0;
+    let isLate = false;
     let isPartial = false;
+    let compared = 0;
     const collect = (written: number): void => {
       for (let at = out >> 2; at < written >> 2; at += 2)
-        best.add(this.#words[at]!, this.#floats[at + 1]!, stage);
+        best.add(this.#words[at]!, this.#floats[at + 1]!, isLate ? lateStage : stage);
     };
     for (const part of parts) {
       const kernel = this.#kernel(part.layout);
       this.#bytes.set(part.query, this.#query);
+      isLate = false;
       if ('records' in part) {
         const list = out + 8 * scatteredAtOnce;
         for (let at = 0; at < part.records.length; at += scatteredAtOnce) {
@@ -89,20 +102,25 @@ export class Scanner {
           this.#words.set(records, list >> 2);
           collect(kernel.scanListed(this.#query, list, records.length, sources, best.limit, out));
         }
+        compared += part.records.length;
         continue;
       }
       const { runs, stages } = part;
       let run = 0;
       for (const end of stages) {
         stage += 1;
-        for (; run < end; run += 2)
+        for (; run < end; run += 2) {
           collect(kernel.scan(this.#query, runs[run]!, runs[run + 1]!, sources, best.limit, out));
-        const mayStop = enough !== null && end !== stages[0] && end !== runs.length;
-        if (mayStop && best.gainOf(stage, enough.best) <= enough.gainMax) break;
+          compared += runs[run + 1]!;
+        }
+        const mayStop = enough !== null && !isLate && end !== stages[0] && end !== runs.length;
+        if (!mayStop || best.gainOf(stage, enough.best) > enough.gainMax) continue;
+        if (!enough.isTrial) break;
+        isLate = true;
       }
       isPartial ||= run < runs.length;
     }
-    return { ...best.sorted(), isPartial };
+    return { ...best.sorted(), isPartial, compared };
   }
 
   /** Returns the address of the record in `runs` whose code is nearest to that of `record`. */
@@ -163,17 +181,19 @@ class Best {
   }
 
   /** Sorts in place, which ends the use of the heap. */
-  sorted(): Omit<Scanned, 'isPartial'> {
+  sorted(): Pick<Scanned, 'addresses' | 'estimates' | 'stages'> {
     const addresses = this.#addresses.subarray(0, this.#size);
     const estimates = this.#estimates.subarray(0, this.#size);
+    const stages = this.#stages.subarray(0, this.#size);
     while (this.#size > 1) {
       const last = --this.#size;
       const address = addresses[last]!;
       const estimate = estimates[last]!;
+      const stage = stages[last]!;
       this.#move(0, last);
-      this.#set(this.#sink(estimate), address, estimate, 0);
+      this.#set(this.#sink(estimate), address, estimate, stage);
     }
-    return { addresses, estimates };
+    return { addresses, estimates, stages };
   }
 
   /** Makes room for one more record, and returns its place. */

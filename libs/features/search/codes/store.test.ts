@@ -123,7 +123,7 @@ test('scans in threads miss nothing while the records move into cells, and while
     await work;
     expect(store.needsRewrite).toBe(false);
     for (const near of range(0, 5))
-      await expectNearest(store, source, entries, { near, enough: { best: 20, gainMax: 0 } });
+      await expectNearest(store, source, entries, { near, enough: { best: 20, gainMax: 0, isTrial: false } });
   };
   await scanDuringRewrite();
   const { bytes } = store;

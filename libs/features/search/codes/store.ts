@@ -11,9 +11,10 @@
 import { codeBytes, type Codebook } from '#core/tables/vector-index.ts';
 import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
 import { pageBytes, type Arena } from './arena.ts';
+import { CellTrust } from './cell-trust.ts';
 import { encodeQuery, field, hasBits, recordBytes } from './kernels.ts';
 import type { QueryVector } from './query-vector.ts';
-import type { ScanGoal } from './scanner.ts';
+import { lateStage, type ScanGoal } from './scanner.ts';
 import { keyOf, keyTextsOf, Segment } from './segment.ts';
 
 /** Searches wait for the end of a time slice, so it is short. */
@@ -38,6 +39,10 @@ export interface Candidates {
   readonly bound: number;
   /** If it has left out cells, it has made sure only up to this estimate that they promise little. */
   readonly judgedUpTo: number;
+  /** How many codes the gateway has compared. Null if Postgres did. */
+  readonly compared: number | null;
+  /** After a trial, the keys that it has found in the cells that an early stop would have left out. */
+  readonly late: ReadonlySet<string> | null;
 }
 
 /** The addresses of the records of some keys. They are valid while the store has this number of `moves`. */
@@ -72,6 +77,8 @@ export async function hashesOf(keys: Buffer): Promise<Uint32Array> {
 }
 
 export class CodeStore implements Disposable {
+  /** Null while there are no cells. New cells must earn it anew. */
+  trust: CellTrust | null = null;
   readonly #arena: Arena;
   /** By the id of the codebook. */
   readonly #segments = new Map<string, Segment>();
@@ -177,8 +184,11 @@ export class CodeStore implements Disposable {
       return (this.#arena.words[(record + field.sources) >>> 2]! &= ~closed) !== 0;
     };
     for (const [id, segment] of this.#segments) {
-      if (closed !== 0 || segment.needsCells)
+      const { needsCells } = segment;
+      if (needsCells) this.trust = null;
+      if (closed !== 0 || needsCells)
         await this.#inSlices(segment.rewrite({ keeps, moved: (record) => this.#link(record) }));
+      if (needsCells) this.trust = new CellTrust();
       if (segment.count > 0 || this.#sources.values().some((source) => source.segment === segment)) continue;
       segment[Symbol.dispose]();
       this.#segments.delete(id);
@@ -210,7 +220,8 @@ export class CodeStore implements Disposable {
       if (listed === null) return { layout, query, ...segment.plan(query) };
       return { layout, query, records: listed.get(segment) ?? new Uint32Array() };
     });
-    const { addresses, estimates, isPartial } = await arena.scan({ ...goal, parts, sources: source.bit });
+    const scanned = await arena.scan({ ...goal, parts, sources: source.bit });
+    const { addresses, estimates, stages, isPartial, compared } = scanned;
     if (!this.#sources.has(source)) return null;
 
     const spreads = queries.map((query) => (query.kind === 'signs' ? query.spread : 0));
@@ -229,6 +240,8 @@ export class CodeStore implements Disposable {
       estimates,
       deviations,
       judgedUpTo,
+      compared,
+      late: goal.enough?.isTrial ? new Set(keys.filter((_key, at) => stages[at] === lateStage)) : null,
       bound: keys.length < goal.count ? Infinity : estimates.at(-1)!,
     };
   }

@@ -27,8 +27,8 @@ const wholeDimensions = { always: 63, ifBetter: 256 };
 const candidatesMax = 200;
 /** Larger whole vectors might not fit into a gateway. They are chosen only if signs fail even within the sample. */
 const affordableBytes = 64 * 2 ** 20;
-/** The noise for vectors without any structure. Real query vectors may be less like the rows than the sample shows. */
-const noise = { usual: 0.6, min: 0.45 };
+/** The noise for vectors without any structure. */
+const usualNoise = 0.6;
 /** A centre is outdated if its squared distance from the mean is this share of that of the rows. */
 const driftMax = 0.15;
 
@@ -41,7 +41,9 @@ export interface Measured extends Defined, Pick<Codebook, 'vectors'> {
 
 interface Sampled {
   readonly mean: number[] | null;
+  /** The noise for query vectors that are like the rows, and for those that have nothing to do with them. */
   readonly noise: number | null;
+  readonly unrelatedNoise: number | null;
   readonly candidates: number | null;
   readonly drift: number | null;
 }
@@ -61,7 +63,8 @@ export async function measureCodes(client: pg.Client, measured: Measured, presen
   const kept = (found.drift ?? 0) <= driftMax ? present?.centre : null;
   return {
     centre: kept ?? found.mean ?? Array.from({ length: dimension }, () => 0),
-    noise: Math.max(noise.min, found.noise ?? noise.usual),
+    // Real query vectors may be less like the rows than the sample is.
+    noise: Math.max(found.noise ?? 0, found.unrelatedNoise ?? usualNoise),
   };
 }
 
@@ -98,11 +101,13 @@ async function sample(
               q.square - (q.shift + q.weight * base - cost) ^ 2 / nullif(e.square, 0))) as across,
             estimate < nth_value(cost, ${matches}) over w + scale * sqrt(q.square) as is_candidate
           from (select ${costSql(vectors, 'e.vector', 's.vector')} as cost, e.scale, e.base, e.square,
-            ${estimateSql(vectors, computedQuery)} as estimate from entry e where e.place <> s.place
+            ${estimateSql(vectors, { ...computedQuery, spread: '0' })} as estimate from entry e where e.place <> s.place
             order by cost limit ${5 * candidatesMax}) e window w as (order by cost)) p
     ) select mean::real[], ${squareSql('mean')} / (select nullif(avg(square), 0) from entry) as drift,
       (select percentile_cont(0.977) within group (order by (estimate - cost) / nullif(scale * across, 0)) / 2
         from pair where rank <= 20) as noise,
+      (select avg(sqrt(greatest(0, 1 - square / (${vectors.dimension} * scale ^ 2))))
+        from entry where scale > 0) as "unrelatedNoise",
       (select sum(is_candidate::integer)::float8 * 10 / ${matches * queries} from pair) as candidates
     from middle`;
   const settings = { work_mem: '64MB', max_parallel_workers_per_gather: 0 };

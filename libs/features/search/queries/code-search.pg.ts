@@ -8,7 +8,7 @@
 import type pg from 'pg';
 import type { Node } from '#core/nodes/index.pg.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
-import type { Codebook } from '#core/tables/vector-index.ts';
+import { marginDeviations, type Codebook } from '#core/tables/vector-index.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { textArray } from '#core/postgres/binary-array.ts';
 import { encodeBits } from '#core/quorum/index.ts';
@@ -23,7 +23,15 @@ import {
   type Position,
 } from '../codes/log.pg.ts';
 import type { Loaded, Log, SearchMemory } from '../codes/memory.pg.ts';
-import { costOf, cutoffFor, queryVectorOf, type Near, type QueryVector } from '../codes/query-vector.ts';
+import {
+  costOf,
+  cutoffFor,
+  queryVectorOf,
+  type Deviations,
+  type Near,
+  type QueryVector,
+} from '../codes/query-vector.ts';
+import type { ScanGoal } from '../codes/scanner.ts';
 import { hashesOf, type Candidates } from '../codes/store.ts';
 import type { Bind } from '#core/rows/index.ts';
 import type { CodePlan, Explanation } from './plan.ts';
@@ -78,6 +86,7 @@ export class CodeSearch {
   #usesMemory = true;
   #ms = 0;
   #ranked = 0;
+  #compared: number | null = null;
 
   constructor(search: Search, options: CodeSearchOptions) {
     this.#search = search;
@@ -86,8 +95,13 @@ export class CodeSearch {
     this.#query = queryVectorOf(this.#near, options.log.codebook);
   }
 
-  get explained(): Pick<Explanation, 'ms' | 'codes' | 'candidates'> {
-    return { ms: this.#ms, codes: this.#usesMemory ? 'gateway' : 'node', candidates: this.#ranked };
+  get explained(): Pick<Explanation, 'ms' | 'codes' | 'compared' | 'candidates'> {
+    return {
+      ms: this.#ms,
+      codes: this.#usesMemory ? 'gateway' : 'node',
+      ...(this.#compared !== null && { compared: this.#compared }),
+      candidates: this.#ranked,
+    };
   }
 
   /** Returns fewer than `k` rows if the caller has to compare all rows. */
@@ -131,13 +145,19 @@ export class CodeSearch {
     among: Among | null,
     plan: Pick<CodePlan, 'share' | 'candidatesMax'>,
   ): Promise<Row[] | 'retired' | 'given up'> {
-    const { k, recall } = this.#search.request;
+    const { k, recall, filter } = this.#search.request;
     const { metric } = this.#options.collection.definition;
     const most = Math.min(plan.candidatesMax, candidatesMax);
     const depth = Math.ceil(k / plan.share);
     const perMatch = this.#query.kind === 'whole' ? 2 : scannedPerMatch(recall);
     const count = Math.min(most, Math.max(judgedMin, perMatch * (depth + 4)));
-    let scan = await this.#scan({ count, best: Math.min(count, Math.max(judgedMin, 3 * depth)), among });
+    // The rows that pass a filter may lie in any cells, whatever the trials of other searches have shown.
+    const trust = filter === null ? (this.#options.log.loaded?.store.trust ?? null) : null;
+    const cells = trust?.next({ k, recall }) ?? 'all';
+    const best = Math.min(count, Math.max(judgedMin, 3 * depth));
+    const enough = { best, gainMax: 0.7 * best * (1 - recall), isTrial: cells === 'trial' };
+    let scan = await this.#scan({ count, enough: cells === 'all' ? null : enough }, among);
+    const { late } = scan;
     let end = firstGuess(scan, { k, depth, recall });
     let rows: Row[] = [];
     const sent = new Set<string>();
@@ -161,51 +181,44 @@ export class CodeSearch {
       rows = ranked;
       this.#ranked += keys.length;
       const costs = rows.map(({ distance }) => costOf(metric, distance!));
-      const needed = rows.length < k ? Infinity : cutoffFor(costs, deviationOf(scan, depth), recall);
+      const deviations = deviationsOf(scan, depth);
+      const needed = rows.length < k ? Infinity : cutoffFor(costs, deviations, recall);
       // Whole vectors as codes differ from the rows' own distances only by rounding.
       const isEnough = needed <= cutoff + 1e-6 * Math.abs(cutoff);
-      // A filter that rejects the nearest rows may pass those in the very cells that the scan has left out.
-      const needsAllCells = (costs[k - 1] ?? Infinity) > scan.judgedUpTo;
-      if (cutoff === Infinity || (isEnough && !needsAllCells)) return rows;
+      // If the nearest entries are outdated, the matches may be in the very cells that the scan has left out.
+      const needsAllCells =
+        (costs[k - 1] ?? Infinity) > scan.judgedUpTo + marginDeviations * deviations.typical;
+      if (cutoff === Infinity || (isEnough && !needsAllCells)) {
+        if (late !== null) trust!.note({ k, recall }, rows.filter(({ id }) => late.has(id)).length);
+        return rows;
+      }
       if (end >= most || Number.isNaN(needed - cutoff)) return 'given up';
       for (const key of keys) sent.add(key);
       const endMax = Math.min(most, 4 * (end + k));
       if (needsAllCells || (needed > scan.bound && scan.keys.length < endMax))
-        scan = await this.#scan({ count: Math.min(most, 4 * endMax), best: null, among });
+        scan = await this.#scan({ count: Math.min(most, 4 * endMax), enough: null }, among);
       end = Math.max(end + 1, Math.min(endMax, countUpTo(scan, needed)));
     }
   }
 
-  /** The scan may leave out cells that promise none of the `best` entries. */
-  async #scan({
-    count,
-    best,
-    among,
-  }: {
-    count: number;
-    best: number | null;
-    among: Among | null;
-  }): Promise<Scan> {
+  async #scan(goal: ScanGoal, among: Among | null): Promise<Scan> {
     const { client, log } = this.#options;
     const { loaded, codebook } = log;
     if (loaded !== null && this.#usesMemory) {
-      const enough = best === null ? null : { best, gainMax: 0.7 * best * (1 - this.#search.request.recall) };
       const asked = (of: Codebook): QueryVector =>
         of === codebook ? this.#query : queryVectorOf(this.#near, of);
-      const found = await loaded.store.nearest(
-        loaded.source,
-        asked,
-        { count, enough },
-        among?.hashes ?? null,
-      );
-      if (found !== null) return { ...found, position: loaded.position, loaded };
-      if (log.loaded !== loaded) return this.#scan({ count, best, among });
+      const found = await loaded.store.nearest(loaded.source, asked, goal, among?.hashes ?? null);
+      if (found !== null) {
+        this.#compared = (this.#compared ?? 0) + found.compared!;
+        return { ...found, position: loaded.position, loaded };
+      }
+      if (log.loaded !== loaded) return this.#scan(goal, among);
     }
     this.#usesMemory = false;
     const beganMs = monotonicMs();
     // A second scan of the log would cost much more than some further entries.
     const found = await scanLog(client, codebook, this.#query, {
-      count: Math.min(candidatesMax, 4 * count),
+      count: Math.min(candidatesMax, 4 * goal.count),
     });
     this.#ms += monotonicMs() - beganMs;
     return { ...found, loaded: null };
@@ -267,10 +280,13 @@ function decode(near: Buffer | string, isBits: boolean): Near {
   return numbers;
 }
 
-/** The typical standard deviation of the estimates of the nearest rows. */
-function deviationOf({ deviations }: Candidates, depth: number): number {
+function deviationsOf({ deviations }: Candidates, depth: number): Deviations {
   const best = deviations.slice(0, 4 * depth + 10);
-  return Math.sqrt(best.reduce((sum, deviation) => sum + deviation ** 2, 0) / Math.max(1, best.length));
+  const squares = best.reduce((sum, deviation) => sum + deviation ** 2, 0);
+  return {
+    typical: Math.sqrt(squares / Math.max(1, best.length)),
+    least: deviations.reduce((least, deviation) => Math.min(least, deviation), Infinity),
+  };
 }
 
 function countUpTo({ estimates }: Candidates, limit: number): number {
@@ -287,7 +303,8 @@ function firstGuess(
   const { estimates } = scan;
   const least = Math.ceil(depth * (1 + 1.5 / Math.sqrt(k)));
   if (estimates.length <= least) return estimates.length;
-  const deviation = deviationOf(scan, depth);
+  const deviations = deviationsOf(scan, depth);
   const costs = Array.from({ length: k }, (_, at) => estimates[Math.ceil(((at + 1) * depth) / k) - 1]!);
-  return Math.max(least, countUpTo(scan, cutoffFor(costs, deviation, recall) + optimism * deviation));
+  const tooLow = (marginDeviations + optimism) * deviations.typical;
+  return Math.max(least, countUpTo(scan, cutoffFor(costs, deviations, recall) + tooLow));
 }

@@ -291,7 +291,7 @@ async function findWith(
       !asksForIndex ||
       (await samples.tableOf(client, { node, collection }, timeoutOf(deadline))).hasVectorIndex;
     return batch.map(({ search, way, sample }, at) => {
-      const { rows, ms, codes, candidates } = found[at]!;
+      const { rows, ms, byCodes } = found[at]!;
       const used = quantizationOf(way.kind === 'codes' ? index : indexOf(way, index));
       const kind = way.kind !== 'codes' ? way.kind : search.request.filter === null ? 'nearest' : 'index';
       if (search.request.explain)
@@ -299,7 +299,7 @@ async function findWith(
           way: way.kind === 'nearest' && !isIndexed ? 'all' : kind,
           rowsMatching: sample === null ? null : Math.round(sample.passing / sample.share),
           ...(used === 'none' ? {} : { quantization: used }),
-          ...(codes && { codes, candidates }),
+          ...byCodes,
           ms: (sample?.ms ?? 0) + ms,
         });
       return rows;
@@ -317,8 +317,9 @@ async function findWith(
   return ofNode === expected ? found : { other: parseIndex(ofNode) };
 }
 
-interface Outcome extends Pick<Explanation, 'ms' | 'codes' | 'candidates'> {
+interface Outcome extends Pick<Explanation, 'ms'> {
   readonly rows: Row[];
+  readonly byCodes?: CodeSearch['explained'];
   /** The description of the node's index, if the search has learned it. */
   readonly index?: string;
 }
@@ -360,7 +361,7 @@ async function runByCodes(
   if (rows === 'retired') return retired;
   const { explained } = byCodes;
   codes.memory.onSearch?.(collection.name, explained.codes!);
-  return { rows, ...explained };
+  return { rows, ms: explained.ms, byCodes: explained };
 }
 
 interface Planning extends Finding, Pick<Wanted, 'shards'> {

@@ -19,8 +19,9 @@ export interface Explanation {
   readonly rowsMatching: number | null;
   /** Set if a quantized index has found the candidates. */
   readonly quantization?: Exclude<Quantization, 'none'>;
-  /** With the index `async`: who has compared the codes, and how many keys Postgres was sent to rank. */
+  /** With the index `async`: who has compared the codes, how many, and how many keys Postgres was sent to rank. */
   readonly codes?: 'gateway' | 'node';
+  readonly compared?: number;
   readonly candidates?: number;
   /** Time spent in Postgres, including the sample. */
   readonly ms: number;
