@@ -324,6 +324,27 @@ $$;
 comment on function pgquorum.search_codes(pgquorum.search_plan, text, integer, text, double precision) is
   'Ranks rows in the order of their codes until the recall is reached. Returns no ids if all rows must be compared.';
 
+create function pgquorum.are_codes_faster(plan pgquorum.search_plan, condition text) returns boolean
+  language plpgsql stable as $$
+declare
+  -- Reading and sorting one code takes about as long as comparing so many bytes of vectors.
+  bytes_per_code constant integer := 1000;
+  bytes constant double precision := plan.dimension
+    * case plan.type when 'public.vector' then 4 when 'public.halfvec' then 2 else 0.125 end;
+  sampled constant integer := greatest(1, least(1000, plan.entries));
+  is_faster boolean;
+begin
+  if bytes <= bytes_per_code then return false; end if;
+  execute format('select exists (select from %s t tablesample system (%s) repeatable (0) where %s offset %s)',
+    plan.rows, 100.0 * sampled / greatest(1, plan.entries), condition, floor(sampled * bytes_per_code / bytes))
+    into is_faster;
+  return is_faster;
+end
+$$;
+comment on function pgquorum.are_codes_faster(pgquorum.search_plan, text) is
+  'Whether so many rows pass a condition, by a sample, that reading the codes of all rows is faster than comparing the'
+  ' vectors of these.';
+
 create function pgquorum.search_index(
   plan pgquorum.search_plan, target text, k integer, passing text, effort double precision,
   out ids text[], out distances double precision[]
@@ -355,8 +376,8 @@ declare
   target constant text := format('%L::%s', near::text, plan.type);
   has_filter constant boolean := coalesce(filter ~ '\S', false);
   is_filtered constant boolean := has_filter or row_security_active(plan.relation);
-  passing constant text := format(E'select %s, %s from %s t where (%s\n)', plan.keys, plan.vector, plan.rows,
-    case when has_filter then filter else 'true' end);
+  condition constant text := format(E'(%s\n)', case when has_filter then filter else 'true' end);
+  passing constant text := format('select %s, %s from %s t where %s', plan.keys, plan.vector, plan.rows, condition);
   has_no_direction boolean;
   uses_index boolean := recall < 1 and (plan.edition is not null or plan.indexed is not null);
   ids text[];
@@ -377,9 +398,11 @@ begin
     raise exception 'near must not be a zero vector, because the metric of collection % is cosine', collection
       using errcode = '22023';
   end if;
-  if uses_index and is_filtered then
-    -- If few rows pass, comparing them all is faster than reading the codes of all others.
-    execute format('select exists (%s offset %s)', passing, greatest(1000, plan.entries / 20)) into uses_index;
+  if uses_index and is_filtered and plan.edition is not null then
+    uses_index := pgquorum.are_codes_faster(plan, condition);
+  elsif uses_index and is_filtered then
+    -- If few rows pass, comparing them all is faster than looking for them in an index of pgvector.
+    execute format('select exists (%s offset 1000)', passing) into uses_index;
   end if;
   if uses_index and plan.edition is not null then
     perform set_config('pgquorum.near', near::text, true);

@@ -181,6 +181,35 @@ $$;
 COMMENT ON FUNCTION pgquorum.applied_position(of_origin bigint, edges_index bigint) IS 'This node has read all relevant changes that the origin committed before this position. Null during a resync. edges_index is the last decision about the edges of the origin.';
 
 --
+-- Name: are_codes_faster(pgquorum.search_plan, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.are_codes_faster(plan pgquorum.search_plan, condition text) RETURNS boolean
+    LANGUAGE plpgsql STABLE
+    AS $$
+declare
+  -- Reading and sorting one code takes about as long as comparing so many bytes of vectors.
+  bytes_per_code constant integer := 1000;
+  bytes constant double precision := plan.dimension
+    * case plan.type when 'public.vector' then 4 when 'public.halfvec' then 2 else 0.125 end;
+  sampled constant integer := greatest(1, least(1000, plan.entries));
+  is_faster boolean;
+begin
+  if bytes <= bytes_per_code then return false; end if;
+  execute format('select exists (select from %s t tablesample system (%s) repeatable (0) where %s offset %s)',
+    plan.rows, 100.0 * sampled / greatest(1, plan.entries), condition, floor(sampled * bytes_per_code / bytes))
+    into is_faster;
+  return is_faster;
+end
+$$;
+
+--
+-- Name: FUNCTION are_codes_faster(plan pgquorum.search_plan, condition text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.are_codes_faster(plan pgquorum.search_plan, condition text) IS 'Whether so many rows pass a condition, by a sample, that reading the codes of all rows is faster than comparing the vectors of these.';
+
+--
 -- Name: as_create_table(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4049,7 +4078,7 @@ COMMENT ON FUNCTION pgquorum.key_of(of_table oid) IS 'The columns of the primary
 --
 
 CREATE FUNCTION pgquorum.key_part_text(part anyelement) RETURNS text
-    LANGUAGE sql STABLE
+    LANGUAGE sql STABLE PARALLEL RESTRICTED
     SET "DateStyle" TO 'ISO, YMD'
     SET "TimeZone" TO 'UTC'
     SET bytea_output TO 'hex'
@@ -6559,8 +6588,8 @@ declare
   target constant text := format('%L::%s', near::text, plan.type);
   has_filter constant boolean := coalesce(filter ~ '\S', false);
   is_filtered constant boolean := has_filter or row_security_active(plan.relation);
-  passing constant text := format(E'select %s, %s from %s t where (%s\n)', plan.keys, plan.vector, plan.rows,
-    case when has_filter then filter else 'true' end);
+  condition constant text := format(E'(%s\n)', case when has_filter then filter else 'true' end);
+  passing constant text := format('select %s, %s from %s t where %s', plan.keys, plan.vector, plan.rows, condition);
   has_no_direction boolean;
   uses_index boolean := recall < 1 and (plan.edition is not null or plan.indexed is not null);
   ids text[];
@@ -6581,9 +6610,11 @@ begin
     raise exception 'near must not be a zero vector, because the metric of collection % is cosine', collection
       using errcode = '22023';
   end if;
-  if uses_index and is_filtered then
-    -- If few rows pass, comparing them all is faster than reading the codes of all others.
-    execute format('select exists (%s offset %s)', passing, greatest(1000, plan.entries / 20)) into uses_index;
+  if uses_index and is_filtered and plan.edition is not null then
+    uses_index := pgquorum.are_codes_faster(plan, condition);
+  elsif uses_index and is_filtered then
+    -- If few rows pass, comparing them all is faster than looking for them in an index of pgvector.
+    execute format('select exists (%s offset 1000)', passing) into uses_index;
   end if;
   if uses_index and plan.edition is not null then
     perform set_config('pgquorum.near', near::text, true);

@@ -6,9 +6,15 @@ import { startCluster, type Cluster } from '../../harness/cluster.ts';
 import { buildIndex, insertSql } from './vector-index.ts';
 
 const near = '[0.1,0.2,0.3,0.1,-0.2,0.3,0,0.1]';
+/** With a filter, codes are faster only for long vectors. */
+const wide = {
+  dimension: 520,
+  near: JSON.stringify(Array.from({ length: 520 }, (_, at) => Math.sin(at) / 3)),
+};
 let cluster: Cluster;
 let role: string;
 let edition: number;
+let wideEdition: number;
 
 beforeAll(async () => {
   const docs = { dimension: 8, metric: 'l2' } as const;
@@ -17,6 +23,7 @@ beforeAll(async () => {
     started: 'nodes',
     collections: {
       docs,
+      wide: { ...docs, dimension: wide.dimension },
       plain: { ...docs, index: { type: 'none' } },
       angles: { dimension: 2, metric: 'cosine' },
     },
@@ -28,7 +35,13 @@ beforeAll(async () => {
     `select setseed(0); ${insertSql('docs', 'k', 2000)}; insert into plain table docs;
      alter table docs enable row level security; create policy low on docs using (metadata -> 'n' <= '1500')`,
   );
+  await cluster.query(
+    0,
+    `${insertSql('wide', 'k', 1000, wide.dimension)};
+     alter table wide enable row level security; create policy low on wide using (metadata -> 'n' <= '800')`,
+  );
   edition = await buildIndex(cluster, 'docs');
+  wideEdition = await buildIndex(cluster, 'wide');
 });
 afterAll(async () => {
   await using ending = cluster;
@@ -52,14 +65,15 @@ async function expectExact(
   const scansSql = `select pg_stat_get_xact_numscans(to_regclass('${read}'))::int as scans`;
   const scans = async () => (await user.query<{ scans: number }>(scansSql)).rows[0]!.scans;
   const before = await scans();
+  const vector = table === 'wide' ? wide.near : near;
   const found = await user.query('select * from pgquorum.search($1, $2, 3, $3, 0.9999)', [
     table,
-    near,
+    vector,
     filter,
   ]);
   const exact = await user.query(
     `select id, (embedding <-> $1) + 0 as distance from ${table} where ${filter?.trim() || true} order by 2 limit 3`,
-    [near],
+    [vector],
   );
   expect(found.rows).toEqual(exact.rows);
   return (await scans()) > before;
@@ -70,14 +84,38 @@ test.each([
   ['', true],
   [' ', true],
   [`metadata -> 'n' > '200'`, true],
-  [`embedding <-> '${near}' > 0.7`, true],
+  ['vector_norm(embedding) > 6.4', true],
+  [`metadata -> 'n' > '700'`, false],
   [`id like 'k1_'`, false],
   ['false', false],
 ])('with the filter %j, it finds the nearest rows that the caller may see', async (filter, readsCodes) => {
-  await using user = await reader();
-  expect(await expectExact(user, 'docs', filter, `pgquorum.index_log_${edition}`)).toBe(readsCodes);
+  await using user = await reader(`grant select on wide to ${role}`);
+  expect(await expectExact(user, 'wide', filter, `pgquorum.index_log_${wideEdition}`)).toBe(readsCodes);
   await user.query('reset role');
-  expect(await expectExact(user, 'docs', filter, `pgquorum.index_log_${edition}`)).toBe(readsCodes);
+  expect(await expectExact(user, 'wide', filter, `pgquorum.index_log_${wideEdition}`)).toBe(readsCodes);
+});
+
+test('with a filter and short vectors, it reads the table once, like a plain order by', async () => {
+  await using user = await cluster.session(0);
+  await user.query('begin');
+  const scansSql = `select pg_stat_get_xact_numscans('docs'::regclass)::int as scans`;
+  const before = (await user.query<{ scans: number }>(scansSql)).rows[0]!.scans;
+  await user.query(`select from pgquorum.search('docs', '${near}', filter => $1)`, [
+    `metadata -> 'n' > '1990'`,
+  ]);
+  expect((await user.query(scansSql)).rows).toEqual([{ scans: before + 1 }]);
+});
+
+test('it compares rows with parallel workers, like a plain order by', async () => {
+  await using user = await cluster.session(cluster.nodes[0]!.superUrl);
+  const plans: string[] = [];
+  user.on('notice', ({ detail }) => plans.push(detail ?? ''));
+  await user.query(`set parallel_setup_cost = 0; set parallel_tuple_cost = 0; set min_parallel_table_scan_size = 0;
+    set max_parallel_workers_per_gather = 2; set client_min_messages = log; set debug_print_plan = on`);
+  await user.query(`select from pgquorum.search('docs', '${near}', filter => $1)`, [
+    `metadata -> 'n' > '200'`,
+  ]);
+  expect(plans.filter((plan) => plan.includes('{GATHER'))).toHaveLength(1);
 });
 
 test.each([
