@@ -14,13 +14,23 @@ export {
 } from './filters/fields.ts';
 export {
   groupsSql,
+  isMetadata,
   isServedByIndex,
   parseRowFilter,
   rowFilterSql,
   type Filtered,
   type FilterIndexes,
 } from './filters/filter-sql.ts';
-export { GroupCondition, shapeOf, type Bind, type Filter } from './filters/filter.ts';
+export {
+  GroupCondition,
+  isPosition,
+  parseFilter,
+  shapeOf,
+  type Bind,
+  type Comparison,
+  type Condition,
+  type Filter,
+} from './filters/filter.ts';
 export { splitTenant, tenantFilter } from './filters/tenant-filter.ts';
 
 export { plainChange, plainError, plainResult, plainResults, plainRow, throwPlain } from './tenants/plain.ts';

@@ -140,7 +140,7 @@ export function groupsSql(collection: Filtered, field: string, bind: Bind, path 
 const partsOf = (condition: Condition): readonly Condition[] =>
   condition.kind === 'and' ? condition.parts : [condition];
 
-const isMetadata = ({ names: [first, field] }: Comparison, { definition }: Filtered): boolean =>
+export const isMetadata = ({ names: [first, field] }: Comparison, { definition }: Filtered): boolean =>
   !first!.startsWith('$') &&
   (first !== 'crdt' || field === undefined || definition.conflicts.crdt === undefined);
 
