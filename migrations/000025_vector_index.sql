@@ -20,6 +20,7 @@ create table pgquorum.index_edition (
   rows bigint not null,
   entries bigint not null default 0,
   removed bigint not null default 0,
+  marks_after xid8 not null default '0',
   writes bigint not null,
   has_plain_searches boolean not null default false,
   centre real[],
@@ -48,6 +49,8 @@ comment on column pgquorum.index_edition.rows is 'The vectors in the table at th
 comment on column pgquorum.index_edition.entries is 'The entries at the last count, with the outdated ones.';
 comment on column pgquorum.index_edition.removed is
   'How many outdated entries were deleted so far. Gateways read the log again when this has grown by much.';
+comment on column pgquorum.index_edition.marks_after is
+  'The log has the marks of all later transactions. A gateway that is further behind forgets what passes its filters.';
 comment on column pgquorum.index_edition.writes is 'The result of table_activity at the last count.';
 comment on column pgquorum.index_edition.has_plain_searches is
   'Applications have lately read the whole table to order it by distance. Health reports this.';

@@ -7003,6 +7003,7 @@ CREATE TABLE pgquorum.index_edition (
     rows bigint NOT NULL,
     entries bigint DEFAULT 0 NOT NULL,
     removed bigint DEFAULT 0 NOT NULL,
+    marks_after xid8 DEFAULT '0'::xid8 NOT NULL,
     writes bigint NOT NULL,
     has_plain_searches boolean DEFAULT false NOT NULL,
     centre real[],
@@ -7082,6 +7083,12 @@ COMMENT ON COLUMN pgquorum.index_edition.entries IS 'The entries at the last cou
 COMMENT ON COLUMN pgquorum.index_edition.removed IS 'How many outdated entries were deleted so far. Gateways read the log again when this has grown by much.';
 
 --
+-- Name: COLUMN index_edition.marks_after; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_edition.marks_after IS 'The log has the marks of all later transactions. A gateway that is further behind forgets what passes its filters.';
+
+--
 -- Name: COLUMN index_edition.writes; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
@@ -7119,6 +7126,7 @@ CREATE FUNCTION pgquorum.serving_edition(of_collection text) RETURNS SETOF pgquo
      g.rows,
      g.entries,
      g.removed,
+     g.marks_after,
      g.writes,
      g.has_plain_searches,
      g.centre
@@ -11868,7 +11876,7 @@ CREATE VIEW pgquorum.vector_index AS
     c.index_problem AS problem
    FROM (((pgquorum.collection c
      CROSS JOIN LATERAL pgquorum.table_activity(c.*) a(writes, rows))
-     LEFT JOIN LATERAL pgquorum.serving_edition(c.name) s(number, id, collection, relation, vectors, source, noise, measured_at, state, filled_to, rows, entries, removed, writes, has_plain_searches, centre) ON (true))
+     LEFT JOIN LATERAL pgquorum.serving_edition(c.name) s(number, id, collection, relation, vectors, source, noise, measured_at, state, filled_to, rows, entries, removed, marks_after, writes, has_plain_searches, centre) ON (true))
      LEFT JOIN pgquorum.index_edition n ON (((n.collection = c.name) AND (n.state <> 'ready'::text))))
   WHERE ((c.definition #>> '{index,type}'::text[]) = 'async'::text);
 

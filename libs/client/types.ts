@@ -1759,6 +1759,8 @@ export interface CodesInMemory {
   readonly codes: number;
   /** The nodes whose codes are in memory. */
   readonly nodes: readonly string[];
+  /** The fields of filters whose values the gateway remembers. */
+  readonly fields: readonly string[];
   /** About how much the collection needs, if it does not fit. */
   readonly neededBytes: number | null;
   /** Why the attempts to read the codes from a node keep failing. */
@@ -2524,6 +2526,10 @@ export interface SearchAnswer {
     readonly quantization?: 'halfvec' | 'binary';
     /** With the index `async`: who has compared the codes. The node does while the gateway lacks them. */
     readonly codes?: 'gateway' | 'node';
+    /** How many codes the gateway has compared. Cells and filters make it less than all. */
+    readonly compared?: number;
+    /** The fields of the filter that the gateway has tested in its own memory. */
+    readonly fields?: readonly string[];
     /** With the index `async`: how many keys the node was sent to rank. */
     readonly candidates?: number;
     readonly ms: number;

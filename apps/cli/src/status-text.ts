@@ -46,7 +46,10 @@ const searchMemoryText = ({ bytes, bytesMax, collections }: NonNullable<Health['
     `search memory of this gateway, ${mebibytesText(bytes)} of ${mebibytesText(bytesMax)}`,
     collections
       .toSorted((a, b) => b.bytes - a.bytes)
-      .map((codes) => `${codes.collection} ${mebibytesText(codes.bytes)}`),
+      .map((codes) => {
+        const fields = codes.fields.length === 0 ? '' : ` (with ${codes.fields.join(', ')})`;
+        return `${codes.collection} ${mebibytesText(codes.bytes)}${fields}`;
+      }),
   );
 
 const writerText = ({ writer }: Health): string[] =>

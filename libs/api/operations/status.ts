@@ -124,6 +124,7 @@ const codesInMemory = z
     bytes: z.int(),
     codes: z.int().describe('How many codes are in memory. Replicas share theirs.'),
     nodes: z.array(z.string()).describe('The nodes whose codes are in memory.'),
+    fields: z.array(z.string()).describe('The fields of filters whose values the gateway remembers.'),
     neededBytes: z.int().nullable().describe('About how much the collection needs, if it does not fit.'),
     problem: z.string().nullable().describe('Why the attempts to read the codes from a node keep failing.'),
   })

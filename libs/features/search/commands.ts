@@ -102,10 +102,16 @@ const search = command({
         },
         'no row matches',
       );
-    const ways = (answer.explain ?? []).map(({ node, way, quantization, codes, candidates, ms }) => {
-      const ranked = codes === undefined ? '' : `, ${candidates} candidates from the codes in the ${codes}`;
-      return dim(`${node}: ${way}${quantization ? ` (${quantization})` : ''}${ranked}, ${ms.toFixed(1)} ms`);
-    });
+    const ways = (answer.explain ?? []).map(
+      ({ node, way, quantization, codes, fields: tested, candidates, ms }) => {
+        const by = tested === undefined ? '' : `, filtered there by ${tested.join(', ')}`;
+        const ranked =
+          codes === undefined ? '' : `, ${candidates} candidates from the codes in the ${codes}${by}`;
+        return dim(
+          `${node}: ${way}${quantization ? ` (${quantization})` : ''}${ranked}, ${ms.toFixed(1)} ms`,
+        );
+      },
+    );
     cli.print(answer, [matches, ...ways].join('\n'));
   },
 });

@@ -92,6 +92,10 @@ export const searchAnswer = shows<SearchResult>()(
               .int()
               .optional()
               .describe('How many codes the gateway has compared. Cells and filters make it less than all.'),
+            fields: z
+              .array(z.string())
+              .optional()
+              .describe('The fields of the filter that the gateway has tested in its own memory.'),
             candidates: z
               .int()
               .optional()

@@ -1,10 +1,10 @@
 /** A gateway follows the log: a row is found as soon as it is visible, and still when its code is in memory. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { readCollection } from '#core/tables/catalog.pg.ts';
-import { listIndexed, recount } from '#features/search/indexer/editions.pg.ts';
+import { listIndexed, recount, sweep } from '#features/search/indexer/editions.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
-import { buildIndex, expectExact, insertSql, searchUntilInMemory } from './vector-index.ts';
+import { buildIndex, expectExact, insertSql, randomVectorSql, searchUntilInMemory } from './vector-index.ts';
 
 const dimension = 60;
 let cluster: Cluster;
@@ -63,62 +63,111 @@ test('a gateway leaves an edition that gets no more entries', async () => {
   await expectFound('renewed', 'new1');
 });
 
-describe('with the kept keys of a repeated filter, a row is found', () => {
+// A gateway remembers the field `n`. The field `list` is an array, so it keeps the keys of a repeated filter instead.
+describe.each(['n', 'list'])('with what a gateway remembers of the field %s, a row is found', (field) => {
+  const name = `by_${field}`;
+  const metadataSql = (n: string): string => `jsonb_build_object('n', ${n}, 'list', array[${n}])`;
+  const letPass = (id: string): string =>
+    `update ${name} set metadata = ${metadataSql('0')} where id = '${id}'`;
   // The table is so small that a sample reads all of it.
-  beforeAll(() => create('listed', 1200));
-  const letPass = (id: string): string => `update listed set metadata = '{"n": 0}' where id = '${id}'`;
+  beforeAll(async () => {
+    await create(name, 0);
+    await cluster.query(
+      0,
+      insertSql(name, 'k', 1200, dimension).replace(`jsonb_build_object('n', n)`, metadataSql('n')),
+    );
+  });
   const ask = async (id: string, below: number) => {
-    const search = { id, k: 1, filter: { n: { $lt: below } }, explain: true };
-    const { matches, explain } = await cluster.client().vectors.search('listed', search);
+    const search = { id, k: 1, filter: { [field]: { $lt: below } }, explain: true };
+    const { matches, explain } = await cluster.client().vectors.search(name, search);
     return { id: matches[0]!.id, ...explain![0]! };
   };
-  /** Without the list, a search would have to send dozens of keys to meet one that passes. */
+  /** A search that knows nothing of the filter compares all codes. */
   async function untilKept(below: number): Promise<void> {
-    await eventually('the keys are listed', async () => (await ask('k1', below)).candidates! < 10, {
+    const isKept = async (): Promise<boolean> => {
+      const { compared, fields } = await ask('k1', below);
+      return compared! < 100 && (fields === undefined) === (field === 'list');
+    };
+    await eventually('the gateway knows which rows pass', async () => (await isKept()) && isKept(), {
       everyMs: 1,
     });
-    expect((await ask('k2', below)).candidates).toBeLessThan(10);
   }
 
-  async function deleteMarks(): Promise<void> {
+  /** Does what the indexer does after many writes. Returns how many marks are left. */
+  async function maintain(): Promise<number> {
     await using client = await cluster.session(0);
-    const [edition] = (await listIndexed(client)).find(({ name }) => name === 'listed')!.editions;
-    await recount(client, (await readCollection(client, 'listed'))!.table, edition!);
-    expect(
-      (await client.query(`select from pgquorum.index_log_${edition!.number} where code is null`)).rows,
-    ).toEqual([]);
+    const edition = (await listIndexed(client)).find((indexed) => indexed.name === name)!.editions[0]!;
+    const { table } = (await readCollection(client, name))!;
+    await sweep(client, table, await recount(client, table, edition));
+    return (await client.query(`select from pgquorum.index_log_${edition.number} where code is null`)).rows
+      .length;
   }
 
-  test('that is inserted, or that an update lets pass, also one that began before the list was made', async () => {
+  test('that is inserted, or that an update lets pass, also one that began before the gateway has read it', async () => {
     await using slow = await cluster.session(0);
     await slow.query(`begin; ${letPass('k900')}`);
     await untilKept(60);
-    await slow.query(`commit; ${letPass('k901')}; ${insertSql('listed', 'new', 1, dimension)}`);
-    await untilCodes('listed', 1201);
-    for (const id of ['k900', 'k901', 'new1'])
+    await slow.query(`commit; ${letPass('k901')}`);
+    await cluster.query(
+      0,
+      `insert into ${name} select 'new', ${randomVectorSql(dimension, '1')}, ${metadataSql('0')}`,
+    );
+    for (const id of ['k900', 'k901', 'new'])
       expect(await ask(id, 60)).toMatchObject({ id, codes: 'gateway' });
+    await untilCodes(name, 1201);
+    for (const id of ['k900', 'k901', 'new'])
+      expect(await ask(id, 60)).toMatchObject({ id, codes: 'gateway' });
+  });
+
+  test('that a prepared transaction lets pass', async () => {
+    await cluster.query(0, `begin; ${letPass('k905')}; prepare transaction 'lets pass'`);
+    await untilKept(64);
+    await cluster.query(0, `commit prepared 'lets pass'`);
+    expect(await ask('k905', 64)).toMatchObject({ id: 'k905' });
+  });
+
+  test('that is deleted and inserted with the same vector, also after the second entry was removed', async () => {
+    await untilKept(65);
+    await cluster.query(
+      0,
+      `create temporary table aside on commit drop as select * from ${name} where id = 'k906';
+       delete from ${name} where id = 'k906'; insert into ${name} select id, embedding, ${metadataSql('0')} from aside`,
+    );
+    await maintain();
+    expect(await ask('k906', 65)).toMatchObject({ id: 'k906' });
   });
 
   test('after the mark of its update was deleted', async () => {
     await untilKept(61);
-    await cluster.query(0, letPass('k902'));
-    await deleteMarks();
+    await cluster.query(0, `update ${name} set metadata = metadata; ${letPass('k902')}`);
+    await eventually('the marks are deleted', async () => (await maintain()) === 0);
     expect(await ask('k902', 61)).toMatchObject({ id: 'k902' });
   });
 
-  test('among too many updates for the list', async () => {
+  test('among more updates than a search looks at', async () => {
     await untilKept(62);
-    await cluster.query(0, `update listed set metadata = metadata; ${letPass('k903')}`);
+    await cluster.query(0, `update ${name} set metadata = metadata; ${letPass('k903')}`);
     expect(await ask('k903', 62)).toMatchObject({ id: 'k903' });
+  });
+
+  test('without a new reading, when the indexer has deleted only marks that the gateway knows', async () => {
+    await untilKept(66);
+    await cluster.query(0, letPass('k907'));
+    await eventually('the old marks are deleted', async () => (await maintain()) === 1);
+    const found = await ask('k907', 66);
+    expect(found).toMatchObject({ id: 'k907', ...(field === 'n' && { fields: ['n'] }) });
+    expect(found.compared).toBeLessThan(100);
   });
 
   test('that a change of its column lets pass', async () => {
     await untilKept(63);
     await cluster.asSuper(
       0,
-      `set session_replication_role = replica;
-       alter table listed alter metadata type jsonb using case id when 'k904' then '{"n": 0}' else metadata end`,
+      `set session_replication_role = replica; alter table ${name} alter metadata type jsonb
+       using case id when 'k904' then ${metadataSql('0')} else metadata end`,
     );
+    expect(await ask('k904', 63)).toMatchObject({ id: 'k904' });
+    await untilKept(63);
     expect(await ask('k904', 63)).toMatchObject({ id: 'k904' });
   });
 });

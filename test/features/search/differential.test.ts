@@ -8,9 +8,10 @@
 import { isDeepStrictEqual } from 'node:util';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { histories, seedOr, isLong } from '#testing/variables.ts';
-import { freshGateway } from '../../harness/cluster.ts';
+import { startCluster, type Cluster } from '../../harness/cluster.ts';
 import { Prng } from '../../simulation/prng.ts';
 import type { TestGateway } from '../../support/gateway-fixture.ts';
+import { buildIndex } from './vector-index.ts';
 
 type Json = null | boolean | number | string | readonly Json[] | Fields;
 type Fields = { readonly [name: string]: Json };
@@ -171,15 +172,17 @@ const evaluate = (rows: ReadonlyMap<string, Row>, near: readonly number[], filte
     }))
     .toSorted((a, b) => a.distance - b.distance || (a.id < b.id ? -1 : 1));
 
+let cluster: Cluster;
 let gateway: TestGateway;
 
 beforeAll(async () => {
   process.stderr.write(`search: PGQUORUM_TEST_SEED=${seed}\n`);
-  gateway = await freshGateway({ count: 2, env: { PGQUORUM_CONSISTENCY_LEVEL: 'all' } });
+  cluster = await startCluster({ count: 2, started: 'gateways', env: { PGQUORUM_CONSISTENCY_LEVEL: 'all' } });
+  gateway = cluster.gateway;
 });
 
 afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 async function post(path: string, body: object): Promise<unknown> {
@@ -275,4 +278,30 @@ test.each([
   }
   expect(counts.wanted).toBeGreaterThan(rounds * 10);
   expect(counts.found / counts.wanted).toBeGreaterThanOrEqual(0.95);
+});
+
+test('searches by the fields that the gateway remembers lose no row that passes', async () => {
+  await cluster.client().collections.put('by_fields', { dimension: 4, metric: 'l1', metadataIndex: false });
+  for (const place of cluster.places) await buildIndex(cluster, 'by_fields', place);
+  const choices = new Choices(seed);
+  const rows = new Map<string, Row>();
+  let byFields = 0;
+  for (let round = 0; round < rounds; round += 1) {
+    await change('by_fields', rows, choices);
+    for (let at = 0; at < 3 * searchesPerRound; at += 1) {
+      // Codes of so few dimensions are exact. A search for all rows shows each row that the fields reject.
+      const search = { embedding: choices.vector(), filter: choices.filter(2), k: choices.of([3, keys]) };
+      const { matches, explain } = await cluster
+        .client()
+        .vectors.search('by_fields', { ...search, include: [], explain: true });
+      const distancesOf = (some: readonly { distance: number | null }[]) =>
+        some.map(({ distance }) => distance);
+      expect({ search, found: distancesOf(matches) }).toEqual({
+        search,
+        found: distancesOf(evaluate(rows, search.embedding, search.filter).slice(0, search.k)),
+      });
+      if (explain![0]!.fields !== undefined) byFields += 1;
+    }
+  }
+  expect(byFields).toBeGreaterThan(rounds * 10);
 });

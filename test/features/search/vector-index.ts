@@ -99,6 +99,21 @@ export async function expectExact(
   return answers.at(-1)!.explain!;
 }
 
+/** Searches until the gateway tests a field of the filter in its memory, for each of these nodes. */
+export async function untilByFields(
+  ...[api, collection, search, nodes = ['n1']]: Parameters<typeof searchUntilInMemory>
+) {
+  const left = new Set(nodes);
+  const usesFields = async (): Promise<boolean> => {
+    const { explain } = await api.vectors.search(collection, { ...search, explain: true });
+    for (const { node, fields } of explain!) if (fields !== undefined) left.delete(node);
+    return left.size === 0;
+  };
+  await eventually(`the gateway remembers a field of ${JSON.stringify(search.filter)}`, usesFields, {
+    everyMs: 10,
+  });
+}
+
 /** The codes of a collection in the memory of the gateway. */
 export const codesInMemory = async (api: PgquorumClient, name: string) =>
   (await api.cluster.health()).searchMemory?.collections.find(({ collection }) => collection === name);

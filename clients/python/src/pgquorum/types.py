@@ -1990,6 +1990,8 @@ class CodesInMemory(TypedDict):
     """How many codes are in memory. Replicas share theirs."""
     nodes: Sequence[str]
     """The nodes whose codes are in memory."""
+    fields: Sequence[str]
+    """The fields of filters whose values the gateway remembers."""
     neededBytes: int | None
     """About how much the collection needs, if it does not fit."""
     problem: str | None
@@ -2882,6 +2884,10 @@ class SearchAnswerExplainItem(TypedDict):
     """Set if a quantized index has found the candidates."""
     codes: NotRequired[Literal["gateway", "node"]]
     """With the index `async`: who has compared the codes. The node does while the gateway lacks them."""
+    compared: NotRequired[int]
+    """How many codes the gateway has compared. Cells and filters make it less than all."""
+    fields: NotRequired[Sequence[str]]
+    """The fields of the filter that the gateway has tested in its own memory."""
     candidates: NotRequired[int]
     """With the index `async`: how many keys the node was sent to rank."""
     ms: float

@@ -40,6 +40,8 @@ export interface CodesInMemory {
   readonly codes: number;
   /** The nodes whose codes are in memory. Searches on other nodes let Postgres scan the codes. */
   readonly nodes: readonly string[];
+  /** The fields by which the gateway filters the codes of at least one node. */
+  readonly fields: readonly string[];
   /** About how much the collection needs, if it does not fit. */
   readonly neededBytes: number | null;
   /** Why the attempts to read the codes from a node keep failing. */

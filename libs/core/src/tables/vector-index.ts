@@ -8,7 +8,7 @@
  * The log may have further entries, which are outdated.
  *
  * Each update also appends a mark: the key without a code. It tells gateways that the row may now pass other filters
- * (features/search/codes/key-lists.ts).
+ * (features/search/fields/remembered.pg.ts).
  */
 import {
   quoteName,

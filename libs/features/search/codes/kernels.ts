@@ -74,6 +74,11 @@ export interface Kernel {
   scan(query: number, at: number, count: number, sources: number, limit: number, out: number): number;
   /** Like `scan`, for the records whose addresses are at `list`. There must be at least one. */
   scanListed(query: number, list: number, count: number, sources: number, limit: number, out: number): number;
+  /**
+   * Sets a bit at `out` for each of `count` tags at `chunk` that is 0, or one of the `span` tags from `first` on. It
+   * reads the tags in groups of sixteen, and keeps the bits that are set.
+   */
+  within(chunk: number, count: number, first: number, span: number, out: number): void;
   /** Returns the address of the record whose code is nearest to that of `record`. Writes the distance to `out`. */
   nearest(record: number, at: number, count: number, out: number): number;
 }
@@ -168,6 +173,21 @@ function scanListedWat(layout: Layout): string {
     (local.get $out))`;
 }
 
+function withinWat(): string {
+  const four = (at: number): string => `(v128.or
+    (i32x4.eq (local.tee $tags (v128.load offset=${16 * at} (local.get $chunk))) (i32x4.splat (i32.const 0)))
+    (i32x4.lt_u (i32x4.sub (local.get $tags) (i32x4.splat (local.get $first))) (i32x4.splat (local.get $span))))`;
+  const eight = (at: number): string => `(i16x8.narrow_i32x4_s ${four(at)} ${four(at + 1)})`;
+  return `(func (export "within") (param $chunk i32) (param $count i32) (param $first i32) (param $span i32)
+    (param $out i32) (local $tags v128)
+    (loop $groups
+      (i32.store16 (local.get $out)
+        (i32.or (i32.load16_u (local.get $out)) (i8x16.bitmask (i8x16.narrow_i16x8_s ${eight(0)} ${eight(2)}))))
+      (local.set $chunk (i32.add (local.get $chunk) (i32.const 64)))
+      (local.set $out (i32.add (local.get $out) (i32.const 2)))
+      (br_if $groups (i32.gt_s (local.tee $count (i32.sub (local.get $count) (i32.const 16))) (i32.const 0)))))`;
+}
+
 function moduleWat(layout: Layout): string {
   const eachRecord = (body: string): string => `(if (local.get $count) (then (loop $records
     (block $skip ${body})
@@ -178,6 +198,7 @@ function moduleWat(layout: Layout): string {
       ${eachRecord(testRecordWat(layout))}
       (local.get $out))
     ${scanListedWat(layout)}
+    ${withinWat()}
     (func (export "nearest") (param $query i32) (param $at i32) (param $count i32) (param $out i32) (result i32)
       (local $value f32) (local $least f32) (local $best i32) (local $four v128)
       (local.set $least (f32.const inf))

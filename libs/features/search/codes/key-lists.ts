@@ -1,10 +1,11 @@
 /**
  * Counts how often each filter is used, and keeps the list of the keys that pass it. A search with such a list compares
- * only the codes of these keys, and so costs no more than one without a filter.
+ * only the codes of these keys, and so costs no more than one without a filter. Lists serve the filters that remembered
+ * fields cannot decide, such as those on arrays.
  *
  * Invariant: a row that passes the filter is on the list, or has an entry or a mark in the log that the list's position
- * does not see. This holds as long as the node shows the list's stamp (log.pg.ts). Postgres still tests the filter, so
- * a key that no longer passes does no harm.
+ * does not see. This holds as long as `hasAllMarksSql` does (log.pg.ts). Postgres still tests the filter, so a
+ * key that no longer passes does no harm.
  */
 import { monotonicMs } from '#core/platform/runtime.ts';
 import type { Arena } from './arena.ts';

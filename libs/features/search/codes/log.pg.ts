@@ -51,10 +51,17 @@ export const isValidSql = ({ snapshot, incarnation }: Position, bind: Bind): str
   `(${incarnationSql} = ${bind(incarnation)}::text
     and pg_snapshot_xmax(pg_current_snapshot()) >= ${bind(unseenBy(snapshot).from)}::xid8)`;
 
-/** SQL: changes when marks are deleted, and when a column of the table changes, which leaves no marks. */
+/** SQL: changes when a column of the table changes, which leaves no marks. */
 export const stampSql = ({ number }: Named): string =>
-  `(select g.id || ' ' || g.xmin || ' ' || ${columnsStampSql('g.relation')}
-    from pgquorum.index_edition g where g.number = ${number})`;
+  `(select g.id || ' ' || ${columnsStampSql('g.relation')} from pgquorum.index_edition g where g.number = ${number})`;
+
+/**
+ * SQL: whether the log still has an entry or a mark for each row that has changed since the position. `stamp` is SQL
+ * for the stamp of that time.
+ */
+export const hasAllMarksSql = (edition: Named, { snapshot }: Position, stamp: string, bind: Bind): string =>
+  `((${stampSql(edition)} = ${stamp} and (select g.marks_after < ${bind(snapshot.split(':')[0])}::xid8
+    from pgquorum.index_edition g where g.number = ${edition.number})) is true)`;
 
 export const follows = (after: Position, before: Position): boolean =>
   after.incarnation === before.incarnation &&
@@ -178,13 +185,10 @@ export async function readPage(
         where (e.xid, e.number) > (r.xid, r.number) and e.xid < r."end" order by e.xid, e.number limit ${limit}) e
       limit ${limit}) e`;
   type Read = Omit<Range, 'end'> & { isValid: boolean; count: number; entries: Buffer | null };
-  const [, { rows }] = await inOneAnswer(client, () =>
-    awaitAll([
-      runPrepared(client, { ...inOrder, values: [] }),
-      runPrepared<Read>(client, { ...statement(text), values }),
-    ]),
-  );
-  const { isValid, count, entries, xid, number } = rows[0]!;
+  const { isValid, count, entries, xid, number } = await readInOrder<Read>(client, {
+    ...statement(text),
+    values,
+  });
   if (!isValid) return null;
   const left = count < limit ? [] : ranges.filter(({ end }) => BigInt(end) > BigInt(xid));
   return {
@@ -194,10 +198,24 @@ export async function readPage(
   };
 }
 
-/** Without these settings, Postgres might read and sort the whole rest of the log for each page. */
+/** Without these settings, Postgres might read and sort the whole rest for each page. */
 const inOrder =
   statement(`select set_config('enable_sort', 'off', true), set_config('enable_memoize', 'off', true),
-  set_config('plan_cache_mode', 'force_generic_plan', true)`);
+  set_config('plan_cache_mode', 'force_generic_plan', true), set_config('jit', 'off', true)`);
+
+/** Returns the only row of a statement that reads a page. A statement with a name is prepared. */
+export async function readInOrder<R extends pg.QueryResultRow>(
+  client: pg.ClientBase,
+  { name, text, values }: { readonly name?: string; readonly text: string; readonly values: unknown[] },
+): Promise<R> {
+  const [, { rows }] = await inOneAnswer(client, () =>
+    awaitAll([
+      runPrepared(client, { ...inOrder, values: [] }),
+      name === undefined ? client.query<R>(text, values) : runPrepared<R>(client, { name, text, values }),
+    ]),
+  );
+  return rows[0]!;
+}
 
 /** Lets Postgres scan the log, for a gateway that lacks the codes. */
 export async function scanLog(

@@ -1,7 +1,7 @@
 /**
- * Decides which codes a gateway keeps in memory, within one budget, and keeps them up to date. Searches drive all the
- * work, but never wait for it: the first search on a node starts the reading of its log, and a search that meets newer
- * entries starts the reading of these. So an idle gateway sends nothing.
+ * Decides which codes and fields a gateway keeps in memory, within one budget, and keeps them up to date. Searches
+ * drive all the work, but never wait for it: the first search on a node starts the reading of its log, and a search
+ * that meets newer entries starts the reading of these. So an idle gateway sends nothing.
  *
  * Invariant: a `Loaded` has every entry that its position sees, unless the entry is outdated.
  */
@@ -14,6 +14,9 @@ import { backoffMs } from '#core/platform/backoff.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { clearTimer, monotonicMs, setRepeatingTimer, type Timer } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
+import type { Filtered } from '#core/rows/index.ts';
+import { ColumnBudget } from '../fields/column.ts';
+import { RememberedFields, type FieldUse } from '../fields/remembered.pg.ts';
 import { Arena, ArenaFull } from './arena.ts';
 import { layoutOf, recordBytes } from './kernels.ts';
 import { KeyLists, type UsedFilter } from './key-lists.ts';
@@ -31,14 +34,15 @@ import { CodeStore, type Source } from './store.ts';
 /** Codes leave the memory if no search has used them for this long; sooner if another collection needs the room. */
 const idleMs = { always: 600_000, ifNeeded: 30_000 };
 /** The time between two reads of a log: if a search has met newer entries, and otherwise. */
-const readEveryMs = { ifBehind: 20, otherwise: 5000 };
+const readEveryMs = { ifBehind: 50, otherwise: 5000 };
 const statementMs = 30_000;
 const afterFailures = { firstMs: 1000, maxMs: 60_000 };
 const afterOverflows = { firstMs: 5000, maxMs: 600_000 };
 /** A log is read again when the node has deleted this share of the entries that the gateway has. */
 const removedShareMax = 0.15;
-/** The share of the budget that lists of keys may take. */
+/** The shares of the budget that lists of keys and remembered fields may take. */
 const listsShare = 1 / 8;
+const fieldsShare = 1 / 4;
 /** A guess of the bytes for a record's key and its place in the hash table. */
 const bytesBesideRecord = 12;
 
@@ -57,6 +61,8 @@ export interface Log {
   readonly owner: Searched;
   codebook: Codebook;
   loaded: Loaded | null;
+  /** They follow the position of `loaded`, and end when that becomes null. */
+  fields: RememberedFields | null;
   isReading: boolean;
   readAtMs: number;
   searchedAtMs: number;
@@ -79,11 +85,14 @@ interface Searched {
 export class SearchMemory implements Disposable {
   /** Called after each search on a node, with the place where its codes were compared. */
   onSearch: ((collection: string, codes: 'gateway' | 'node') => void) | undefined;
+  /** Called when a field was read from a node. */
+  onFieldLoaded: ((collection: string) => void) | undefined;
   readonly #bytesMax: number;
   readonly #logger: Logger;
   readonly #collections = new Map<string, Searched>();
   #arena: Arena | null = null;
   #lists: KeyLists | null = null;
+  #columns: ColumnBudget | null = null;
   #timer: Timer | null = null;
 
   constructor(bytesMax: number, logger: Logger) {
@@ -95,9 +104,10 @@ export class SearchMemory implements Disposable {
     const collections = [...this.#collections.values()].map(
       ({ name, logs, store, overflow }): CodesInMemory => ({
         collection: name,
-        bytes: store?.bytes ?? 0,
+        bytes: logs.values().reduce((sum, { fields }) => sum + (fields?.bytes ?? 0), store?.bytes ?? 0),
         codes: store?.records ?? 0,
         nodes: [...logs].flatMap(([node, { loaded }]) => (loaded === null ? [] : node)).sort(),
+        fields: [...new Set(logs.values().flatMap(({ fields }) => fields?.names ?? []))].sort(),
         neededBytes: overflow?.neededBytes ?? null,
         problem: logs.values().find(keepsFailing)?.problem ?? null,
       }),
@@ -124,7 +134,8 @@ export class SearchMemory implements Disposable {
       log = this.#register(node.name, collection, codebook);
     }
     log.searchedAtMs = monotonicMs();
-    this.#readIfDue(node, log, log.loaded === null ? readEveryMs.ifBehind : readEveryMs.otherwise);
+    const isUrgent = log.loaded === null || log.fields?.needsLoad === true;
+    this.#readIfDue(node, log, isUrgent ? readEveryMs.ifBehind : readEveryMs.otherwise);
     return log;
   }
 
@@ -138,6 +149,23 @@ export class SearchMemory implements Disposable {
     const log = this.#collections.get(collection)?.logs.get(node);
     if (log?.loaded == null) return null;
     return this.#lists!.use(hash('sha256', `${node} ${log.codebook.id} ${filter}`), log.loaded.position);
+  }
+
+  /** Says how the remembered fields help a search with this filter. Returns null if the codes are not in memory. */
+  useFields(node: Node, collection: Filtered, filter: unknown): FieldUse | null {
+    const { table } = collection;
+    const log = this.#collections.get(table.collection)?.logs.get(node.name);
+    if (log?.loaded == null) return null;
+    const { store, entries } = log.loaded;
+    const onLoaded = (): void => this.onFieldLoaded?.(table.collection);
+    log.fields ??= new RememberedFields({
+      table,
+      codebook: log.codebook,
+      store,
+      budget: this.#columns!,
+      onLoaded,
+    });
+    return log.fields.use(collection, filter, entries);
   }
 
   /** A search has met entries that the memory lacks. */
@@ -170,6 +198,7 @@ export class SearchMemory implements Disposable {
       owner,
       codebook,
       loaded: null,
+      fields: null,
       isReading: false,
       readAtMs: -Infinity,
       searchedAtMs: 0,
@@ -190,13 +219,10 @@ export class SearchMemory implements Disposable {
   }
 
   async #read(node: Node, log: Log): Promise<void> {
-    const { owner, loaded } = log;
+    const { owner } = log;
     try {
-      const isWorn =
-        loaded !== null && loaded.position.removed - loaded.removedBefore > removedShareMax * loaded.entries;
-      await (loaded === null || isWorn
-        ? inTurn(owner, () => this.#load(node, log))
-        : this.#catchUp(node, log, loaded));
+      do await this.#step(node, log);
+      while (log.fields?.needsLoad === true);
       log.failures = 0;
       log.problem = null;
     } catch (cause) {
@@ -212,6 +238,17 @@ export class SearchMemory implements Disposable {
     log.isReading = false;
     log.readAtMs = monotonicMs();
     this.#rewriteIfDue(owner);
+  }
+
+  /** Reads the new entries, and then a page of the fields that are being loaded. So a long load holds up nothing. */
+  async #step(node: Node, log: Log): Promise<void> {
+    const { owner, loaded } = log;
+    const isWorn =
+      loaded !== null && loaded.position.removed - loaded.removedBefore > removedShareMax * loaded.entries;
+    await (loaded === null || isWorn
+      ? inTurn(owner, () => this.#load(node, log))
+      : this.#catchUp(node, log, loaded));
+    await log.fields?.loadPage(node, log.loaded!.position);
   }
 
   /** Reads the whole log as a new source. The previous one serves searches until then. */
@@ -231,6 +268,7 @@ export class SearchMemory implements Disposable {
     }
     this.#arena ??= new Arena(this.#bytesMax, () => this.#makeRoom());
     this.#lists ??= new KeyLists(this.#arena, listsShare * this.#bytesMax);
+    this.#columns ??= new ColumnBudget(this.#arena, fieldsShare * this.#bytesMax);
     const store = (owner.store ??= new CodeStore(this.#arena));
     const source = store.open(codebook);
     if (source === null)
@@ -238,6 +276,7 @@ export class SearchMemory implements Disposable {
     try {
       const empty = { store, source, position, entries: 0, removedBefore: position.removed };
       const loaded = await readRanges(node, empty, rangesBetween(null, position));
+      if (loaded !== null) await log.fields?.follow(node, log.loaded!.position);
       if (loaded === null || owner.logs.get(node.name) !== log || store.isDisposed) return;
       this.#replace(log, loaded);
     } finally {
@@ -251,6 +290,7 @@ export class SearchMemory implements Disposable {
       position !== null && follows(position, before.position)
         ? await readRanges(node, { ...before, position }, rangesBetween(before.position, position))
         : null;
+    if (loaded !== null) await log.fields?.follow(node, before.position);
     if (log.loaded === before) this.#replace(log, loaded);
   }
 
@@ -258,7 +298,7 @@ export class SearchMemory implements Disposable {
     if (log.loaded !== null && log.loaded.source !== loaded?.source)
       log.loaded.store.close(log.loaded.source);
     log.loaded = loaded;
-    if (loaded === null) return;
+    if (loaded === null) return dropFields(log);
     log.codebook = { ...log.codebook, noise: loaded.position.noise };
     loaded.source.segment.codebook = log.codebook;
   }
@@ -306,7 +346,7 @@ export class SearchMemory implements Disposable {
   get #availableBytes(): number {
     return this.#dispensable.reduce(
       (sum, { store }) => sum + store!.bytes,
-      (this.#arena?.freeBytes ?? this.#bytesMax) + (this.#lists?.bytes ?? 0),
+      (this.#arena?.freeBytes ?? this.#bytesMax) + (this.#lists?.bytes ?? 0) + (this.#columns?.bytes ?? 0),
     );
   }
 
@@ -315,6 +355,7 @@ export class SearchMemory implements Disposable {
       this.#lists!.clear();
       return true;
     }
+    if (this.#columns!.dropOne()) return true;
     const [unused] = this.#dispensable;
     if (unused !== undefined) this.#forget(unused);
     return unused !== undefined;
@@ -338,7 +379,7 @@ export class SearchMemory implements Disposable {
   #unload(owner: Searched): void {
     owner.store?.[Symbol.dispose]();
     owner.store = null;
-    for (const log of owner.logs.values()) log.loaded = null;
+    for (const log of owner.logs.values()) this.#replace(log, null);
   }
 
   #forget(owner: Searched): void {
@@ -353,6 +394,7 @@ export class SearchMemory implements Disposable {
     this.#arena?.[Symbol.dispose]();
     this.#arena = null;
     this.#lists = null;
+    this.#columns = null;
     clearTimer(this.#timer);
     this.#timer = null;
   }
@@ -361,6 +403,11 @@ export class SearchMemory implements Disposable {
 /** A single failure is usual when a node stops. Only a search tries again, so an unused log may be well by now. */
 const keepsFailing = ({ failures, searchedAtMs }: Log): boolean =>
   failures >= 3 && monotonicMs() - searchedAtMs < idleMs.ifNeeded;
+
+function dropFields(log: Log): void {
+  log.fields?.[Symbol.dispose]();
+  log.fields = null;
+}
 
 function inTurn(owner: Searched, work: () => Promise<void>): Promise<void> {
   const done = owner.queue.then(work);

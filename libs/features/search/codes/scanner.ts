@@ -4,6 +4,8 @@
  *
  * This file imports only types, because each thread would need the memory for a copy of any other module.
  */
+import type { FieldTest } from '../fields/narrowing.ts';
+import type { Tags } from '../fields/values.ts';
 import type { Kernel, KernelModule, Layout, SharedMemory } from './kernels.ts';
 
 declare const WebAssembly: {
@@ -12,7 +14,7 @@ declare const WebAssembly: {
 
 export const kernelName = ({ kind, bytes }: Layout): string => `${kind} ${bytes}`;
 
-/** The first half holds the query vector, and the second what a kernel returns for one page. */
+/** The first half holds the query vector, the third quarter what a kernel returns for one page, and the last masks. */
 export const scratchBytes = 32_768;
 
 /** The number of all stages that a scan would have left out if it were no trial. */
@@ -21,10 +23,21 @@ export const lateStage = 0xff_ff;
 /** A kernel gets so many scattered records at once. They fit into the processor's fastest cache. */
 const scatteredAtOnce = 64;
 
-/** Records of one codebook: whole pages, or single `records` by their addresses. */
+/** A mask has a bit for each record of a page. A test needs one for each of its levels. */
+const maskWords = 16;
+/** Tags are tested against each of so many ranges. With more, a binary search is faster. */
+const rangesMax = 24;
+
+/** Records of one codebook: whole pages, those of them that pass a test, or single `records` by their addresses. */
 export type ScanPart = { readonly layout: Layout; readonly query: Uint8Array } & (
-  Pages | { readonly records: Uint32Array }
+  Pages | TestedPages | { readonly records: Uint32Array }
 );
+
+export interface TestedPages extends Pick<Pages, 'runs'> {
+  readonly recordBytes: number;
+  /** A column is given as the addresses of its chunks (fields/column.ts), one for each run. */
+  readonly test: FieldTest<Uint32Array>;
+}
 
 export interface Pages {
   /** Pairs of an address and a number of records, the most promising first. */
@@ -67,6 +80,8 @@ export class Scanner {
   readonly #floats: Float32Array;
   readonly #query: number;
   readonly #out: number;
+  /** The index of the first mask in `#words`. */
+  readonly #masks: number;
   readonly #moduleOf: (layout: Layout) => KernelModule;
   readonly #kernels = new Map<string, Kernel>();
 
@@ -78,6 +93,7 @@ export class Scanner {
     this.#floats = new Float32Array(memory.buffer);
     this.#query = scratch;
     this.#out = scratch + scratchBytes / 2;
+    this.#masks = (scratch + (3 * scratchBytes) / 4) >> 2;
   }
 
   scan({ parts, sources, count, enough }: ScanTask): Scanned {
@@ -95,8 +111,14 @@ export class Scanner {
       const kernel = this.#kernel(part.layout);
       this.#bytes.set(part.query, this.#query);
       isLate = false;
+      const list = out + 8 * scatteredAtOnce;
+      if ('test' in part) {
+        compared += this.#listPassing(kernel, part, list >> 2, (listed) =>
+          collect(kernel.scanListed(this.#query, list, listed, sources, best.limit, out)),
+        );
+        continue;
+      }
       if ('records' in part) {
-        const list = out + 8 * scatteredAtOnce;
         for (let at = 0; at < part.records.length; at += scatteredAtOnce) {
           const records = part.records.subarray(at, at + scatteredAtOnce);
           this.#words.set(records, list >> 2);
@@ -121,6 +143,74 @@ export class Scanner {
       isPartial ||= run < runs.length;
     }
     return { ...best.sorted(), isPartial, compared };
+  }
+
+  /** Returns how many records of the pages pass their test. */
+  countPassing(layout: Layout, pages: TestedPages): number {
+    return this.#listPassing(this.#kernel(layout), pages, this.#out >> 2, () => {});
+  }
+
+  /** Writes the addresses of the records that pass to `#words` from `list` on, some at a time. Returns their number. */
+  #listPassing(
+    kernel: Kernel,
+    { runs, test, recordBytes }: TestedPages,
+    list: number,
+    onListed: (count: number) => void,
+  ): number {
+    const words = this.#words;
+    const mask = this.#masks;
+    let listed = 0;
+    let passing = 0;
+    for (let run = 0; run < runs.length; run += 2) {
+      const page = runs[run]!;
+      const count = runs[run + 1]!;
+      this.#fillMask(kernel, test, { run: run >> 1, count }, mask);
+      for (let first = 0; first < count; first += 32) {
+        let bits = words[mask + (first >> 5)]! & (count - first < 32 ? (1 << (count - first)) - 1 : -1);
+        for (; bits !== 0; bits &= bits - 1) {
+          words[list + listed++] = page + (first + 31 - Math.clz32(bits & -bits)) * recordBytes;
+          if (listed < scatteredAtOnce) continue;
+          onListed(listed);
+          passing += listed;
+          listed = 0;
+        }
+      }
+    }
+    if (listed > 0) onListed(listed);
+    return passing + listed;
+  }
+
+  /** Sets the bits of the records of one run that pass the test. It may overwrite the later masks. */
+  #fillMask(
+    kernel: Kernel,
+    test: FieldTest<Uint32Array>,
+    page: { readonly run: number; readonly count: number },
+    mask: number,
+  ): void {
+    const words = this.#words;
+    const { run, count } = page;
+    const end = mask + ((count + 31) >> 5);
+    if (test.kind !== 'tags') {
+      this.#fillMask(kernel, test.parts[0]!, page, mask);
+      for (let part = 1; part < test.parts.length; part += 1) {
+        this.#fillMask(kernel, test.parts[part]!, page, mask + maskWords);
+        for (let at = mask; at < end; at += 1)
+          if (test.kind === 'and') words[at]! &= words[at + maskWords]!;
+          else words[at]! |= words[at + maskWords]!;
+      }
+      return;
+    }
+    const { tags } = test;
+    const chunk = test.column[run]!;
+    for (let at = mask; at < end; at += 1) words[at] = chunk === 0 ? -1 : 0;
+    if (chunk === 0) return;
+    if (tags.length === 0) kernel.within(chunk, count, 0, 0, 4 * mask);
+    else if (tags.length <= 2 * rangesMax)
+      for (let at = 0; at < tags.length; at += 2)
+        kernel.within(chunk, count, tags[at]! | 0, (tags[at + 1]! - tags[at]!) | 0, 4 * mask);
+    else
+      for (let at = 0; at < count; at += 1)
+        if (passes(words[(chunk >>> 2) + at]!, tags)) words[mask + (at >> 5)]! |= 1 << (at & 31);
   }
 
   /** Returns the address of the record in `runs` whose code is nearest to that of `record`. */
@@ -148,6 +238,17 @@ export class Scanner {
     }
     return kernel;
   }
+}
+
+/** A tag is in a range if an odd number of bounds is not above it. The unknown tag passes too. */
+function passes(tag: number, tags: Tags): boolean {
+  let low = 0;
+  for (let high = tags.length; low < high;) {
+    const middle = (low + high) >> 1;
+    if (tags[middle]! <= tag) low = middle + 1;
+    else high = middle;
+  }
+  return low % 2 === 1 || tag === 0;
 }
 
 /** The records with the lowest estimates so far, as a heap with the worst of them at the top. */

@@ -33,14 +33,24 @@ interface Page {
 export interface Rewriting {
   /** Called before a record is copied. Returns false to drop it. */
   keeps(record: number): boolean;
-  moved(record: number): void;
+  moved(from: number, to: number): void;
+  /** Called for each page whose records are gone. */
+  freed(page: number): void;
 }
 
-const pageOf = (record: number): number => record - (record % pageBytes);
+export const pageOf = (record: number): number => record - (record % pageBytes);
 
 export function keyOf({ bytes }: Arena, record: number): Buffer {
   const start = pageOf(record) + bytes.readUInt16LE(record + field.keyOffset);
   return bytes.subarray(start, start + bytes.readUInt16LE(record + field.keyBytes));
+}
+
+/** Whether the key of a record is in `keys` from `start` to `end`. */
+export function hasKey({ bytes }: Arena, record: number, keys: Buffer, start: number, end: number): boolean {
+  const own = pageOf(record) + bytes.readUInt16LE(record + field.keyOffset) - start;
+  let at = start;
+  while (at < end && bytes[own + at] === keys[at]) at += 1;
+  return at === end && end - start === bytes.readUInt16LE(record + field.keyBytes);
 }
 
 /** Gathers the keys first, because one conversion to text is much faster than one for each. No key has a zero byte. */
@@ -122,9 +132,10 @@ export class Segment implements Disposable {
     return address;
   }
 
-  /** Lists the pages in the order in which a scan for this query vector should read them. */
-  plan(query: Uint8Array): Pages {
-    const order = this.#unassigned.length > this.#addresses.size / 2 ? null : this.#centroids?.order(query);
+  /** Lists the pages in the order in which a scan for this query vector should read them, or in any order. */
+  plan(query: Uint8Array | null): Pages {
+    const hasOrder = query !== null && this.#unassigned.length <= this.#addresses.size / 2;
+    const order = hasOrder ? this.#centroids?.order(query) : null;
     const runs = new Uint32Array(2 * this.#addresses.size);
     const stages: number[] = [];
     let end = 0;
@@ -188,10 +199,12 @@ export class Segment implements Disposable {
       for (let record = address; record < address + count * this.#size; record += this.#size)
         if (rewriting.keeps(record))
           rewriting.moved(
+            record,
             this.#append(arena.bytes.subarray(record, record + this.#size), keyOf(arena, record), cell),
           );
       this.#count -= count;
       this.#addresses.delete(address);
+      rewriting.freed(address);
       arena.free(address);
       yield;
     }

@@ -146,3 +146,21 @@ test('a key that fits on no page is kept aside, and a store that outgrows the bu
   expect(await nearest(store, source, { near: 0 })).toBeNull();
   expect(arena.usedBytes).toBe(0);
 });
+
+test('the records of a key are not those of another key with the same hash', async () => {
+  using arena = new Arena(2 ** 16, () => false);
+  using store = new CodeStore(arena);
+  const source = store.open(codebookOf('a', 2))!;
+  const keys = ['costarring', 'liquid', 'liquid'];
+  expect(new Set(await hashesOf(Buffer.from(`${keys.join('\0')}\0`))).size).toBe(1);
+  await store.add(
+    source,
+    pack(source, [0, 1, 2], (entry) => keys[entry]!),
+  );
+  const recordsOf = (key: string): number => {
+    let count = 0;
+    store.forRecordsOf(Buffer.from(key), { start: 0, end: key.length }, () => (count += 1));
+    return count;
+  };
+  expect(['costarring', 'liquid', 'solid'].map(recordsOf)).toEqual([1, 2, 0]);
+});

@@ -10,15 +10,18 @@
  */
 import { codeBytes, type Codebook } from '#core/tables/vector-index.ts';
 import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
+import type { FieldTest } from '../fields/narrowing.ts';
 import { pageBytes, type Arena } from './arena.ts';
 import { CellTrust } from './cell-trust.ts';
 import { encodeQuery, field, hasBits, recordBytes } from './kernels.ts';
 import type { QueryVector } from './query-vector.ts';
-import { lateStage, type ScanGoal } from './scanner.ts';
-import { keyOf, keyTextsOf, Segment } from './segment.ts';
+import { lateStage, type ScanGoal, type TestedPages } from './scanner.ts';
+import { hasKey, keyOf, keyTextsOf, Segment } from './segment.ts';
 
 /** Searches wait for the end of a time slice, so it is short. */
 const sliceMs = 2;
+/** So many pages of a segment are enough to estimate how many records pass a test. */
+const sampledPages = 100;
 /** The hash table has this many parts, which grow one by one, so that no step takes long. */
 const tableParts = 64;
 
@@ -28,6 +31,15 @@ export interface Source {
   /** Keys that do not fit on a page. They are candidates of every search. */
   readonly longKeys: Set<string>;
 }
+
+/** Keeps something for each record, and must therefore know where the records go. */
+export interface Follower extends Disposable {
+  onMoved(from: number, to: number, recordBytes: number): void;
+  onFreed(page: number): void;
+}
+
+/** A test of columns (fields/column.ts). */
+type ColumnTest = FieldTest<{ chunkOf(page: number): number }>;
 
 /** The keys with the lowest estimates, in that order. */
 export interface Candidates {
@@ -79,6 +91,8 @@ export async function hashesOf(keys: Buffer): Promise<Uint32Array> {
 export class CodeStore implements Disposable {
   /** Null while there are no cells. New cells must earn it anew. */
   trust: CellTrust | null = null;
+  /** They end with the store. */
+  readonly followers = new Set<Follower>();
   readonly #arena: Arena;
   /** By the id of the codebook. */
   readonly #segments = new Map<string, Segment>();
@@ -183,11 +197,16 @@ export class CodeStore implements Disposable {
       this.#unlink(record);
       return (this.#arena.words[(record + field.sources) >>> 2]! &= ~closed) !== 0;
     };
+    const freed = (page: number): void => this.followers.forEach((follower) => follower.onFreed(page));
     for (const [id, segment] of this.#segments) {
       const { needsCells } = segment;
       if (needsCells) this.trust = null;
-      if (closed !== 0 || needsCells)
-        await this.#inSlices(segment.rewrite({ keeps, moved: (record) => this.#link(record) }));
+      const size = recordBytes(segment.layout);
+      const moved = (from: number, to: number): void => {
+        this.#link(to);
+        for (const follower of this.followers) follower.onMoved(from, to, size);
+      };
+      if (closed !== 0 || needsCells) await this.#inSlices(segment.rewrite({ keeps, moved, freed }));
       if (needsCells) this.trust = new CellTrust();
       if (segment.count > 0 || this.#sources.values().some((source) => source.segment === segment)) continue;
       segment[Symbol.dispose]();
@@ -197,18 +216,18 @@ export class CodeStore implements Disposable {
   }
 
   /**
-   * Scans the records of a source. `among` limits the scan to the keys with these hashes. Returns null if the source
-   * is closed meanwhile.
+   * Scans the records of a source. `among` limits the scan to the keys with these hashes, or to the records that pass
+   * a test. Returns null if the source is closed meanwhile.
    */
   async nearest(
     source: Source,
     queryFor: (codebook: Codebook) => QueryVector,
     goal: ScanGoal,
-    among: Uint32Array | null,
+    among: Uint32Array | ColumnTest | null,
   ): Promise<Candidates | null> {
     const arena = this.#arena;
     using _ = arena.read();
-    const listed = among === null ? null : await this.#locate(source, among);
+    const listed = among !== null && 'length' in among ? await this.#locate(source, among) : null;
     if (!this.#sources.has(source)) return null;
     const segments = [...this.#segments.values()]
       .filter(({ count }) => count > 0)
@@ -217,8 +236,9 @@ export class CodeStore implements Disposable {
     const parts = segments.map((segment, at) => {
       const { layout, codebook } = segment;
       const query = encodeQuery(queries[at]!, layout, codebook.vectors.dimension);
-      if (listed === null) return { layout, query, ...segment.plan(query) };
-      return { layout, query, records: listed.get(segment) ?? new Uint32Array() };
+      if (among === null) return { layout, query, ...segment.plan(query) };
+      if ('kind' in among) return { layout, query, ...tested(segment, segment.plan(null).runs, among) };
+      return { layout, query, records: listed!.get(segment) ?? new Uint32Array() };
     });
     const scanned = await arena.scan({ ...goal, parts, sources: source.bit });
     const { addresses, estimates, stages, isPartial, compared } = scanned;
@@ -244,6 +264,33 @@ export class CodeStore implements Disposable {
       late: goal.enough?.isTrial ? new Set(keys.filter((_key, at) => stages[at] === lateStage)) : null,
       bound: keys.length < goal.count ? Infinity : estimates.at(-1)!,
     };
+  }
+
+  /** Estimates the share of the records that pass a test. */
+  sharePassing(test: ColumnTest): number {
+    let passing = 0;
+    for (const segment of this.#segments.values()) {
+      const all = segment.plan(null).runs;
+      const step = Math.ceil(all.length / 2 / sampledPages);
+      const runs = all.filter((_, at) => (at >> 1) % step === 0);
+      const sampled = runs.reduce((sum, count, at) => sum + (at % 2) * count, 0);
+      const found = this.#arena.scanner.countPassing(segment.layout, tested(segment, runs, test));
+      passing += (found * segment.count) / Math.max(1, sampled);
+    }
+    return passing / Math.max(1, this.records);
+  }
+
+  /** Visits the records of all sources that have the key with these bytes. */
+  forRecordsOf(
+    keys: Buffer,
+    { start, end }: { readonly start: number; readonly end: number },
+    visit: (record: number, recordBytes: number) => void,
+  ): void {
+    if (this.isDisposed) return;
+    const hash = hashOf(keys, start, end);
+    for (let record = this.#firstOf(hash); record !== 0; record = this.#word(record, field.next))
+      if (this.#word(record, field.keyHash) === hash && hasKey(this.#arena, record, keys, start, end))
+        visit(record, recordBytes(this.#segmentOf(record).layout));
   }
 
   /**
@@ -356,11 +403,22 @@ export class CodeStore implements Disposable {
   [Symbol.dispose](): void {
     this.#disposed.abort();
     this.#sources.clear();
+    for (const follower of this.followers) follower[Symbol.dispose]();
     for (const segment of this.#segments.values()) segment[Symbol.dispose]();
     this.#segments.clear();
     this.#arena.charge(-this.#tableBytes);
     this.#tableBytes = 0;
   }
+}
+
+function tested({ layout }: Segment, runs: Uint32Array, whole: ColumnTest): TestedPages {
+  const withChunks = (test: ColumnTest): TestedPages['test'] => {
+    if (test.kind !== 'tags') return { kind: test.kind, parts: test.parts.map(withChunks) };
+    const column = new Uint32Array(runs.length / 2);
+    for (let run = 0; run < column.length; run += 1) column[run] = test.column.chunkOf(runs[2 * run]!);
+    return { ...test, column };
+  };
+  return { runs, recordBytes: recordBytes(layout), test: withChunks(whole) };
 }
 
 const bucketOf = (hash: number, buckets: Uint32Array): number => (hash / tableParts) & (buckets.length - 1);

@@ -71,7 +71,7 @@ function watchMemory(memory: SearchMemory, registry: Registry): void {
   const registers = [registry];
   const used = new Gauge({
     name: 'pgquorum_search_memory_bytes',
-    help: 'The memory of this gateway that holds the codes of a collection.',
+    help: 'The memory of this gateway that holds the codes and the remembered fields of a collection.',
     labelNames: ['collection'],
     registers,
     collect: (): void => {
@@ -92,4 +92,11 @@ function watchMemory(memory: SearchMemory, registry: Registry): void {
     registers,
   });
   memory.onSearch = (collection, codes) => searches.inc({ collection, codes });
+  const loads = new Counter({
+    name: 'pgquorum_field_loads_total',
+    help: 'How often this gateway has read a field of filters from a node. Each load reads the whole table.',
+    labelNames: ['collection'],
+    registers,
+  });
+  memory.onFieldLoaded = (collection) => loads.inc({ collection });
 }

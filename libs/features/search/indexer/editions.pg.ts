@@ -197,6 +197,9 @@ const sweptEntries = 2000;
 /**
  * Deletes the outdated entries. Only a key with several entries or without a vector can have one, so the vectors of
  * all other rows are not read. If a row gets an earlier vector back meanwhile, its writer appends a new entry.
+ *
+ * A second entry for the same vector becomes a mark. It may be the only trace of a row that was deleted and inserted
+ * with other metadata.
  */
 export async function sweep(
   client: pg.Client,
@@ -224,7 +227,10 @@ export async function sweep(
                lateral (select e.ctid, e.key collate "default", e.digest from ${log} e
                  where e.xid = s.xid and e.number = s.number offset 0) e
              where s.is_copy or e.digest is distinct from
-               (select ${digestSql(vectors, 'e.key', preparedSql(vectors, vector))} ${ofRow}))) returning 1)
+               (select ${digestSql(vectors, 'e.key', preparedSql(vectors, vector))} ${ofRow}))) returning d.*
+         ), marked as (
+           insert into ${log} (xid, number, key) overriding system value select g.xid, g.number, g.key
+           from gone g join json_to_recordset($1) s (number bigint, is_copy boolean) using (number) where s.is_copy)
          update pgquorum.index_edition set removed = removed + g.count, entries = entries - g.count
          from (select count(*) from gone) g where number = ${number}`,
         [JSON.stringify(rows)],
@@ -234,23 +240,42 @@ export async function sweep(
   await client.query('close suspects');
 }
 
+/** A gateway that follows the log is seldom more marks behind than these. */
+const keptMarks = 1000;
+
+/**
+ * Deletes the old marks, and those of deleted rows, which no search needs. The same statement records up to which
+ * transaction marks are missing.
+ */
+async function deleteMarks(client: pg.Client, table: CollectionTable, { number }: State): Promise<void> {
+  const log = logTable(number);
+  const hasRow = `select true from ${quoteTable(tableNameOf(table))} t
+    where ${hasIdSql(table, 't', 'e.key collate "default"')}`;
+  await client.query(
+    `with last as (
+       select xid from ${log} where code is null and xid < pg_snapshot_xmin(pg_current_snapshot())
+       order by xid desc offset ${keptMarks} limit 1
+     ), gone as (
+       delete from ${log} e where code is null and (xid <= (select xid from last) or (${hasRow}) is null) returning 1
+     ) update pgquorum.index_edition set marks_after = coalesce((select xid from last), marks_after),
+       measured_at = measured_at + (select count(*) from gone) where number = ${number}`,
+  );
+}
+
 /**
  * Counts the rows and the entries. Returns the edition as it is afterwards. If entries are missing, rows were
  * written while the triggers were off. The edition's `source` is then cleared, which makes the indexer replace it.
- *
- * This also deletes the marks. The same statement must update the edition, which ends the gateways' lists of keys.
  */
 export async function recount(client: pg.Client, table: CollectionTable, edition: State): Promise<State> {
   const { number, vectors } = edition;
+  await deleteMarks(client, table, edition);
   // Count both in one snapshot. Otherwise the entries of rows that are inserted meanwhile would look outdated.
   const { rows, entries } = await transactionWith(client, { isolation: 'repeatable read' }, async () => ({
     rows: await countRows(client, table, vectors),
     entries: await countIn(client, logTable(number), 'code'),
   }));
   const counted = await client.query<Pick<State, 'unmeasured'>>(
-    `with marks as (delete from ${logTable(number)} where code is null returning 1)
-     update pgquorum.index_edition s set rows = $2, entries = $3,
-       measured_at = measured_at + (select count(*) from marks),
+    `update pgquorum.index_edition s set rows = $2, entries = $3,
        source = case when $3::bigint < 0.9 * $2::bigint then '' else source end
      where number = $1 returning (${appendedSql} - measured_at)::float8 as unmeasured`,
     [number, rows, entries],

@@ -15,6 +15,7 @@ import { encodeBits } from '#core/quorum/index.ts';
 import { writtenSinceListMax, type KeyList, type UsedFilter } from '../codes/key-lists.ts';
 import {
   boundEstimateSql,
+  hasAllMarksSql,
   isServingSql,
   isValidSql,
   scanLog,
@@ -33,6 +34,7 @@ import {
 } from '../codes/query-vector.ts';
 import type { ScanGoal } from '../codes/scanner.ts';
 import { hashesOf, type Candidates } from '../codes/store.ts';
+import type { ByFields } from '../fields/remembered.pg.ts';
 import type { Bind } from '#core/rows/index.ts';
 import type { CodePlan, Explanation } from './plan.ts';
 import { candidatesMax } from './request.ts';
@@ -67,9 +69,10 @@ export interface CodeSearchOptions extends Pick<Wanted, 'shards'> {
  */
 type Verdict = 'current' | 'behind' | 'far behind' | 'invalid' | 'retired';
 
-/** The keys that pass the filter: a list that was kept, or one that this search has just read. */
-type Among = KeyList | Pick<KeyList, 'hashes' | 'position'>;
-const isKept = (among: Among | null): among is KeyList => among !== null && 'stamp' in among;
+/** The rows that may pass the filter: by the remembered fields, by a kept list, or by one that was just read. */
+type Among = ByFields | KeyList | Pick<KeyList, 'hashes' | 'position'>;
+/** What the gateway has kept does not know the rows that were updated since. */
+const isKept = (among: Among | null): among is ByFields | KeyList => among !== null && 'stamp' in among;
 const amongListed = { share: 1, candidatesMax: Infinity };
 
 interface Scan extends Candidates {
@@ -95,18 +98,24 @@ export class CodeSearch {
     this.#query = queryVectorOf(this.#near, options.log.codebook);
   }
 
-  get explained(): Pick<Explanation, 'ms' | 'codes' | 'compared' | 'candidates'> {
+  get explained(): Pick<Explanation, 'ms' | 'codes' | 'compared' | 'fields' | 'candidates'> {
+    const { byFields } = this.#options.plan;
     return {
       ms: this.#ms,
       codes: this.#usesMemory ? 'gateway' : 'node',
       ...(this.#compared !== null && { compared: this.#compared }),
+      ...(byFields && { fields: byFields.names }),
       candidates: this.#ranked,
     };
   }
 
-  /** Returns fewer than `k` rows if the caller has to compare all rows. */
-  async run(): Promise<Row[] | 'retired'> {
+  /**
+   * Returns fewer than `k` rows if the caller has to compare all rows. A search by fields is different: it returns all
+   * rows that pass if they are fewer, and gives up if the caller has to plan it without the fields.
+   */
+  async run(): Promise<Row[] | 'retired' | 'given up'> {
     const { plan, filter, memory } = this.#options;
+    if (plan.byFields !== undefined) return this.#rounds(plan.byFields, plan);
     if (filter?.list) {
       const found = await this.#rounds(filter.list, amongListed);
       if (found !== 'given up') return found;
@@ -157,6 +166,7 @@ export class CodeSearch {
     const best = Math.min(count, Math.max(judgedMin, 3 * depth));
     const enough = { best, gainMax: 0.7 * best * (1 - recall), isTrial: cells === 'trial' };
     let scan = await this.#scan({ count, enough: cells === 'all' ? null : enough }, among);
+    if (scan === null) return 'given up';
     const { late } = scan;
     let end = firstGuess(scan, { k, depth, recall });
     let rows: Row[] = [];
@@ -197,23 +207,31 @@ export class CodeSearch {
       const endMax = Math.min(most, 4 * (end + k));
       if (needsAllCells || (needed > scan.bound && scan.keys.length < endMax))
         scan = await this.#scan({ count: Math.min(most, 4 * endMax), enough: null }, among);
+      if (scan === null) return 'given up';
       end = Math.max(end + 1, Math.min(endMax, countUpTo(scan, needed)));
     }
   }
 
-  async #scan(goal: ScanGoal, among: Among | null): Promise<Scan> {
+  /** Returns null if the scan needs fields that the gateway no longer has. */
+  async #scan(goal: ScanGoal, among: Among | null): Promise<Scan | null> {
     const { client, log } = this.#options;
     const { loaded, codebook } = log;
     if (loaded !== null && this.#usesMemory) {
       const asked = (of: Codebook): QueryVector =>
         of === codebook ? this.#query : queryVectorOf(this.#near, of);
-      const found = await loaded.store.nearest(loaded.source, asked, goal, among?.hashes ?? null);
+      const found = await loaded.store.nearest(
+        loaded.source,
+        asked,
+        goal,
+        among && ('test' in among ? among.test : among.hashes),
+      );
       if (found !== null) {
         this.#compared = (this.#compared ?? 0) + found.compared!;
         return { ...found, position: loaded.position, loaded };
       }
       if (log.loaded !== loaded) return this.#scan(goal, among);
     }
+    if (among !== null && 'test' in among) return null;
     this.#usesMemory = false;
     const beganMs = monotonicMs();
     // A second scan of the log would cost much more than some further entries.
@@ -226,7 +244,7 @@ export class CodeSearch {
 
   /**
    * Ranks the rows with these keys, and those whose entries the scan could not know, up to the estimate `cutoff`. With
-   * a kept list, also the rows that were updated since it was made.
+   * fields or a kept list, also the rows that were updated since their position.
    */
   async #rank(
     keys: readonly string[],
@@ -235,17 +253,17 @@ export class CodeSearch {
     const { collection, shards, log, memory, node, send } = this.#options;
     const { codebook } = log;
     const { loaded } = scan;
-    const { position } = among ?? scan;
+    const { position } = among !== null && 'position' in among ? among : scan;
     const kept = isKept(among) ? among : null;
     const sql = (bind: Bind) => {
       const unseen = unseenSql(codebook, position, bind);
       const most = `${bind(kept ? writtenSinceListMax : Math.max(unseenMax, loaded?.entries ?? 2 ** 30))}::int`;
-      const isListOutdated = kept
-        ? `${stampSql(codebook)} is distinct from ${bind(kept.stamp)}::text`
-        : 'false';
+      const hasAllMarks = kept
+        ? hasAllMarksSql(codebook, position, `${bind(kept.stamp)}::text`, bind)
+        : 'true';
       return {
         verdict: `case when not ${isServingSql(codebook, bind)} then 'retired'
-          when not ${isValidSql(position, bind)} or ${isListOutdated} then 'invalid'
+          when not ${isValidSql(position, bind)} or not ${hasAllMarks} then 'invalid'
           else (select case when count(*) = 0 then 'current'
               when count(${kept ? '*' : 'e.code'}) = ${most} then 'far behind' else 'behind' end
             from (select e.code from ${unseen} e limit ${most}) e) end`,

@@ -24,9 +24,13 @@ import { notYetVisible, type Token } from '#core/quorum/index.ts';
 import { CodeSearch } from './code-search.pg.ts';
 import type { KeyList, UsedFilter } from '../codes/key-lists.ts';
 import type { SearchMemory } from '../codes/memory.pg.ts';
+import type { ByFields, FieldUse } from '../fields/remembered.pg.ts';
 import { FilterSamples, type TimedSample } from './filter-samples.pg.ts';
 import { isServedByIndex, splitTenant } from '#core/rows/index.ts';
 import {
+  findsFew,
+  planByFields,
+  planByPart,
   planFilteredCodes,
   planFilteredSearch,
   planLikeSimilar,
@@ -250,6 +254,10 @@ interface Planned {
   readonly sample: TimedSample | null;
   /** Set if the gateway may keep a list of the keys that pass. */
   readonly filter?: UsedFilter | null;
+  /** Set if the gateway may remember the fields of the filter. */
+  readonly fields?: FieldUse | null;
+  /** An index of Postgres finds so few rows that remembering the fields would gain nothing. */
+  readonly findsFew?: boolean;
 }
 
 /** Runs the searches. Starts again if their statements were built for an index that the node no longer has. */
@@ -282,8 +290,11 @@ async function findWith(
   const expected = describeIndex(index);
   let ofNode = expected;
   const planning = { ...finding, client, collection, shards };
+  const givenUp = new Set<Planned>();
   const run = async (batch: readonly Planned[]): Promise<Row[][]> => {
+    if (batch.length === 0) return [];
     const found = await runPlanned(batch, planning);
+    for (const [at, { hasGivenUp }] of found.entries()) if (hasGivenUp) givenUp.add(batch[at]!);
     ofNode = found.findLast((result) => (result.index ?? expected) !== expected)?.index ?? ofNode;
     const asksForIndex = batch.some(({ search, way }) => search.request.explain && way.kind === 'nearest');
     const { node, samples, deadline } = finding;
@@ -305,21 +316,36 @@ async function findWith(
       return rows;
     });
   };
+  const beganMs = monotonicMs();
   const first = await awaitAll(searches.map((search) => plan(search, planning)));
-  const [planned, found] = await againIfLarge([first, await run(first)], { planning, run });
+  const measured = await planAgain([first, await run(first)], {
+    // A plan that assumes a small tenant or few matching rows finds nothing if that assumption is wrong.
+    needsIt: ({ way }, rows) => ('ifSmallTenant' in way || 'ifFoundAtMost' in way) && rows.length === 0,
+    planning: { ...planning, measures: true },
+    run,
+  });
+  const [planned, found] = await planAgain(measured, {
+    needsIt: (plannedSearch) => givenUp.has(plannedSearch),
+    planning: { ...planning, measures: true, withoutFields: true },
+    run,
+  });
   const short = planned.flatMap((plannedSearch, at) => {
     const { way, search, all } = plannedSearch;
-    const isShort = (way.kind === 'codes' || readsVectorIndex(way)) && found[at]!.length < search.request.k;
+    const mayMissRows = way.kind === 'codes' ? way.byFields === undefined : readsVectorIndex(way);
+    const isShort = mayMissRows && found[at]!.length < search.request.k;
     return isShort ? [{ ...plannedSearch, way: all, at }] : [];
   });
   if (short.length > 0 && ofNode === expected)
     for (const [place, rows] of (await run(short)).entries()) found[short[place]!.at] = rows;
+  for (const { fields } of planned) fields?.end((monotonicMs() - beganMs) / planned.length);
   return ofNode === expected ? found : { other: parseIndex(ofNode) };
 }
 
 interface Outcome extends Pick<Explanation, 'ms'> {
   readonly rows: Row[];
   readonly byCodes?: CodeSearch['explained'];
+  /** The search must be planned again, without the remembered fields. */
+  readonly hasGivenUp?: true;
   /** The description of the node's index, if the search has learned it. */
   readonly index?: string;
 }
@@ -360,6 +386,7 @@ async function runByCodes(
   const rows = await byCodes.run();
   if (rows === 'retired') return retired;
   const { explained } = byCodes;
+  if (rows === 'given up') return { rows: [], ms: explained.ms, hasGivenUp: true };
   codes.memory.onSearch?.(collection.name, explained.codes!);
   return { rows, ms: explained.ms, byCodes: explained };
 }
@@ -374,29 +401,27 @@ interface Planning extends Finding, Pick<Wanted, 'shards'> {
    * tenant is small, or that few rows pass a new filter.
    */
   readonly measures?: true;
+  readonly withoutFields?: true;
 }
 
 type Results = readonly [planned: readonly Planned[], found: Row[][]];
 
-/**
- * A search whose plan assumes a small tenant or few matching rows finds nothing if that assumption is wrong. Such a
- * search is planned again, and repeated.
- */
-async function againIfLarge(
-  [planned, found]: Results,
-  {
-    planning,
-    run,
-  }: { readonly planning: Planning; readonly run: (some: readonly Planned[]) => Promise<Row[][]> },
-): Promise<Results> {
-  const empty = planned.filter(
-    ({ way }, at) => ('ifSmallTenant' in way || 'ifFoundAtMost' in way) && found[at]!.length === 0,
-  );
-  const anew = await awaitAll(empty.map(({ search }) => plan(search, { ...planning, measures: true })));
+interface Replanning {
+  readonly needsIt: (planned: Planned, rows: readonly Row[]) => boolean;
+  readonly planning: Planning;
+  readonly run: (some: readonly Planned[]) => Promise<Row[][]>;
+}
+
+/** Plans some of the searches again, and repeats them. */
+async function planAgain(results: Results, { needsIt, planning, run }: Replanning): Promise<Results> {
+  const [planned, found] = results;
+  const failed = planned.filter((plannedSearch, at) => needsIt(plannedSearch, found[at]!));
+  if (failed.length === 0) return results;
+  const anew = await awaitAll(failed.map(({ search }) => plan(search, planning)));
   const again = await run(anew);
   return [
-    planned.map((plannedSearch) => anew[empty.indexOf(plannedSearch)] ?? plannedSearch),
-    planned.map((plannedSearch, at) => again[empty.indexOf(plannedSearch)] ?? found[at]!),
+    planned.map((plannedSearch) => anew[failed.indexOf(plannedSearch)] ?? plannedSearch),
+    planned.map((plannedSearch, at) => again[failed.indexOf(plannedSearch)] ?? found[at]!),
   ];
 }
 
@@ -430,7 +455,7 @@ async function planTenant(search: Search, tenant: string, planning: Planning): P
 }
 
 async function plan(search: Search, planning: Planning): Promise<Planned> {
-  const { client, collection, samples, deadline, index } = planning;
+  const { collection, index, codes } = planning;
   const { request } = search;
   const planned = { search, sample: null, all: { kind: 'all' } } as const;
   if (request.by === 'text') return { ...planned, way: { kind: 'text' } };
@@ -439,9 +464,25 @@ async function plan(search: Search, planning: Planning): Promise<Planned> {
   const { tenant } = splitTenant(request.filter);
   const ofTenant = tenant === null ? null : await planTenant(search, tenant, planning);
   if (ofTenant !== null) return ofTenant;
+  const mayUseFields = typeof index !== 'string' && !request.exact && !planning.withoutFields;
+  const fields = mayUseFields ? codes.memory.useFields(codes.node, collection, request.filter) : null;
+  const byFields = fields?.byFields ?? null;
+  if (byFields?.isWhole) return { ...planned, way: planByFields(request.k, byFields) };
+  const bySample = await planBySample(search, byFields, planning);
+  if (!mayUseFields || bySample.findsFew) return bySample;
+  // Even if this search has no use for the codes, later ones will have when its fields are loaded.
+  await codes.memory.open(planning.client, { node: codes.node, collection: collection.name }, index);
+  return { ...bySample, fields };
+}
+
+/** Plans a search by how many rows pass its filter. `byFields` decides a part of the filter. */
+async function planBySample(search: Search, byFields: ByFields | null, planning: Planning): Promise<Planned> {
+  const { client, collection, samples, deadline, index } = planning;
+  const { request } = search;
+  const planned = { search, sample: null, all: { kind: 'all' } } as const;
   const filter = useFilter(request, planning);
   const similar =
-    planning.measures || filter?.list
+    planning.measures || filter?.list || byFields
       ? null
       : await samples.ofSimilar(client, { ...planning, request }, timeoutOf(deadline));
   const codes = {
@@ -458,7 +499,7 @@ async function plan(search: Search, planning: Planning): Promise<Planned> {
     if (byCodes?.kind === 'codes' && byCodes.candidatesMax === 0)
       return { ...planned, all: found, way: byCodes, filter };
     const guess = planLikeSimilar(request.k, similar);
-    if (guess !== null) return { ...planned, way: guess };
+    if (guess !== null) return { ...planned, way: guess, findsFew: findsFew(similar) };
   }
   const sample = filter?.list
     ? await sampleOfList(filter.list, planning)
@@ -467,6 +508,8 @@ async function plan(search: Search, planning: Planning): Promise<Planned> {
   const all = isFilterIndexed ? { ...planned.all, indexes: sample.indexes } : planned.all;
   if (request.exact) return { search, sample, all, way: all };
   if (filter?.list) return { search, sample, all, filter, way: planWithList(codes, sample, all) };
+  const byPart = byFields && planByPart(codes, { sample, all }, byFields);
+  if (byPart !== null) return { search, sample, all, way: byPart };
   const way =
     typeof index === 'string'
       ? planFilteredSearch(candidatesOf(request, index), sample, isFilterIndexed)
@@ -478,6 +521,7 @@ async function plan(search: Search, planning: Planning): Promise<Planned> {
     sample,
     all,
     filter,
+    findsFew: isFilterIndexed && way.kind === 'all' && findsFew(sample),
     way: mayHaveCodes && way.kind === 'all' ? { ...way, checksIndex: true } : way,
   };
 }

@@ -10,6 +10,7 @@ import type { FilterIndexes } from '#core/rows/index.ts';
 
 import type { Quantization } from '#core/tables/definition.ts';
 import type { Sample } from '#core/rows/filters/sample.ts';
+import type { ByFields } from '../fields/remembered.pg.ts';
 
 /** How one node found its matches. */
 export interface Explanation {
@@ -22,6 +23,8 @@ export interface Explanation {
   /** With the index `async`: who has compared the codes, how many, and how many keys Postgres was sent to rank. */
   readonly codes?: 'gateway' | 'node';
   readonly compared?: number;
+  /** The fields of the filter that the gateway has tested. */
+  readonly fields?: readonly string[];
   readonly candidates?: number;
   /** Time spent in Postgres, including the sample. */
   readonly ms: number;
@@ -104,6 +107,8 @@ export interface CodePlan {
   readonly candidatesMax: number;
   /** If they are not enough, it lists the keys that pass in this way, and compares their codes. */
   readonly listsKeys: SearchPlan | null;
+  /** The scan skips the rows that fail this test. `share` is then that of the other rows. */
+  readonly byFields?: ByFields;
 }
 
 export const unfilteredCodes: CodePlan = {
@@ -146,9 +151,10 @@ export function planFilteredCodes(
   { k, isBinary, isToasted, uses }: FilteredCodes,
   sample: Sample,
   all: Extract<SearchPlan, { kind: 'all' }>,
+  scannedShare = 1,
 ): SearchPlan {
   const passing = sample.passing / sample.share;
-  const share = sample.passing / sample.rows;
+  const share = Math.min(1, sample.passing / sample.rows / scannedShare);
   const ranked = k * (isBinary ? rankedPerMatch.binary : rankedPerMatch.whole);
   if (passing <= ranked) return all;
   const compareUs = isToasted ? costUs.comparedInToast : costUs.compared;
@@ -165,6 +171,31 @@ export function planFilteredCodes(
   return candidatesMax === 0 && listsKeys === null ? all : { kind: 'codes', share, candidatesMax, listsKeys };
 }
 
+/** If a search by fields needs so many more candidates than it should, the test has not decided its filter after all. */
+const byFieldsMax = { perRanked: 10, more: 2000 };
+
+/** For a filter that the remembered fields decide. It needs no sample. */
+export const planByFields = (k: number, byFields: ByFields): CodePlan => ({
+  kind: 'codes',
+  share: 1,
+  candidatesMax: byFieldsMax.perRanked * rankedPerMatch.binary * k + byFieldsMax.more,
+  listsKeys: null,
+  byFields,
+});
+
+/**
+ * For a filter of which the remembered fields decide only a part. Returns null if another way is cheaper
+ * nevertheless.
+ */
+export function planByPart(
+  codes: FilteredCodes,
+  { sample, all }: { readonly sample: Sample; readonly all: Extract<SearchPlan, { kind: 'all' }> },
+  byFields: ByFields,
+): CodePlan | null {
+  const plan = planFilteredCodes(codes, sample, all, byFields.sharePassing());
+  return plan.kind === 'codes' && plan.candidatesMax > 0 ? { ...plan, listsKeys: null, byFields } : null;
+}
+
 /** For a filter whose list of keys is kept. The plan says what to do if the list turns out to be outdated. */
 export function planWithList(
   codes: FilteredCodes,
@@ -178,6 +209,9 @@ export function planWithList(
 /** Estimates how many rows of the whole table the indexes find for the filter. */
 export const rowsFound = ({ found, passing, share }: Pick<Sample, 'found' | 'passing' | 'share'>): number =>
   (found ?? passing) / share;
+
+/** Whether comparing the rows that the indexes find is as fast as any search by codes. */
+export const findsFew = (sample: Sample): boolean => rowsFound(sample) <= 200;
 
 /**
  * Applications send the same filter with changing values, and a sample takes longer than comparing a few rows. So if
