@@ -51,16 +51,18 @@ describe('with a new filter for each search', () => {
       await untilByFields(cluster.client(), 'wide', { id: 'k1', filter });
   });
 
-  test.each([2, 10, 100])(
-    'that one of %i rows passes, only the codes of these are compared',
-    async (oneOf) => {
-      for (const from of [7, 9999, 12_000]) {
-        const how = await explainExact('wide', { id: 'k1', filter: range(from, rows / oneOf) });
-        expect(how).toMatchObject({ fields: ['n'], compared: rows / oneOf, rowsMatching: null });
-        expect(how.candidates).toBeLessThan(20);
-      }
-    },
-  );
+  test.each([2, 10, 100])('that one of %i rows passes, Postgres ranks only rows that pass', async (oneOf) => {
+    for (const from of [7, 9999, 12_000]) {
+      const how = await explainExact('wide', { id: 'k1', filter: range(from, rows / oneOf) });
+      // If many pass, reading all codes is faster than choosing them.
+      expect(how).toMatchObject({
+        fields: ['n'],
+        compared: oneOf === 2 ? rows : rows / oneOf,
+        rowsMatching: null,
+      });
+      expect(how.candidates).toBeLessThan(20);
+    }
+  });
 
   test('that fewer than k rows pass, Postgres does not read the table', async () => {
     for (const count of [0, 3])
@@ -82,7 +84,7 @@ describe('with a new filter for each search', () => {
     const compared = async (filter: Record<string, unknown>) =>
       (await explainExact('wide', { id: 'k1', filter })).compared;
     expect(await compared({ n: { $in: values } })).toBe(500);
-    expect(await compared({ n: { $nin: values } })).toBe(rows - 500);
+    expect(await compared({ n: { $nin: values } })).toBe(rows);
   });
 
   test('a field narrows a filter that also tests an array', async () => {
@@ -151,7 +153,7 @@ test('a large tenant finds all its rows by its field, and no others', async () =
   await buildIndex(cluster, 'tenants');
   const api = cluster.client(0, { tenant: 'acme' });
   await untilByFields(api, 'tenants', { id: '1' });
-  expect(await explainExact('tenants', { id: '1', k: 3000 }, api)).toMatchObject({ compared: 2100 });
+  expect(await explainExact('tenants', { id: '1', k: 3000 }, api)).toMatchObject({ candidates: 2100 });
 });
 
 test('many fields stay within their share of the memory, and the longest unused gives way', async () => {

@@ -17,14 +17,12 @@ import {
   type Layout,
   type SharedMemory,
 } from './kernels.ts';
-import { kernelName, Scanner, scratchBytes, type Scanned, type ScanTask } from './scanner.ts';
+import { kernelName, Scanner, scatteredCost, scratchBytes, type Scanned, type ScanTask } from './scanner.ts';
 
 export const pageBytes = 16_384;
 const threadsMax = Math.min(4, availableParallelism());
 /** The main thread does scans up to this size itself. They take less time than handing them over. */
 const shortScan = { bytes: 2 ** 20, count: 2000 };
-/** A single record takes as long as so many that follow each other. */
-const scatteredCost = 3;
 
 /** The budget does not allow another allocation. */
 export class ArenaFull extends Error {}

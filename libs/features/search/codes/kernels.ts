@@ -112,18 +112,38 @@ const ofRecord = (name: 'base' | 'scale'): string => `(f32.load offset=${field[n
 const squaresWat = (layout: Layout): string =>
   numbersWat(layout, (both) => `(f32x4.mul (local.tee $four (f32x4.sub ${both})) (local.get $four))`);
 
-/** The signs of the query vector alone rule out most entries. Only the others are compared with all its planes. */
+const signsEstimateWat = ([shift, weight, most, step]: readonly string[], bits: string): string =>
+  `(f32.sub (f32.add ${shift} (f32.mul ${weight} ${ofRecord('base')}))
+    (f32.mul ${ofRecord('scale')} (f32.sub ${most} (f32.mul ${step} ${float(bits)}))))`;
+
 function signsWat(layout: Layout): string {
-  const estimate = (most: string, step: string): string =>
-    `(f32.sub (f32.add ${factor('shift')} (f32.mul ${factor('weight')} ${ofRecord('base')}))
-      (f32.mul ${ofRecord('scale')} (f32.sub ${most} (f32.mul ${step} ${float('(local.get $bits)')}))))`;
-  const addPlane = (_: unknown, at: number): string =>
-    `(local.set $bits (i32.add (i32.shl (local.get $bits) (i32.const 1)) ${bitsWat(layout, 'xor', at + 1)}))`;
-  return `(block (result f32)
-    (local.set $bits ${bitsWat(layout, 'xor')})
-    (br_if $skip (f32.gt ${estimate(factor('roughMost'), factor('roughStep'))} (local.get $limit)))
-    ${Array.from({ length: queryBits - 1 }, addPlane).join('\n')}
-    ${estimate(factor('most'), factor('step'))})`;
+  const planes = Array.from({ length: queryBits }, (_, plane) => bitsWat(layout, 'xor', plane));
+  const bits = planes.reduce((higher, lower) => `(i32.add (i32.shl ${higher} (i32.const 1)) ${lower})`);
+  return signsEstimateWat((['shift', 'weight', 'most', 'step'] as const).map(factor), bits);
+}
+
+/**
+ * The signs of the query vector alone rule out most records, so only the others are compared with all its planes. The
+ * compiler would load the query vector anew for each record, so `before` copies it into locals.
+ */
+function roughTestWat(layout: Layout): { readonly before: string; readonly test: string } {
+  if (layout.kind !== 'signs') return { before: '', test: '' };
+  const names = ['shift', 'weight', 'roughMost', 'roughStep'] as const;
+  const words = Array.from({ length: layout.bytes / 8 }, (_, at) => field.code + 8 * at);
+  const word = (at: number): string =>
+    `(i64.popcnt (i64.xor (i64.load offset=${words[at]} (local.get $at)) (local.get $word${words[at]})))`;
+  const bits = `(i32.wrap_i64 (block (result i64) ${sumOf(words.length, 'i64.add', word)}))`;
+  const before = [
+    ...names.map((name) => `(local $${name} f32)`),
+    ...words.map((offset) => `(local $word${offset} i64)`),
+    ...names.map((name) => `(local.set $${name} ${factor(name)})`),
+    ...words.map((offset) => `(local.set $word${offset} (i64.load offset=${offset} (local.get $query)))`),
+  ];
+  const estimate = signsEstimateWat(
+    names.map((name) => `(local.get $${name})`),
+    bits,
+  );
+  return { before: before.join('\n'), test: `(br_if $skip (f32.gt ${estimate} (local.get $limit)))` };
 }
 
 function estimateWat(layout: Layout): string {
@@ -144,33 +164,80 @@ function estimateWat(layout: Layout): string {
   }
 }
 
-const scanParametersWat = `(param $count i32) (param $sources i32) (param $limit f32) (param $out i32) (result i32)
-  (local $value f32) (local $bits i32) (local $four v128)`;
+/** A scan notes the candidates of a page this many bytes after `out`. */
+const candidatesOffset = 4096;
+const cacheLineBytes = 64;
 
-const testRecordWat = (layout: Layout): string => `
-  (br_if $skip (i32.eqz (i32.and (i32.load offset=${field.sources} (local.get $at)) (local.get $sources))))
-  (local.set $value ${estimateWat(layout)})
-  (br_if $skip (i32.eqz (f32.le (local.get $value) (local.get $limit))))
-  (i32.store (local.get $out) (local.get $at))
-  (f32.store offset=4 (local.get $out) (local.get $value))
-  (local.set $out (i32.add (local.get $out) (i32.const 8)))`;
+const add = (local: string, bytes: number): string =>
+  `(local.tee ${local} (i32.add (local.get ${local}) (i32.const ${bytes})))`;
+
+/** Runs `body` with `$at` at each of the `$count` records that follow each other. There must be at least one. */
+const eachRecordWat = (layout: Layout, body: string): string => `(loop $records
+  (block $skip ${body})
+  (drop ${add('$at', recordBytes(layout))})
+  (br_if $records ${add('$count', -1)}))`;
+
+/** Like `eachRecordWat`, for the records whose addresses are from `$list` to `$end`. */
+const eachListedWat = (body: string): string => `(loop $records
+  (local.set $at (i32.load (local.get $list)))
+  (block $skip ${body})
+  (br_if $records (i32.lt_u ${add('$list', 4)} (local.get $end))))`;
 
 /**
- * A first loop only touches each record, so that the processor fetches many of them from memory at the same time. It
- * stores what it has read, or the compiler would remove it.
+ * One loop lists the candidates, and another estimates them. Each is a function of its own, so that it keeps its values
+ * in registers.
+ *
+ * Scattered records are first only touched, so that the processor fetches many of them from memory at the same time.
+ * The result of that is stored, or the compiler would remove the loop.
  */
-function scanListedWat(layout: Layout): string {
-  const eachListed = (body: string): string => `(local.set $done (i32.const 0)) (loop $records
-    (local.set $at (i32.load (i32.add (local.get $list) (i32.shl (local.get $done) (i32.const 2)))))
-    (block $skip ${body})
-    (br_if $records (i32.lt_u (local.tee $done (i32.add (local.get $done) (i32.const 1))) (local.get $count))))`;
+function scansWat(layout: Layout): string {
+  const size = recordBytes(layout);
+  const lines = Math.min(3, Math.ceil((size - 16) / cacheLineBytes) + 1);
   const touch = (line: number): string =>
-    `(i32.load offset=${Math.min(64 * line, recordBytes(layout) - 4)} (local.get $at))`;
-  return `(func (export "scanListed") (param $query i32) (param $list i32) ${scanParametersWat}
-    (local $at i32) (local $done i32)
-    ${eachListed(`(i32.store (local.get $out) (block (result i32) ${sumOf(3, 'i32.add', touch)}))`)}
-    ${eachListed(testRecordWat(layout))}
-    (local.get $out))`;
+    `(i32.load offset=${Math.min(cacheLineBytes * line, size - 4)} (local.get $at))`;
+  const rough = roughTestWat(layout);
+  const listCandidate = `${rough.test}
+    (br_if $skip (i32.eqz (i32.and (i32.load offset=${field.sources} (local.get $at)) (local.get $sources))))
+    (i32.store (local.get $to) (local.get $at))
+    (drop ${add('$to', 4)})`;
+  const candidates = `(i32.add (local.get $out) (i32.const ${candidatesOffset}))`;
+  const choice = '(param $sources i32) (param $limit f32)';
+  const estimateCandidates = (
+    call: string,
+    records: string,
+  ): string => `(call $estimate (local.get $query) ${candidates}
+    (call ${call} (local.get $query) ${records} (local.get $sources) (local.get $limit) ${candidates})
+    (local.get $limit) (local.get $out))`;
+  return `
+    (func $touchListed (param $list i32) (param $end i32) (result i32) (local $at i32) (local $sum i32)
+      ${eachListedWat(`(local.set $sum (i32.add (local.get $sum) (block (result i32) ${sumOf(lines, 'i32.add', touch)})))`)}
+      (local.get $sum))
+    (func $choose (param $query i32) (param $at i32) (param $count i32) ${choice} (param $to i32) (result i32)
+      ${rough.before}
+      ${eachRecordWat(layout, listCandidate)}
+      (local.get $to))
+    (func $chooseListed (param $query i32) (param $list i32) (param $end i32) ${choice} (param $to i32) (result i32)
+      (local $at i32)
+      ${rough.before}
+      ${eachListedWat(listCandidate)}
+      (local.get $to))
+    (func $estimate (param $query i32) (param $list i32) (param $end i32) (param $limit f32) (param $out i32)
+      (result i32) (local $at i32) (local $value f32) (local $four v128)
+      (if (i32.ne (local.get $list) (local.get $end)) (then ${eachListedWat(`
+        (local.set $value ${estimateWat(layout)})
+        (br_if $skip (i32.eqz (f32.le (local.get $value) (local.get $limit))))
+        (i32.store (local.get $out) (local.get $at))
+        (f32.store offset=4 (local.get $out) (local.get $value))
+        (drop ${add('$out', 8)})`)}))
+      (local.get $out))
+    (func (export "scan") (param $query i32) (param $at i32) (param $count i32) ${choice} (param $out i32) (result i32)
+      (if (i32.eqz (local.get $count)) (then (return (local.get $out))))
+      ${estimateCandidates('$choose', '(local.get $at) (local.get $count)')})
+    (func (export "scanListed") (param $query i32) (param $list i32) (param $count i32) ${choice} (param $out i32)
+      (result i32) (local $end i32)
+      (local.set $end (i32.add (local.get $list) (i32.shl (local.get $count) (i32.const 2))))
+      (i32.store (local.get $out) (call $touchListed (local.get $list) (local.get $end)))
+      ${estimateCandidates('$chooseListed', '(local.get $list) (local.get $end)')})`;
 }
 
 function withinWat(): string {
@@ -189,15 +256,10 @@ function withinWat(): string {
 }
 
 function moduleWat(layout: Layout): string {
-  const eachRecord = (body: string): string => `(if (local.get $count) (then (loop $records
-    (block $skip ${body})
-    (local.set $at (i32.add (local.get $at) (i32.const ${recordBytes(layout)})))
-    (br_if $records (local.tee $count (i32.sub (local.get $count) (i32.const 1)))))))`;
+  const eachRecord = (body: string): string =>
+    `(if (local.get $count) (then ${eachRecordWat(layout, body)}))`;
   return `(module (import "arena" "memory" (memory 1 65536 shared))
-    (func (export "scan") (param $query i32) (param $at i32) ${scanParametersWat}
-      ${eachRecord(testRecordWat(layout))}
-      (local.get $out))
-    ${scanListedWat(layout)}
+    ${scansWat(layout)}
     ${withinWat()}
     (func (export "nearest") (param $query i32) (param $at i32) (param $count i32) (param $out i32) (result i32)
       (local $value f32) (local $least f32) (local $best i32) (local $four v128)

@@ -22,6 +22,8 @@ export const lateStage = 0xff_ff;
 
 /** A kernel gets so many scattered records at once. They fit into the processor's fastest cache. */
 const scatteredAtOnce = 64;
+/** A single record takes as long as so many that follow each other. */
+export const scatteredCost = 3;
 
 /** A mask has a bit for each record of a page. A test needs one for each of its levels. */
 const maskWords = 16;
@@ -111,14 +113,15 @@ export class Scanner {
       const kernel = this.#kernel(part.layout);
       this.#bytes.set(part.query, this.#query);
       isLate = false;
-      const list = out + 8 * scatteredAtOnce;
       if ('test' in part) {
-        compared += this.#listPassing(kernel, part, list >> 2, (listed) =>
-          collect(kernel.scanListed(this.#query, list, listed, sources, best.limit, out)),
-        );
+        const isWide = this.sharePassing(part, 128) * scatteredCost > 1;
+        compared += isWide
+          ? this.#scanAndTest(kernel, part, sources, best)
+          : this.#testAndScan(kernel, part, sources, best);
         continue;
       }
       if ('records' in part) {
+        const list = out + 8 * scatteredAtOnce;
         for (let at = 0; at < part.records.length; at += scatteredAtOnce) {
           const records = part.records.subarray(at, at + scatteredAtOnce);
           this.#words.set(records, list >> 2);
@@ -145,39 +148,76 @@ export class Scanner {
     return { ...best.sorted(), isPartial, compared };
   }
 
-  /** Returns how many records of the pages pass their test. */
-  countPassing(layout: Layout, pages: TestedPages): number {
-    return this.#listPassing(this.#kernel(layout), pages, this.#out >> 2, () => {});
+  /** Estimates from so many records which share of all passes the test. */
+  sharePassing({ runs, test }: TestedPages, samples: number): number {
+    let passing = 0;
+    for (let sample = 0; sample < samples; sample += 1) {
+      const run = Math.floor((sample * runs.length) / 2 / samples);
+      if (this.#passes(test, run, (sample * 7919) % runs[2 * run + 1]!)) passing += 1;
+    }
+    return passing / samples;
   }
 
-  /** Writes the addresses of the records that pass to `#words` from `list` on, some at a time. Returns their number. */
-  #listPassing(
+  /** Scans all records, and tests only those that would be among the best. Returns how many it has read. */
+  #scanAndTest(
     kernel: Kernel,
     { runs, test, recordBytes }: TestedPages,
-    list: number,
-    onListed: (count: number) => void,
+    sources: number,
+    best: Best,
   ): number {
-    const words = this.#words;
-    const mask = this.#masks;
-    let listed = 0;
-    let passing = 0;
+    let compared = 0;
     for (let run = 0; run < runs.length; run += 2) {
       const page = runs[run]!;
+      const written = kernel.scan(this.#query, page, runs[run + 1]!, sources, best.limit, this.#out);
+      for (let at = this.#out >> 2; at < written >> 2; at += 2)
+        if (this.#passes(test, run >> 1, (this.#words[at]! - page) / recordBytes))
+          best.add(this.#words[at]!, this.#floats[at + 1]!, 0);
+      compared += runs[run + 1]!;
+    }
+    return compared;
+  }
+
+  /** Tests all records, and scans those that pass. Returns their number. */
+  #testAndScan(
+    kernel: Kernel,
+    { runs, test, recordBytes }: TestedPages,
+    sources: number,
+    best: Best,
+  ): number {
+    const words = this.#words;
+    const list = this.#out + 8 * scatteredAtOnce;
+    let listed = 0;
+    let compared = 0;
+    const scanListed = (): void => {
+      const written = kernel.scanListed(this.#query, list, listed, sources, best.limit, this.#out);
+      for (let at = this.#out >> 2; at < written >> 2; at += 2)
+        best.add(words[at]!, this.#floats[at + 1]!, 0);
+      compared += listed;
+      listed = 0;
+    };
+    for (let run = 0; run < runs.length; run += 2) {
       const count = runs[run + 1]!;
-      this.#fillMask(kernel, test, { run: run >> 1, count }, mask);
+      this.#fillMask(kernel, test, { run: run >> 1, count }, this.#masks);
       for (let first = 0; first < count; first += 32) {
-        let bits = words[mask + (first >> 5)]! & (count - first < 32 ? (1 << (count - first)) - 1 : -1);
+        let bits = words[this.#masks + (first >> 5)]! & (count - first < 32 ? ~(-1 << (count - first)) : -1);
         for (; bits !== 0; bits &= bits - 1) {
-          words[list + listed++] = page + (first + 31 - Math.clz32(bits & -bits)) * recordBytes;
-          if (listed < scatteredAtOnce) continue;
-          onListed(listed);
-          passing += listed;
-          listed = 0;
+          words[(list >> 2) + listed++] = runs[run]! + (first + 31 - Math.clz32(bits & -bits)) * recordBytes;
+          if (listed === scatteredAtOnce) scanListed();
         }
       }
     }
-    if (listed > 0) onListed(listed);
-    return passing + listed;
+    if (listed > 0) scanListed();
+    return compared;
+  }
+
+  /** Tests the record at this place of a run. */
+  #passes(test: FieldTest<Uint32Array>, run: number, place: number): boolean {
+    if (test.kind === 'tags') {
+      const chunk = test.column[run]!;
+      return chunk === 0 || passes(this.#words[(chunk >>> 2) + place]!, test.tags);
+    }
+    const partPasses = (part: FieldTest<Uint32Array>): boolean => this.#passes(part, run, place);
+    return test.kind === 'and' ? test.parts.every(partPasses) : test.parts.some(partPasses);
   }
 
   /** Sets the bits of the records of one run that pass the test. It may overwrite the later masks. */

@@ -20,8 +20,8 @@ import { hasKey, keyOf, keyTextsOf, Segment } from './segment.ts';
 
 /** Searches wait for the end of a time slice, so it is short. */
 const sliceMs = 2;
-/** So many pages of a segment are enough to estimate how many records pass a test. */
-const sampledPages = 100;
+/** So many records of a segment are enough to plan a search by how many pass a test. */
+const sampledRecords = 2000;
 /** The hash table has this many parts, which grow one by one, so that no step takes long. */
 const tableParts = 64;
 
@@ -236,8 +236,8 @@ export class CodeStore implements Disposable {
     const parts = segments.map((segment, at) => {
       const { layout, codebook } = segment;
       const query = encodeQuery(queries[at]!, layout, codebook.vectors.dimension);
-      if (among === null) return { layout, query, ...segment.plan(query) };
-      if ('kind' in among) return { layout, query, ...tested(segment, segment.plan(null).runs, among) };
+      if (among === null) return { layout, query, ...segment.plan(goal.enough && query) };
+      if ('kind' in among) return { layout, query, ...tested(segment, among) };
       return { layout, query, records: listed!.get(segment) ?? new Uint32Array() };
     });
     const scanned = await arena.scan({ ...goal, parts, sources: source.bit });
@@ -269,14 +269,9 @@ export class CodeStore implements Disposable {
   /** Estimates the share of the records that pass a test. */
   sharePassing(test: ColumnTest): number {
     let passing = 0;
-    for (const segment of this.#segments.values()) {
-      const all = segment.plan(null).runs;
-      const step = Math.ceil(all.length / 2 / sampledPages);
-      const runs = all.filter((_, at) => (at >> 1) % step === 0);
-      const sampled = runs.reduce((sum, count, at) => sum + (at % 2) * count, 0);
-      const found = this.#arena.scanner.countPassing(segment.layout, tested(segment, runs, test));
-      passing += (found * segment.count) / Math.max(1, sampled);
-    }
+    for (const segment of this.#segments.values())
+      if (segment.count > 0)
+        passing += segment.count * this.#arena.scanner.sharePassing(tested(segment, test), sampledRecords);
     return passing / Math.max(1, this.records);
   }
 
@@ -411,14 +406,15 @@ export class CodeStore implements Disposable {
   }
 }
 
-function tested({ layout }: Segment, runs: Uint32Array, whole: ColumnTest): TestedPages {
+function tested(segment: Segment, whole: ColumnTest): TestedPages {
+  const { runs } = segment.plan(null);
   const withChunks = (test: ColumnTest): TestedPages['test'] => {
     if (test.kind !== 'tags') return { kind: test.kind, parts: test.parts.map(withChunks) };
     const column = new Uint32Array(runs.length / 2);
     for (let run = 0; run < column.length; run += 1) column[run] = test.column.chunkOf(runs[2 * run]!);
     return { ...test, column };
   };
-  return { runs, recordBytes: recordBytes(layout), test: withChunks(whole) };
+  return { runs, recordBytes: recordBytes(segment.layout), test: withChunks(whole) };
 }
 
 const bucketOf = (hash: number, buckets: Uint32Array): number => (hash / tableParts) & (buckets.length - 1);
