@@ -1757,6 +1757,8 @@ export interface CodesInMemory {
   readonly bytes: number;
   /** How many codes are in memory. Replicas share theirs. */
   readonly codes: number;
+  /** Into how many cells of similar codes they are grouped. A small collection has none. */
+  readonly cells: number;
   /** The nodes whose codes are in memory. */
   readonly nodes: readonly string[];
   /** The fields of filters whose values the gateway remembers. */

@@ -123,6 +123,9 @@ const codesInMemory = z
     collection: z.string(),
     bytes: z.int(),
     codes: z.int().describe('How many codes are in memory. Replicas share theirs.'),
+    cells: z
+      .int()
+      .describe('Into how many cells of similar codes they are grouped. A small collection has none.'),
     nodes: z.array(z.string()).describe('The nodes whose codes are in memory.'),
     fields: z.array(z.string()).describe('The fields of filters whose values the gateway remembers.'),
     neededBytes: z.int().nullable().describe('About how much the collection needs, if it does not fit.'),

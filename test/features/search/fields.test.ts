@@ -187,13 +187,10 @@ test('a field stays with its rows when they move into cells', async () => {
   const search = { id: 'a1', filter: { n: { $lte: 100 } } };
   await cluster.query(0, insertSql('growing', 'a', 30_000, 60));
   await untilByFields(cluster.client(), 'growing', search);
-  const bytesNow = async () => (await codesInMemory(cluster.client(), 'growing'))!.bytes;
-  const before = await bytesNow();
   await cluster.query(0, insertSql('growing', 'b', 1000, 60));
-  // The pages of cells are not full.
   const hasCells = async (): Promise<boolean> => {
     await explainExact('growing', search);
-    return (await bytesNow()) > 1.1 * before;
+    return (await codesInMemory(cluster.client(), 'growing'))!.cells > 0;
   };
   await eventually('the codes are in cells', hasCells, longWait);
   expect(await explainExact('growing', search)).toMatchObject({ fields: ['n'], compared: 200 });

@@ -8,7 +8,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
 import { Prng } from '../../simulation/prng.ts';
-import { buildIndex, searchUntilInMemory } from './vector-index.ts';
+import { buildIndex, searchUntilInMemory, untilInCells } from './vector-index.ts';
 
 type Vector = readonly number[];
 const k = 10;
@@ -95,9 +95,11 @@ beforeAll(async () => {
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 /** Creates a collection, and returns a way to measure the recall of searches in it. */
-async function create(shapeName: ShapeName, { dimension, rows }: { dimension: number; rows: number }) {
+async function create(
+  shapeName: ShapeName,
+  { name, dimension, rows }: { name: string; dimension: number; rows: number },
+) {
   const { metric, row, question }: Shape = shapes[shapeName];
-  const name = `${shapeName}_${dimension}`;
   const space = new Space(dimension);
   const api = cluster.client();
   await api.collections.put(name, { dimension, metric, metadataIndex: false });
@@ -151,7 +153,7 @@ async function create(shapeName: ShapeName, { dimension, rows }: { dimension: nu
 
 describe.each(shapeNames)('%s', (shape) => {
   test('binary codes give the recall that was asked for, in the gateway and in SQL', async () => {
-    const collection = await create(shape, { dimension: 300, rows: 5000 });
+    const collection = await create(shape, { name: shape, dimension: 300, rows: 5000 });
     const questions = await collection.questions(100);
     const measured = {
       gateway: (await collection.inGateway(questions, 0.99)).recall,
@@ -166,12 +168,9 @@ describe.each(shapeNames)('%s', (shape) => {
 });
 
 describe('with cells', () => {
-  /** The cells are made in the background. Searches with the least recall then soon leave some out. */
-  async function createWithCells(shape: ShapeName) {
-    const collection = await create(shape, { dimension: 60, rows: 32_000 });
-    const questions = await collection.questions(20, common);
-    const hasCells = async () => (await collection.inGateway(questions, 0.5)).stoppedEarly > 0;
-    await eventually('searches leave out cells', hasCells, longWait);
+  async function createWithCells(shape: ShapeName, name: string = shape) {
+    const collection = await create(shape, { name: `${name}_in_cells`, dimension: 60, rows: 32_000 });
+    await untilInCells(cluster.client(), `${name}_in_cells`);
     return collection;
   }
 
@@ -188,7 +187,7 @@ describe('with cells', () => {
   });
 
   test('searches leave out cells while that is harmless, and read all again when the questions change', async () => {
-    const collection = await createWithCells('rare_topics');
+    const collection = await createWithCells('rare_topics', 'changing');
     const ask = async (count: number, make?: Shape['question']) =>
       collection.inGateway(await collection.questions(count, make), 0.99);
     expect(await ask(100, common)).toEqual({ recall: 1, stoppedEarly: 0 });

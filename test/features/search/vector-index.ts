@@ -118,6 +118,13 @@ export async function untilByFields(
 export const codesInMemory = async (api: PgquorumClient, name: string) =>
   (await api.cluster.health()).searchMemory?.collections.find(({ collection }) => collection === name);
 
+export const untilInCells = (api: PgquorumClient, name: string) =>
+  eventually(
+    `the codes of ${name} are in cells`,
+    async () => (await codesInMemory(api, name))!.cells > 0,
+    longWait,
+  );
+
 /** SQL for a random vector. It refers to `row`, so that Postgres computes a new vector for each row. */
 export const randomVectorSql = (dimension: number, row: string): string =>
   `(select array_agg(random() - 0.5) from generate_series(1, ${dimension}) where ${row} is not null)::vector`;

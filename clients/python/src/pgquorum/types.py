@@ -1988,6 +1988,8 @@ class CodesInMemory(TypedDict):
     bytes: int
     codes: int
     """How many codes are in memory. Replicas share theirs."""
+    cells: int
+    """Into how many cells of similar codes they are grouped. A small collection has none."""
     nodes: Sequence[str]
     """The nodes whose codes are in memory."""
     fields: Sequence[str]

@@ -38,6 +38,7 @@ export interface CodesInMemory {
   readonly collection: string;
   readonly bytes: number;
   readonly codes: number;
+  readonly cells: number;
   /** The nodes whose codes are in memory. Searches on other nodes let Postgres scan the codes. */
   readonly nodes: readonly string[];
   /** The fields by which the gateway filters the codes of at least one node. */

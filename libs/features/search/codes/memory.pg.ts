@@ -106,6 +106,7 @@ export class SearchMemory implements Disposable {
         collection: name,
         bytes: logs.values().reduce((sum, { fields }) => sum + (fields?.bytes ?? 0), store?.bytes ?? 0),
         codes: store?.records ?? 0,
+        cells: store?.cells ?? 0,
         nodes: [...logs].flatMap(([node, { loaded }]) => (loaded === null ? [] : node)).sort(),
         fields: [...new Set(logs.values().flatMap(({ fields }) => fields?.names ?? []))].sort(),
         neededBytes: overflow?.neededBytes ?? null,

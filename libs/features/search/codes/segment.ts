@@ -98,6 +98,11 @@ export class Segment implements Disposable {
     return this.#addresses.size * pageBytes + (this.#centroids?.bytes ?? 0);
   }
 
+  /** How many cells the records are in. 0 while there are none, and while records are moved. */
+  get cells(): number {
+    return this.#unassigned.length === 0 ? (this.#centroids?.count ?? 0) : 0;
+  }
+
   get needsCells(): boolean {
     return this.#addsLeft <= 0 && this.#count * this.#size >= dividedBytesMin;
   }

@@ -120,6 +120,10 @@ export class CodeStore implements Disposable {
     return this.#segments.values().reduce((sum, { count }) => sum + count, 0);
   }
 
+  get cells(): number {
+    return this.#segments.values().reduce((sum, { cells }) => sum + cells, 0);
+  }
+
   get needsRewrite(): boolean {
     return this.#closedBits !== 0 || this.#segments.values().some(({ needsCells }) => needsCells);
   }
