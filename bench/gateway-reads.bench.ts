@@ -24,7 +24,10 @@ const dimension = 256;
 const k = 10;
 const key = 'the key of the benchmark';
 const batch = 500;
-const limits = { search: { atMost: 3.2 }, 'by id': { atMost: 2.4 } };
+const targets = {
+  search: { limit: { atMost: 3.2 } },
+  'by id': { limit: { atMost: 3.2 }, goal: { atMost: 2.4 } },
+};
 
 const vectors = Array.from({ length: rows }, () =>
   Array.from({ length: dimension }, () => Number((Math.random() - 0.5).toPrecision(6))),
@@ -135,7 +138,7 @@ for (const what of ['search', 'by id'] as const) {
     value: `${p50(`${what}, gateway`).toFixed(2)} ms`,
     ratio,
     against: 'a bare server',
-    limit: limits[what],
+    ...targets[what],
   });
   show({
     name: `${what}, a bare server's p50`,

@@ -30,7 +30,7 @@ import {
   size,
   title,
   whole,
-  type Limit,
+  type Threshold,
 } from './setup/figures.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { addresses, startPair, type Pair } from './setup/servers.ts';
@@ -54,7 +54,7 @@ const workloads = {
 type Workload = keyof typeof workloads;
 
 /** For the rates with the peer. */
-const limits: Partial<Record<Workload, Limit>> = { single: { atLeast: 0.54 }, bulk: { atLeast: 0.36 } };
+const limits: Partial<Record<Workload, Threshold>> = { single: { atLeast: 0.54 }, bulk: { atLeast: 0.36 } };
 
 async function makeTable({ servers, origin }: Pair, name: string, workload: Workload, conflicts: object) {
   const columns = `id int primary key, balance bigint not null, name text, email text, city text, notes jsonb,

@@ -12,7 +12,7 @@ import { availableParallelism } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { PgquorumClient } from '../libs/client/index.ts';
-import { chosen, finish, full, median, say, show, size, title, type Limit } from './setup/figures.ts';
+import { chosen, finish, full, median, say, show, size, title, type Threshold } from './setup/figures.ts';
 import { StartedCluster } from './setup/npm-start.ts';
 
 const seconds = size('SECONDS', 15);
@@ -173,7 +173,7 @@ async function measure(cluster: StartedCluster): Promise<[sharded: Figures, with
 }
 
 /** For the ratios to the smallest cluster. */
-const limits: Partial<Record<keyof Figures, Limit>> = {
+const limits: Partial<Record<keyof Figures, Threshold>> = {
   upsertMs: { atMost: 1.8 },
   rowMs: { atMost: 2.1 },
   scaledRowMs: { atMost: 1.25 },

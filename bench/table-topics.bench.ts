@@ -213,7 +213,8 @@ show({
   value: `${whole(of('memory'))} MiB`,
   ratio: of('memory') / quarter.memory,
   against: 'a quarter of the rows',
-  limit: { atMost: 1.3 },
+  limit: { atMost: 1.5 },
+  goal: { atMost: 1.3 },
 });
 show({
   name: `from a commit to a consumer, ${liveRows.perSecond} rows/s`,

@@ -21,7 +21,7 @@ import {
   size,
   title,
   whole,
-  type Limit,
+  type Threshold,
 } from './setup/figures.ts';
 import {
   addresses,
@@ -44,7 +44,7 @@ interface Workload {
   /** The number of rows that are written to one table before the next table has its turn. */
   readonly blockRows: number;
   /** For the rate of the collection, as a ratio to that of the plain table. */
-  readonly limit: Limit;
+  readonly limit: Threshold;
   /** Creates all data of a block. The returned function sends it. */
   prepare(source: RowSource, prefix: string): (clients: readonly pg.Client[], table: Table) => Promise<void>;
 }
@@ -190,7 +190,7 @@ function reportCpu(phase: string, { cpuMs }: Rates): void {
     });
 }
 
-function report(phase: string, { plain, versioned }: Rates, limit: Limit): void {
+function report(phase: string, { plain, versioned }: Rates, limit: Threshold): void {
   const ratio = median(versioned.map((found, block) => found / plain[block]!));
   show({ name: `${phase}, plain table`, value: `${whole(median(plain))} rows/s` });
   show({

@@ -6,14 +6,18 @@
  */
 import { figureOf } from './bench-results.mjs';
 
+const load = { bench: 'beside-weaviate', name: 'loading in batches of 200, 2 clients' };
+
 /** A bar has its label, its benchmark, and the name of its figure there. With `isTime`, a smaller figure is better. */
 const wanted = [
   {
-    title: 'Beside Weaviate: 33,000 rows of 384 dimensions, three nodes, writes to a majority',
+    title: `Beside Weaviate: ${figureOf(load)?.title}`,
     bars: [
       { label: 'Single writes, 16 clients', bench: 'beside-weaviate', name: 'single upserts, 16 clients' },
-      { label: 'Loading in batches', bench: 'beside-weaviate', name: 'loading in batches of 200, 2 clients' },
-      { label: 'Searches at recall 0.98, 8 clients', bench: 'beside-weaviate', name: 'searches at 0.98' },
+      { label: 'Loading in batches', ...load },
+      { label: 'Searches at equal recall, 8 clients', bench: 'beside-weaviate', name: 'no filter' },
+      { label: 'With a new filter that 10 % pass', bench: 'beside-weaviate', name: 'new filter, 10 % pass' },
+      { label: 'With a new filter that 1 % pass', bench: 'beside-weaviate', name: 'new filter, 1 % pass' },
       {
         label: 'One write at a time',
         bench: 'beside-weaviate',

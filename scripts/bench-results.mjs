@@ -1,5 +1,5 @@
 /** Reads the figures that the benchmarks have recorded in bench/results. */
-import { existsSync, readFileSync } from 'node:fs';
+import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from './prepare.mjs';
 
@@ -15,7 +15,14 @@ function resultOf(bench) {
   return result;
 }
 
-const sourceOf = (bench) => readFileSync(join(projectRoot, `bench/${bench.split('.')[0]}.bench.ts`), 'utf8');
+/** Whether a benchmark may show this figure. Names are put together from parts, which may be in bench/setup. */
+function mayShow(bench, name) {
+  const setup = readdirSync(join(projectRoot, 'bench/setup')).map((file) => `setup/${file}`);
+  const source = [`${bench.split('.')[0]}.bench.ts`, ...setup]
+    .map((file) => readFileSync(join(projectRoot, 'bench', file), 'utf8'))
+    .join();
+  return name.split(/[:,] |\d[\d.]*/).every((part) => source.includes(part));
+}
 
 /**
  * Returns the first figure with this name whose title contains `title`. Returns undefined if the benchmark has no
@@ -24,7 +31,7 @@ const sourceOf = (bench) => readFileSync(join(projectRoot, `bench/${bench.split(
 export function figureOf({ bench, name, title = '' }) {
   if (!hasResult(bench)) return undefined;
   const named = resultOf(bench).figures.filter((candidate) => candidate.name === name);
-  if (named.length === 0 && sourceOf(bench).includes(`name: '${name}'`)) return undefined;
+  if (named.length === 0 && mayShow(bench, name)) return undefined;
   const figure = named.find((candidate) => candidate.title.includes(title));
   if (figure === undefined)
     throw new Error(

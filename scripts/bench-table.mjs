@@ -15,10 +15,13 @@ const results = {
     ['loading in batches', 'loading in batches of 200, 2 clients', "Weaviate's rate"],
     ['processor until indexed', 'processor time until all is indexed', "Weaviate's time"],
     ['searches by default', 'searches by default', "Weaviate's rate"],
-    ['at recall 0.98', 'searches at 0.98', "Weaviate's rate"],
-    ['at 0.995', 'searches at 0.995', "Weaviate's rate"],
-    ['10 % pass a filter', 'searches at 0.995, 10 % pass', "Weaviate's rate"],
-    ['1 % pass', 'searches at 0.995, 1 % pass', "Weaviate's rate"],
+    ['at recall 0.99 or more', 'no filter', "Weaviate's rate"],
+    ['a new filter, 50 % pass', 'new filter, 50 % pass', "Weaviate's rate"],
+    ['10 % pass', 'new filter, 10 % pass', "Weaviate's rate"],
+    ['1 % pass', 'new filter, 1 % pass', "Weaviate's rate"],
+    ['a new filter, 50 % pass', 'new filter, 50 % pass: against no filter', 'our rate without one'],
+    ['10 % pass', 'new filter, 10 % pass: against no filter', 'our rate without one'],
+    ['1 % pass', 'new filter, 1 % pass: against no filter', 'our rate without one'],
     ['one write at a time', 'one upsert, one client, median', "Weaviate's time"],
   ],
   'table-topics': [
@@ -37,17 +40,24 @@ const results = {
   ],
   'vector-index': [
     ['a search at recall 0.98', 'no filter, at 0.98: async', 'the time of `hnsw`'],
-    ['10 % pass a filter', '10 % pass, at 0.98: async', 'the time of `hnsw`'],
-    ['1 % pass', '1 % pass, at 0.98: async', 'the time of `hnsw`'],
+    ['a new filter, 10 % pass', 'new filter, 10 % pass, at 0.98: async', 'the time of `hnsw`'],
+    ['1 % pass', 'new filter, 1 % pass, at 0.98: async', 'the time of `hnsw`'],
+    ['a repeated filter on an array', 'repeated filter on an array, all cells', 'that without one'],
+    ['a new one', 'new filter on an array, all cells', 'that without one'],
     ['a search during a load', 'a search during the load', 'an idle one'],
     ['`pgquorum.search`', 'no filter: pgquorum.search', 'the time of `order by`'],
+    ['50 % pass a filter', 'new filter, 50 % pass: pgquorum.search', 'the time of `order by`'],
+    ['10 % pass', 'new filter, 10 % pass: pgquorum.search', 'the time of `order by`'],
+    ['1 % pass', 'new filter, 1 % pass: pgquorum.search', 'the time of `order by`'],
+    ['1 % pass, with an index', 'new filter, 1 % pass, indexed: pgquorum.search', 'the time of `order by`'],
     ['processor for inserts', 'inserts of 100 rows: async', 'that without an index'],
   ],
   million: [
     ['loading', 'loading the rest, until all is indexed'],
     ['a search at recall 0.98', 'no filter, at 0.98', 'that in a quarter', 'among all'],
-    ['10 % pass a filter', '10 % pass, at 0.98', 'that in a quarter', 'among all'],
-    ['1 % pass', '1 % pass, at 0.98', 'that in a quarter', 'among all'],
+    ['a new filter, 50 % pass', 'new filter, 50 % pass, all cells', 'that without one', 'among all'],
+    ['10 % pass', 'new filter, 10 % pass, all cells', 'that without one', 'among all'],
+    ['1 % pass', 'new filter, 1 % pass, all cells', 'that without one', 'among all'],
     ['memory of the gateway', 'highest resident memory of the gateway', '400 MiB', 'among all'],
     ['a new gateway has the codes', 'until it compares the codes'],
     ['a node joins', 'a join, until all is indexed'],
@@ -127,21 +137,37 @@ const missing = readdirSync(join(projectRoot, 'bench'))
   .filter((bench) => !(bench in results));
 if (missing.length > 0) throw new Error(`the table has no row for ${missing.join(', ')}`);
 
-function limitText(limit) {
-  if (limit === undefined) return '';
-  return 'atLeast' in limit ? `at least ${limit.atLeast}` : `at most ${limit.atMost}`;
+function thresholdText(threshold) {
+  if (threshold === undefined) return '';
+  return 'atLeast' in threshold ? `at least ${threshold.atLeast}` : `at most ${threshold.atMost}`;
+}
+
+function goalText(goal, ratio) {
+  if (goal === undefined) return '';
+  const isMet =
+    typeof ratio === 'number' && ('atLeast' in goal ? ratio >= goal.atLeast : ratio <= goal.atMost);
+  return `${isMet ? 'met' : '**missed**'}: ${thresholdText(goal)}`;
 }
 
 const line = (cells) => `| ${cells.join(' | ')} |`;
-const head = ['benchmark', 'what', 'pgquorum', 'compared with its baseline', 'limit'];
+const head = ['benchmark', 'what', 'pgquorum', 'compared with its baseline', 'limit', 'goal'];
 const lines = [line(head), line(head.map(() => '---'))];
 for (const [bench, rows] of Object.entries(results))
   for (const [at, [what, name, baseline, title]] of rows.entries()) {
-    const { value, ratio, limit } = figureOf({ bench, name, title }) ?? { value: 'not measured' };
+    const { value, ratio, limit, goal } = figureOf({ bench, name, title }) ?? { value: 'not measured' };
     const compared = typeof ratio !== 'number' ? '' : `${ratio.toFixed(2)} times ${baseline}`;
     // Further values follow a comma or a parenthesis. Percentiles have their unit only at the end.
     const first = value.replace(/^p50 ([\d.,]+), p99 .* ms$/, 'p50 $1 ms').split(/, | \(/)[0];
-    lines.push(line([at === 0 ? `[${bench}]` : '', what, first, compared, limitText(limit)]));
+    lines.push(
+      line([
+        at === 0 ? `[${bench}]` : '',
+        what,
+        first,
+        compared,
+        thresholdText(limit),
+        goalText(goal, ratio),
+      ]),
+    );
   }
 const links = Object.keys(results).map(
   (bench) => `[${bench}]: ${hasResult(bench) ? `results/${bench}.json` : `${bench}.bench.ts`}`,

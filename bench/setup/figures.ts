@@ -1,6 +1,6 @@
-/** Summarizes the results of several rounds, prints them, judges their limits, and records them on request. */
+/** Summarizes the results of several rounds, prints them, judges their limits and goals, and records them on request. */
 import { execFileSync } from 'node:child_process';
-import { mkdirSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
 import { basename, join } from 'node:path';
 import { inspect } from 'node:util';
@@ -21,41 +21,68 @@ export const rate = (count: number, ms: number): number => (count * 1000) / ms;
 
 export const whole = (value: number): string => Math.round(value).toLocaleString('en');
 
-/** A limit applies to a ratio, because times and rates differ too much between machines. */
-export type Limit = { readonly atLeast: number } | { readonly atMost: number };
+/** A threshold applies to a ratio, because times and rates differ too much between machines. */
+export type Threshold = { readonly atLeast: number } | { readonly atMost: number };
 
-export interface Figure {
+export interface Targets {
+  /** Guards against a regression: the benchmark fails if it is missed. It leaves room for noise. */
+  readonly limit?: Threshold | undefined;
+  /** What we aim for. It may be missed, and is then shown as missed. */
+  readonly goal?: Threshold | undefined;
+}
+
+export interface Figure extends Targets {
   readonly name: string;
   /** The measured value with its unit. */
   readonly value: string;
   /** The ratio to the baseline of the same run. `against` names the baseline. */
   readonly ratio?: number;
   readonly against?: string;
-  readonly limit?: Limit | undefined;
 }
 
-/** A figure also misses its limit if its ratio could not be measured. */
-function isMissed({ ratio = NaN, limit }: Figure): boolean {
-  if (limit === undefined) return false;
+export interface RecordedFigure extends Figure {
+  readonly title: string;
+  /** Only a figure that was kept from an earlier run has these two. */
+  readonly commit?: string;
+  readonly day?: string;
+}
+
+export interface Result {
+  readonly version: string;
+  readonly commit: string;
+  readonly day: string;
+  readonly figures: readonly RecordedFigure[];
+}
+
+/** A figure also misses a threshold if its ratio could not be measured. */
+export function misses(figure: Figure, target: keyof Targets): boolean {
+  const { ratio = NaN, [target]: threshold } = figure;
+  if (threshold === undefined) return false;
   if (!Number.isFinite(ratio)) return true;
-  return 'atLeast' in limit ? ratio < limit.atLeast : ratio > limit.atMost;
+  return 'atLeast' in threshold ? ratio < threshold.atLeast : ratio > threshold.atMost;
 }
 
-const limitText = (limit: Limit): string =>
-  'atLeast' in limit ? `at least ${limit.atLeast}` : `at most ${limit.atMost}`;
+function verdictOf(figure: Figure, target: keyof Targets): string[] {
+  const threshold = figure[target];
+  if (threshold === undefined) return [];
+  const text = 'atLeast' in threshold ? `at least ${threshold.atLeast}` : `at most ${threshold.atMost}`;
+  return [`${target} ${misses(figure, target) ? 'MISSED' : 'met'}: ${text}`];
+}
 
-function lineOf(figure: Figure): string {
-  const { name, value, ratio, against, limit } = figure;
+export function lineOf(figure: Figure): string {
+  const { name, value, ratio, against } = figure;
   const compared = ratio === undefined ? '' : `${ratio.toFixed(2)} of ${against}`;
-  const verdict = limit === undefined ? '' : `${isMissed(figure) ? 'MISSED' : 'met'}: ${limitText(limit)}`;
-  return `${name.padEnd(44)}${value.padStart(26)}  ${compared.padEnd(25)} ${verdict}`.trimEnd();
+  const verdicts = [...verdictOf(figure, 'limit'), ...verdictOf(figure, 'goal')].join('; ');
+  return `${name.padEnd(44)} ${value.padStart(25)}  ${compared.padEnd(25)} ${verdicts}`.trimEnd();
 }
 
 let label = '';
 
 let lastTitle = '';
 
-const shown: (Figure & { readonly title: string })[] = [];
+const shown: RecordedFigure[] = [];
+
+const skippedTitles: string[] = [];
 
 /** Adds a setting to all titles, so that no figure is printed without it. */
 export function labelTitles(setting: string): void {
@@ -85,8 +112,19 @@ export async function timed(work: () => Promise<unknown>): Promise<number> {
   return performance.now() - began;
 }
 
-/** Runs a part of a long benchmark under its title. If it fails, the benchmark fails, but its later parts still run. */
-export async function phase(about: string, work: () => Promise<void>): Promise<void> {
+/**
+ * Runs a part of a long benchmark under its title. If it fails, the benchmark fails, but its later parts still run. A
+ * part that is not chosen keeps the figures that were recorded under its title.
+ */
+export async function phase(
+  about: string,
+  work: () => Promise<void>,
+  { isChosen = true } = {},
+): Promise<void> {
+  if (!isChosen) {
+    skippedTitles.push(about + label);
+    return;
+  }
   title(about);
   try {
     say(`  this took ${whole((await timed(work)) / 1000)} s`);
@@ -99,7 +137,7 @@ export async function phase(about: string, work: () => Promise<void>): Promise<v
 /** Sets the exit code if a limit is missed, or if no figure has one. Returns the reasons. */
 export function judge(figures: readonly Figure[]): string[] {
   const reasons = figures.some(({ limit }) => limit !== undefined)
-    ? figures.filter(isMissed).map(lineOf)
+    ? figures.filter((figure) => misses(figure, 'limit')).map(lineOf)
     : [
         'no limit was judged: the chosen variants have none, or lack their baseline. Run the default variants.',
       ];
@@ -108,15 +146,31 @@ export function judge(figures: readonly Figure[]): string[] {
 }
 
 export function finish(): void {
+  for (const figure of shown) if (misses(figure, 'goal')) say(`missed its goal: ${figure.name}`);
   for (const reason of judge(shown)) say(`failed: ${reason}`);
+  if (process.env['BENCH_RECORD'] === '1') record();
 }
 
+/** The figures of an earlier result that have one of these titles. Each says when it was measured. */
+export const keptFigures = ({ commit, day, figures }: Result, titles: readonly string[]): RecordedFigure[] =>
+  figures.filter((figure) => titles.includes(figure.title)).map((figure) => ({ commit, day, ...figure }));
+
 /** These variables name programs or choose the output. All others that begin with BENCH_ change the measurement. */
-const unrecorded = /^BENCH_(INDEX|MANUAL|PROFILE|RECORD|WEAVIATE)/;
+const unrecorded = /^BENCH_(INDEX|MANUAL|PROFILE|RECORD|WEAVIATE|WEAVIATE_BIN)$/;
+
+/** The result that this run replaces, or null if there was none. It is read before the first figure is recorded. */
+let earlier: Result | null | undefined;
 
 /** Keeps the figures in bench/results. The table of bench/README.md and the chart of the README are made from them. */
 function record(): void {
   const folder = join(projectRoot, 'bench/results');
+  const bench = basename(process.argv[1]!, '.bench.js');
+  // A benchmark that ignores BENCH_INDEX has no label.
+  const hasNoIndex = label !== '' && process.env['BENCH_INDEX'] === 'none';
+  const file = join(folder, hasNoIndex ? `${bench}.no-index.json` : `${bench}.json`);
+  if (earlier === undefined)
+    earlier = existsSync(file) ? (JSON.parse(readFileSync(file, 'utf8')) as Result) : null;
+  const kept = earlier?.version === packageVersion() ? keptFigures(earlier, skippedTitles) : [];
   const settings = Object.entries(process.env).filter(
     ([name]) => name.startsWith('BENCH_') && !unrecorded.test(name),
   );
@@ -128,14 +182,10 @@ function record(): void {
     cores: availableParallelism(),
     settings: Object.fromEntries(settings),
     variants: process.argv.slice(2),
-    figures: shown,
+    figures: [...shown, ...kept],
   };
-  const name = basename(process.argv[1]!, '.bench.js');
-  // A benchmark that ignores BENCH_INDEX has no label.
-  const file =
-    label !== '' && process.env['BENCH_INDEX'] === 'none' ? `${name}.no-index.json` : `${name}.json`;
   mkdirSync(folder, { recursive: true });
-  writeFileSync(join(folder, file), `${JSON.stringify(result, null, 2)}\n`);
+  writeFileSync(file, `${JSON.stringify(result, null, 2)}\n`);
 }
 
 /** The number of rounds of each measurement. BENCH_ROUNDS sets it. */
