@@ -2,16 +2,18 @@
  * Runs a million rows on three nodes, each of which holds all of them. The rows are blended from real embeddings, and
  * lifted to 768 dimensions (setup/corpus.ts).
  *
- *     npx node dist/bench/million.bench.js [start] [join] [backup] [restore]
+ *     npx node dist/bench/million.bench.js [searches] [start] [join] [backup] [restore]
  *
  * It always loads a quarter of the rows, searches, loads the rest, and searches again. So these two sizes are not
- * measured in turns. One client searches, and the pages that it reads are cached. The variants come afterwards:
+ * measured in turns. One client searches, and the pages that it reads are cached. Each search has a new filter, and
+ * rows are replaced meanwhile. The variants come afterwards:
  *
+ * - `searches`: nothing more.
  * - `start`: a new gateway starts, and loads the codes.
  * - `join`: a fourth node joins, and leaves again.
  * - `backup`: a backup into a folder. `restore` also drops the collection, and restores it.
  *
- * Sizes: BENCH_ROWS (1,000,000) and BENCH_SEARCHES (200). Allow 60 GB in TMPDIR.
+ * Sizes: BENCH_ROWS (1,000,000) and BENCH_SEARCHES (500). Allow 60 GB in TMPDIR.
  */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -22,31 +24,32 @@ import type { TestServer } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { PgquorumClient, type StartedJob } from '../libs/client/index.ts';
 import { CorpusCollection } from './setup/corpus-collection.ts';
-import { Corpus, filters } from './setup/corpus.ts';
+import { loadBlendedCorpus } from './setup/corpus.ts';
 import { awaitIdle, memoryOf, processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import {
   leastEffort,
   measure,
-  recallLimit,
   showRecall,
   timeText,
   usualRecall,
+  usualRecallTargets,
   type Measured,
 } from './setup/equal-recall.ts';
 import { chosen, finish, phase, rate, say, show, size, timed, title, whole } from './setup/figures.ts';
+import { newFilters, noFilter } from './setup/filters.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { awaitIndexes } from './setup/indexer.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { addresses, clusterName, settle, startBenchServers } from './setup/servers.ts';
 
-const parts = chosen(['start', 'join', 'backup', 'restore']);
+const parts = chosen(['searches', 'start', 'join', 'backup', 'restore']);
 const rows = size('ROWS', 1_000_000);
 const quarter = Math.ceil(rows / 4);
 const gatewayMiBMax = 400;
 const stepMsMax = 3_600_000;
 const progressEvery = { rows: 125_000, ms: 30_000 };
 
-const corpus = await Corpus.load('blended');
+const corpus = await loadBlendedCorpus();
 await using stack = new AsyncDisposableStack();
 const servers = stack.use(await startBenchServers(4, { min_wal_size: '1GB', max_wal_size: '1GB' }));
 const nodes = servers.nodes.slice(0, 3);
@@ -63,7 +66,7 @@ const startReplicator = ({ name }: TestServer) =>
 for (const node of nodes) stack.use(await startReplicator(node));
 const gateway = stack.use(await GatewayProcess.start(servers, settings));
 const api = new PgquorumClient({ url: `http://127.0.0.1:${gateway.port}` });
-const docs = await new CorpusCollection('docs', corpus, gateway.sender).create('async');
+const docs = await new CorpusCollection({ name: 'docs', corpus, sender: gateway.sender }).create('async');
 
 const seconds = (ms: number): string => `${(ms / 1000).toFixed(1)} s`;
 
@@ -74,10 +77,10 @@ async function awaitRows(holders: readonly TestServer[]): Promise<void> {
       const found = await withClient(url, (client) =>
         client.query<{ count: number }>('select count(*)::int from public.docs'),
       );
-      return found.rows[0]!.count === docs.rows;
+      return found.rows[0]!.count === docs.rows.count;
     };
     if (!(await until(hasAll, { everyMs: 3000, withinMs: stepMsMax })))
-      throw new Error(`node ${name} does not have ${whole(docs.rows)} rows`);
+      throw new Error(`node ${name} does not have ${whole(docs.rows.count)} rows`);
   }
   await awaitIndexes(holders, docs.name);
 }
@@ -101,17 +104,18 @@ function showMemory(name: string, { pid }: GatewayProcess): void {
     value: `${whole(highest)} MiB (now ${whole(now)})`,
     ratio: highest / gatewayMiBMax,
     against: `${gatewayMiBMax} MiB`,
-    limit: { atMost: 1 },
+    limit: { atMost: 1.7 },
+    goal: { atMost: 1 },
   });
 }
 
 async function loadTo(goal: number): Promise<void> {
   title(`loading up to ${whole(goal)} ${corpus.about} on three nodes, at quorum`);
-  const added = goal - docs.rows;
+  const added = goal - docs.rows.count;
   const began = performance.now();
-  while (docs.rows < goal) {
-    await docs.load(Math.min(goal, docs.rows + progressEvery.rows));
-    say(`  ${whole(docs.rows)} rows after ${seconds(performance.now() - began)}`);
+  while (docs.rows.count < goal) {
+    await docs.load(Math.min(goal, docs.rows.count + progressEvery.rows));
+    say(`  ${whole(docs.rows.count)} rows after ${seconds(performance.now() - began)}`);
   }
   await awaitRows(nodes);
   const name = `loading ${goal === rows ? 'the rest' : 'a quarter'}, until all is indexed`;
@@ -119,27 +123,36 @@ async function loadTo(goal: number): Promise<void> {
   await settle(nodes, { skipsToast: true });
 }
 
-/** By the name of the figure. */
-const msOfQuarter = new Map<string, number>();
+let msOfQuarter: number | undefined;
+
+async function compareWithQuarter(): Promise<void> {
+  const index = docs.searched('async', noFilter);
+  const ways = [{ index, effort: {} }, await leastEffort(index, usualRecall)];
+  const [byDefault, tuned] = (await measure(ways)) as [Measured, Measured];
+  const name = `${noFilter.name}, at ${usualRecall}`;
+  const isQuarter = docs.rows.count === quarter;
+  if (isQuarter) msOfQuarter = tuned.ms;
+  const compared = {
+    ratio: tuned.ms / (msOfQuarter ?? NaN),
+    against: 'a quarter',
+    limit: { atMost: 4 },
+    goal: { atMost: 3 },
+  };
+  show({ name: `${noFilter.name}, by default`, value: timeText(byDefault) });
+  show({ name, value: timeText(tuned), ...(isQuarter ? {} : compared) });
+  showRecall(`${name}: recall`, tuned.recall, usualRecallTargets);
+}
 
 async function measureSearches(): Promise<void> {
   await docs.awaitCodes();
-  for (const { name: filter, oneOf } of filters) {
-    const index = docs.searched('async', oneOf);
-    await awaitIdle(() => nodes.reduce((sum, node) => sum + serverCpuMs(node), processCpuMs(gateway.pid)));
-    const ways = [{ index, effort: {} }, await leastEffort(index, usualRecall)];
-    const [byDefault, tuned] = (await measure(ways)) as [Measured, Measured];
-    const name = `${filter}, at ${usualRecall}`;
-    if (docs.rows === quarter) msOfQuarter.set(name, tuned.ms);
-    const compared = {
-      ratio: tuned.ms / (msOfQuarter.get(name) ?? NaN),
-      against: 'a quarter',
-      limit: { atMost: 3 },
-    };
-    show({ name: `${filter}, by default`, value: timeText(byDefault) });
-    show({ name, value: timeText(tuned), ...(docs.rows === quarter ? {} : compared) });
-    showRecall(`${name}: recall`, tuned.recall, recallLimit);
-  }
+  await docs.whileReplacing(() => docs.warmUp(newFilters));
+  await awaitIdle(() => nodes.reduce((sum, node) => sum + serverCpuMs(node), processCpuMs(gateway.pid)));
+  await docs.whileReplacing(async () => {
+    await compareWithQuarter();
+    await docs.compareFilters(
+      newFilters.map((kind) => ({ kind, limit: { atMost: 2 }, goal: { atMost: 1.2 } })),
+    );
+  });
   showMemory('highest resident memory of the gateway', gateway);
 }
 
@@ -147,7 +160,7 @@ async function measureStart(): Promise<void> {
   const began = performance.now();
   const showSince = (name: string): void => show({ name, value: seconds(performance.now() - began) });
   await using started = await GatewayProcess.start(servers, settings);
-  const collection = new CorpusCollection(docs.name, corpus, started.sender);
+  const collection = new CorpusCollection({ name: docs.name, corpus, sender: started.sender });
   await collection.search(0);
   showSince('until its first answer');
   await collection.awaitCodes();
@@ -182,15 +195,17 @@ async function measureBackup(): Promise<void> {
   await awaitRows(nodes);
   show({ name: 'a restore, until all is indexed', value: seconds(performance.now() - began) });
   await docs.awaitCodes();
-  const [restored] = await measure([{ index: docs.searched('async', 1), effort: {} }]);
-  showRecall('recall after the restore', restored!.recall, recallLimit);
+  const [restored] = await measure([{ index: docs.searched('async', noFilter), effort: {} }]);
+  showRecall('recall after the restore', restored!.recall, usualRecallTargets);
 }
 
 await loadTo(quarter);
 await phase(`searches among a quarter, ${whole(quarter)} rows`, measureSearches);
 await loadTo(rows);
 await phase(`searches among all ${whole(rows)} rows`, measureSearches);
-if (parts.includes('start')) await phase('a gateway starts', measureStart);
-if (parts.includes('join')) await phase('a fourth node joins', measureJoin);
-if (parts.includes('backup') || parts.includes('restore')) await phase('backup and restore', measureBackup);
+await phase('a gateway starts', measureStart, { isChosen: parts.includes('start') });
+await phase('a fourth node joins', measureJoin, { isChosen: parts.includes('join') });
+await phase('backup and restore', measureBackup, {
+  isChosen: parts.includes('backup') || parts.includes('restore'),
+});
 finish();

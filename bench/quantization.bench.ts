@@ -16,7 +16,7 @@ import { connect } from '#core/postgres/connect.pg.ts';
 import { wantedIndexes } from '#core/ddl/indexes/wanted.ts';
 import { embeddingDimension, embeddingModel, realEmbeddings } from '#testing/real-embeddings.ts';
 import { showRecall } from './setup/equal-recall.ts';
-import { chosen, finish, median, say, show, size, title, whole, type Limit } from './setup/figures.ts';
+import { chosen, finish, median, say, show, size, title, whole, type Threshold } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { HttpSender } from './setup/http-sender.ts';
 import { recallOf } from './setup/search-cases.ts';
@@ -121,7 +121,7 @@ const line = ({ quantization, options, recall, ms }: Measured): string =>
   `${quantization}${JSON.stringify(options) ?? ''} ${recall.toFixed(3)}, ${ms.toFixed(1)} ms`;
 
 /** An entry of HNSW has about 300 bytes beside its vector. So `halfvec` saves less than half. */
-const sizeLimits: Partial<Record<Quantization, Limit>> = {
+const sizeLimits: Partial<Record<Quantization, Threshold>> = {
   halfvec: { atMost: 0.6 },
   binary: { atMost: 0.2 },
 };
@@ -157,7 +157,7 @@ async function compare(dimension: number): Promise<void> {
     // The guide on search shows this case.
     const limit = dimension === embeddingDimension && name === 'k = 10' ? { atLeast: 0.98 } : undefined;
     for (const { quantization, recall } of measured.slice(0, ways.length))
-      showRecall(`recall, ${quantization}, ${name}`, recall, limit);
+      showRecall(`recall, ${quantization}, ${name}`, recall, { limit });
   }
   for (const quantization of quantizations)
     await gateway.send('DELETE', `/v1/collections/docs_${quantization}`);

@@ -34,7 +34,7 @@ import {
   size,
   title,
   whole,
-  type Limit,
+  type Threshold,
 } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { HttpSender } from './setup/http-sender.ts';
@@ -65,7 +65,7 @@ const batch = 1000;
 const recallMargin = 0.01;
 const efOfWeaviate = [32, 64, 100, 150, 250, 400, 800];
 /** By case: for the time of `async` as a ratio to `hnsw`, and for that of `hnsw` as a ratio to the SQL. */
-const limits: Record<'async' | 'hnsw', Record<string, Limit>> = {
+const limits: Record<'async' | 'hnsw', Record<string, Threshold>> = {
   async: { 'no filter': { atMost: 1.5 }, '10 %': { atMost: 1.9 } },
   hnsw: { 'no filter': { atMost: 3.3 }, '10 %': { atMost: 2.9 } },
 };
@@ -283,11 +283,11 @@ async function compareIndexes(): Promise<void> {
     const indexOf = (kind: string, collection: string): Searched => ({
       name: kind,
       efforts: kind === 'async' ? efforts.codes : efforts.graph,
-      truth,
-      ask: (at, effort) => askGateway(questions[at]!, collection, effort),
+      questions: questions.length,
+      ask: async (at, effort) => recallOf(await askGateway(questions[at]!, collection, effort), truth[at]!),
     });
     await compareSearches(searchCase.name, [indexOf('hnsw', 'docs'), indexOf('async', name)], {
-      byDefault: limits.async[searchCase.name],
+      byDefault: { limit: limits.async[searchCase.name] },
     });
   }
 }

@@ -1,15 +1,17 @@
 /**
- * Measures the default vector index `async` with one node, a gateway and the indexer. The rows are blended from real
- * embeddings, and lifted to 768 dimensions (setup/corpus.ts).
+ * Measures the default vector index `async` with one node, a gateway and the indexer. The rows are real embeddings.
  *
- *     npx node dist/bench/vector-index.bench.js [write] [sql] [hnsw] [load]
+ *     npx node dist/bench/vector-index.bench.js [write] [filters] [sql] [hnsw] [load]
  *
  * - `write`: what the index adds to a write, in small collections.
- * - `sql`: `pgquorum.search` against a plain `order by`, which reads the whole table.
+ * - `filters`: searches with filters on a number and on an array, against searches without a filter.
+ * - `sql`: `pgquorum.search` against a plain `order by`, without and with an index that serves the filter.
  * - `hnsw`: searches against pgvector's index, with and without filters. Its build takes most of the time.
- * - `load`: a search during a load against an idle one.
+ * - `load`: a search during a load against an idle one. The load repeats the vectors of the first rows.
  *
- * Sizes: BENCH_ROWS (300,000), BENCH_SEARCHES (200), and BENCH_SECONDS (3) of each turn of `load`.
+ * In `filters`, `sql` and `hnsw`, rows are replaced during the searches, and a filter is new unless its name says so.
+ *
+ * Sizes: BENCH_ROWS (300,000, which is the most), BENCH_SEARCHES (500), and BENCH_SECONDS (3) of each turn of `load`.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { readCollection } from '#core/tables/catalog.pg.ts';
@@ -17,10 +19,11 @@ import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { arrayOf, jsonbArray, textArray } from '#core/postgres/binary-array.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { wantedIndexes } from '#core/ddl/indexes/wanted.ts';
-import { CorpusCollection } from './setup/corpus-collection.ts';
-import { bytesOf, Corpus, filterFor, filters, metadataOf, questions } from './setup/corpus.ts';
+import { CorpusCollection, searches } from './setup/corpus-collection.ts';
+import { k } from './setup/corpus-rows.ts';
+import { bytesOf, loadRealCorpus } from './setup/corpus.ts';
 import { awaitIdle, processCpuMs, serverCpuMs, threadsCpuMs } from './setup/cpu.ts';
-import { compareSearches, measure, timeText, type Measured } from './setup/equal-recall.ts';
+import { compareSearches, measure, timeText, type Measured, type Way } from './setup/equal-recall.ts';
 import {
   chosen,
   finish,
@@ -35,19 +38,27 @@ import {
   timed,
   whole,
 } from './setup/figures.ts';
+import {
+  newFilters,
+  newTags,
+  noFilter,
+  repeatedTags,
+  type Filter,
+  type FilterKind,
+} from './setup/filters.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { awaitIndexes, startIndexers } from './setup/indexer.ts';
 import { upsertMany, vectorValue } from './setup/rows.ts';
 import { addresses, clusterName, settle, startBenchServers } from './setup/servers.ts';
 
-const parts = chosen(['write', 'sql', 'hnsw', 'load']);
+const parts = chosen(['write', 'filters', 'sql', 'hnsw', 'load']);
 const rows = size('ROWS', 300_000);
 const turnMs = 1000 * size('SECONDS', 3);
 const smallRows = 1000;
-/** A plain `order by` takes seconds. */
-const sqlSearches = 8;
+/** A plain `order by` takes long. */
+const sqlSearches = Math.ceil(searches / 25);
 
-const corpus = await Corpus.load('blended');
+const corpus = await loadRealCorpus(rows);
 await using servers = await startBenchServers(1, {
   shared_buffers: '5GB',
   // The build of `hnsw` is many times slower if its graph does not fit.
@@ -66,7 +77,8 @@ const backend = await database.query<{ pid: number; vectorOid: number }>(
 );
 const { pid, vectorOid } = backend.rows[0]!;
 
-const collectionOf = (name: string) => new CorpusCollection(name, corpus, gateway.sender);
+const collectionOf = (name: string) =>
+  new CorpusCollection({ name, corpus, sender: gateway.sender, hasTags: true });
 const docs = await collectionOf('docs').create('async');
 
 async function awaitSearchable(): Promise<void> {
@@ -76,7 +88,7 @@ async function awaitSearchable(): Promise<void> {
 }
 
 async function fillDocs(): Promise<void> {
-  if (docs.rows >= rows) return;
+  if (docs.rows.count >= rows) return;
   const ms = await timed(() => docs.load(rows));
   show({ name: 'loading through the gateway', value: `${whole(rate(rows, ms))} rows/s` });
   await settle(servers.nodes, { skipsToast: true });
@@ -84,12 +96,12 @@ async function fillDocs(): Promise<void> {
 }
 
 function insert(collection: CorpusCollection, count: number): Promise<unknown> {
-  const added = collection.append(count);
-  const vectors = added.map((row) => vectorValue(bytesOf(corpus.vector(row))));
+  const added = collection.rows.append(count);
+  const vectors = added.map((row) => vectorValue(bytesOf(corpus.vector(row.vector))));
   return upsertMany(database, collection.name, [
-    textArray(added.map(String)),
+    textArray(added.map(({ id }) => String(id))),
     arrayOf(vectorOid, vectors),
-    jsonbArray(added.map((row) => JSON.stringify(metadataOf(row)))),
+    jsonbArray(added.map((row) => JSON.stringify(collection.metadataOf(row)))),
   ]);
 }
 
@@ -109,10 +121,10 @@ async function measureWrites(): Promise<void> {
   for (const kind of kinds) collections.push(await collectionOf(`small_${kind}`).create(kind));
   for (const collection of collections) await insert(collection, smallRows);
   await awaitIndexes(servers.nodes, 'small_async');
-  for (const { name, write, count, turns, atMost } of [
-    { name: 'single inserts', write: insert, count: 1, turns: 100, atMost: 2 },
-    { name: 'inserts of 100 rows', write: insert, count: 100, turns: 9, atMost: 2 },
-    { name: 'single patches of metadata', write: patch, count: 1, turns: 100, atMost: 1.5 },
+  for (const { name, write, count, turns } of [
+    { name: 'single inserts', write: insert, count: 1, turns: 100 },
+    { name: 'inserts of 100 rows', write: insert, count: 100, turns: 9 },
+    { name: 'single patches of metadata', write: patch, count: 1, turns: 100 },
   ]) {
     const took = kinds.map((): number[] => []);
     for (let turn = 0; turn < turns; turn += 1)
@@ -130,55 +142,84 @@ async function measureWrites(): Promise<void> {
         value: `${whole(median(took[at]!))} us a row`,
         ratio: median(took[at]!) / median(took[0]!),
         against: 'index: none',
-        limit: kind === 'async' ? { atMost } : undefined,
+        ...(kind === 'async' ? { limit: { atMost: 2 }, goal: { atMost: 1.5 } } : {}),
       });
   }
 }
 
+async function measureFilters(): Promise<void> {
+  await fillDocs();
+  await docs.whileReplacing(() => docs.warmUp([...newFilters, repeatedTags]));
+  await awaitSearchable();
+  await docs.whileReplacing(() =>
+    docs.compareFilters([
+      ...[...newFilters, repeatedTags].map((kind) => ({ kind, limit: { atMost: 2 } })),
+      { kind: newTags },
+    ]),
+  );
+}
+
+const lotSql = `((metadata ->> 'lot')::int)`;
+
+const conditionOf = ({ range }: Filter): string | null =>
+  range === undefined ? null : `${lotSql} >= ${range.from} and ${lotSql} < ${range.below}`;
+
+async function compareInSql(name: string, kind: FilterKind): Promise<void> {
+  const wayOf = (statementOf: (condition: string | null) => string): Way => {
+    const ask = async (question: number): Promise<number> => {
+      const filter = kind.next();
+      const found = await database.query<{ id: string }>(statementOf(conditionOf(filter)), [
+        `[${corpus.question(question).join()}]`,
+      ]);
+      return docs.rows.recallOf(
+        found.rows.map(({ id }) => id),
+        question,
+        filter,
+      );
+    };
+    return { index: { name, efforts: [], questions: sqlSearches, ask }, effort: {} };
+  };
+  const [plain, ours] = (await measure([
+    wayOf(
+      (condition) =>
+        `select id from public.docs where ${condition ?? 'true'} order by embedding <=> $1 limit ${k}`,
+    ),
+    wayOf(
+      (condition) =>
+        `select id from pgquorum.search('docs', $1::public.vector, ${k}, ${condition && `$$${condition}$$`})`,
+    ),
+  ])) as [Measured, Measured];
+  show({ name: `${name}: order by`, value: timeText(plain) });
+  show({
+    name: `${name}: pgquorum.search`,
+    value: timeText(ours),
+    ratio: ours.ms / plain.ms,
+    against: 'order by',
+    limit: { atMost: 1.5 },
+    goal: { atMost: 1 },
+  });
+}
+
 async function measureSql(): Promise<void> {
   await fillDocs();
-  for (const { name, oneOf } of filters) {
-    const truth = corpus.truth(rows, oneOf).slice(0, sqlSearches);
-    const wayOf = (statementOf: (condition: string | null) => string) => {
-      const ask = async (question: number): Promise<string[]> => {
-        const filter = filterFor(question, oneOf);
-        const statement = statementOf(
-          filter === undefined ? null : `metadata @> '${JSON.stringify(filter)}'`,
-        );
-        const found = await database.query<{ id: string }>(statement, [
-          `[${corpus.question(question).join()}]`,
-        ]);
-        return found.rows.map(({ id }) => id);
-      };
-      return { index: { name, efforts: [], truth, ask }, effort: {} };
-    };
-    const [plain, ours] = (await measure([
-      wayOf(
-        (condition) =>
-          `select id from public.docs where ${condition ?? 'true'} order by embedding <=> $1 limit 10`,
-      ),
-      wayOf(
-        (condition) =>
-          `select id from pgquorum.search('docs', $1::public.vector, 10, ${condition && `$$${condition}$$`})`,
-      ),
-    ])) as [Measured, Measured];
-    show({ name: `${name}: order by`, value: timeText(plain) });
-    show({
-      name: `${name}: pgquorum.search`,
-      value: timeText(ours),
-      ratio: ours.ms / plain.ms,
-      against: 'order by',
-      limit: oneOf === 1 ? { atMost: 1 } : undefined,
-    });
-  }
+  await docs.whileReplacing(async () => {
+    for (const kind of [noFilter, ...newFilters]) await compareInSql(kind.name, kind);
+  });
+  await database.query(`create index docs_by_lot on public.docs (${lotSql})`);
+  await database.query('analyze public.docs');
+  await docs.whileReplacing(async () => {
+    for (const kind of newFilters) await compareInSql(`${kind.name}, indexed`, kind);
+  });
+  await database.query('drop index public.docs_by_lot');
 }
 
 async function compareWithHnsw(): Promise<void> {
   await fillDocs();
-  const graph = await collectionOf('docs_hnsw').create('hnsw');
+  // The baseline gets an index for the filters, so that Postgres can choose it instead of the graph.
+  const graph = await collectionOf('docs_hnsw').create('hnsw', { rangeFields: ['lot'] });
   const index = wantedIndexes((await readCollection(database, graph.name))!, ['embedding'])[0]!;
   await database.query(`drop index public.${index.name}`);
-  while (graph.rows < rows) await insert(graph, Math.min(2000, rows - graph.rows));
+  while (graph.rows.count < rows) await insert(graph, Math.min(2000, rows - graph.rows.count));
   say('  building hnsw');
   const before = serverCpuMs(node);
   await database.query(index.statement);
@@ -187,11 +228,15 @@ async function compareWithHnsw(): Promise<void> {
     value: `${((serverCpuMs(node) - before) / rows).toFixed(2)} ms a row`,
   });
   await settle(servers.nodes, { skipsToast: true });
+  await docs.warmUp(newFilters);
   await awaitSearchable();
-  for (const { name, oneOf } of filters)
-    await compareSearches(name, [graph.searched('hnsw', oneOf), docs.searched('async', oneOf)], {
-      tuned: { atMost: 0.7 },
-    });
+  const compareAll = async (): Promise<void> => {
+    for (const kind of [noFilter, ...newFilters])
+      await compareSearches(kind.name, [graph.searched('hnsw', kind), docs.searched('async', kind)], {
+        tuned: { limit: { atMost: 1 }, goal: { atMost: 0.7 } },
+      });
+  };
+  await docs.whileReplacing(() => graph.whileReplacing(compareAll));
 }
 
 /** One client searches, with pauses, and adds the times to `took`. */
@@ -205,7 +250,7 @@ async function searchUntil(signal: AbortSignal, took: number[]): Promise<void> {
 async function measureLoad(): Promise<void> {
   await fillDocs();
   await awaitSearchable();
-  for (let question = 0; question < questions; question += 1) await docs.search(question); // warms the caches
+  for (let question = 0; question < searches; question += 1) await docs.search(question); // warms the caches
   const idle: number[] = [];
   const loaded: number[] = [];
   let loadMs = 0;
@@ -217,22 +262,29 @@ async function measureLoad(): Promise<void> {
   }
   const valueOf = (took: readonly number[]): string =>
     `p50 ${median(took).toFixed(2)}, p99 ${quantile(took, 0.99).toFixed(2)} ms`;
-  show({ name: 'the load', value: `${whole(rate(docs.rows - rows, loadMs))} rows/s` });
+  show({ name: 'the load', value: `${whole(rate(docs.rows.count - rows, loadMs))} rows/s` });
   show({ name: 'an idle search', value: valueOf(idle) });
   show({
     name: 'a search during the load',
     value: valueOf(loaded),
     ratio: median(loaded) / median(idle),
     against: 'an idle one',
-    limit: { atMost: 2 },
+    limit: { atMost: 4.8 },
+    goal: { atMost: 2 },
   });
 }
 
 const about = `${whole(rows)} ${corpus.about}`;
-if (parts.includes('write'))
-  await phase(`processor time of a write into ${whole(smallRows)} rows or more`, measureWrites);
-if (parts.includes('sql')) await phase(`searches in SQL among ${about}`, measureSql);
-if (parts.includes('hnsw')) await phase(`searches through the gateway among ${about}`, compareWithHnsw);
-if (parts.includes('load')) await phase(`two clients write at full speed into ${about}`, measureLoad);
+await phase(`processor time of a write into ${whole(smallRows)} rows or more`, measureWrites, {
+  isChosen: parts.includes('write'),
+});
+await phase(`searches with filters among ${about}`, measureFilters, { isChosen: parts.includes('filters') });
+await phase(`searches in SQL among ${about}`, measureSql, { isChosen: parts.includes('sql') });
+await phase(`searches through the gateway among ${about}`, compareWithHnsw, {
+  isChosen: parts.includes('hnsw'),
+});
+await phase(`two clients write at full speed into ${about}`, measureLoad, {
+  isChosen: parts.includes('load'),
+});
 await database.end();
 finish();

@@ -6,8 +6,10 @@ import { loadSync, type ServiceDefinition } from '@grpc/proto-loader';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { until } from '#core/platform/loops.ts';
 import { CorpusCollection } from './corpus-collection.ts';
-import { bytesOf, filterFor, metadataOf, type Corpus } from './corpus.ts';
-import { efforts, type Effort } from './equal-recall.ts';
+import { k, type Row } from './corpus-rows.ts';
+import { bytesOf, type Corpus } from './corpus.ts';
+import type { Effort } from './equal-recall.ts';
+import { lotOf, type Filter } from './filters.ts';
 import { HttpSender } from './http-sender.ts';
 import { awaitIndexes } from './indexer.ts';
 import { StartedCluster } from './npm-start.ts';
@@ -15,11 +17,11 @@ import { startWeaviateCluster } from './weaviate-cluster.ts';
 
 export interface System {
   readonly name: string;
-  readonly efforts: readonly Effort[];
-  /** Writes these rows of the corpus at QUORUM. */
-  write(rows: readonly number[]): Promise<void>;
-  /** The first search with another effort may take long, and must run alone. */
-  search(question: number, oneOf: number, effort: Effort): Promise<string[]>;
+  /** Writes at QUORUM. */
+  readonly write: (rows: readonly Row[]) => Promise<void>;
+  /** Holds for all later searches. */
+  setEffort(effort: Effort): Promise<void>;
+  search(question: number, filter: Filter): Promise<string[]>;
   /** Waits until searches have all rows in their index. */
   awaitIndexed(): Promise<void>;
   /** The processor time of all its processes, including those that have ended. */
@@ -54,7 +56,7 @@ export async function startOurs(corpus: Corpus, stack: AsyncDisposableStack): Pr
   const { http, grpc, nodes } = cluster.addresses;
   const sender = stack.adopt(new HttpSender(Number(new URL(http).port)), (opened) => opened.close());
   const collection = 'docs';
-  const docs = await new CorpusCollection(collection, corpus, sender).create('async');
+  const docs = await new CorpusCollection({ name: collection, corpus, sender }).create('async');
   const call = connectTo(
     {
       address: grpc,
@@ -64,25 +66,29 @@ export async function startOurs(corpus: Corpus, stack: AsyncDisposableStack): Pr
     },
     stack,
   );
+  let effort: Effort = {};
   return {
     name: 'pgquorum',
-    efforts: efforts.codes,
     write: async (rows) => {
       const vectors = rows.map((row) => ({
-        id: String(row),
-        embedding: { f32le: bytesOf(corpus.vector(row)) },
-        metadataJson: JSON.stringify(metadataOf(row)),
+        id: String(row.id),
+        embedding: { f32le: bytesOf(corpus.vector(row.vector)) },
+        metadataJson: JSON.stringify(docs.metadataOf(row)),
       }));
       const request = { collection, vectors, options: { consistency: 'quorum' } };
       const { results } = await call<{ results: { error?: { detail: string } }[] }>('Upsert', request);
       for (const { error } of results) if (error !== undefined) throw new Error(error.detail);
     },
-    search: async (question, oneOf, effort) => {
+    setEffort: (wanted) => {
+      effort = wanted;
+      return Promise.resolve();
+    },
+    search: async (question, filter) => {
       const { matches } = await call<{ matches: { id: string }[] }>('Search', {
         collection,
         embedding: { f32le: bytesOf(corpus.question(question)) },
-        k: 10,
-        filterJson: JSON.stringify(filterFor(question, oneOf)),
+        k,
+        filterJson: JSON.stringify(filter.json),
         ...effort,
       });
       return matches.map(({ id }) => id);
@@ -99,10 +105,43 @@ export async function startOurs(corpus: Corpus, stack: AsyncDisposableStack): Pr
 
 /** With this `ef`, Weaviate chooses it. */
 const efDefault = -1;
+/** By default, a shard compares all rows that pass a filter if they are fewer than this. */
+const flatCutoffDefault = 40_000;
 const uuidPrefix = '00000000-0000-4000-8000-';
 
+/** What Weaviate cannot change after the load. */
+export interface WeaviateSettings {
+  readonly program: string;
+  readonly shards: number;
+  /** The bits of a dimension: 8 or 1 with the quantization `rq`, and 32 without quantization. */
+  readonly bits: number;
+  /** The `maxConnections` of the graph. Its `efConstruction` is four times that, as by default. */
+  readonly connections: number;
+}
+
+function searchConfigOf({ efSearch = efDefault, strategy }: Effort): object {
+  if (strategy === undefined)
+    return { ef: efSearch, filterStrategy: 'acorn', flatSearchCutoff: flatCutoffDefault };
+  if (strategy === 'flat') return { ef: efSearch, filterStrategy: 'acorn', flatSearchCutoff: 2 ** 31 };
+  return { ef: efSearch, filterStrategy: strategy, flatSearchCutoff: 1 };
+}
+
+function weaviateFilterOf({ json, range }: Filter): object | undefined {
+  if (json === undefined) return undefined;
+  if (range === undefined)
+    throw new Error(`only ranges are translated for Weaviate, not ${JSON.stringify(json)}`);
+  const target = { property: 'lot' };
+  return {
+    operator: 'AND',
+    operands: [
+      { operator: 'AT_LEAST', target, value: range.from },
+      { operator: 'BELOW', target, value: range.below },
+    ],
+  };
+}
+
 export async function startWeaviate(
-  program: string,
+  { program, shards, bits, connections }: WeaviateSettings,
   corpus: Corpus,
   stack: AsyncDisposableStack,
 ): Promise<System> {
@@ -119,30 +158,32 @@ export async function startWeaviate(
   await ask('POST', 'schema', {
     class: collection,
     vectorizer: 'none',
-    vectorIndexConfig: { distance: 'cosine', maxConnections: 16, efConstruction: 64, ef: efDefault },
+    vectorIndexConfig: {
+      distance: 'cosine',
+      maxConnections: connections,
+      efConstruction: 4 * connections,
+      ...(bits === 32 ? {} : { rq: { enabled: true, bits } }),
+      // It repairs the graph around replaced rows every five minutes. That would fall into a turn of either system.
+      cleanupIntervalSeconds: 86_400,
+      ...searchConfigOf({}),
+    },
+    shardingConfig: { desiredCount: shards },
     replicationConfig: { factor: 3 },
-    properties: Object.keys(metadataOf(0)).map((name) => ({ name, dataType: ['int'] })),
+    properties: [{ name: 'lot', dataType: ['int'], indexRangeFilters: true, indexFilterable: false }],
   });
-  const schema = JSON.parse(await ask('GET', `schema/${collection}`)) as {
-    vectorIndexConfig: { ef: number };
-  };
   const address = `127.0.0.1:${cluster.grpcPort}`;
   const call = connectTo(
     { address, folder: 'bench/setup', file: 'weaviate.proto', name: 'weaviate.v1.Weaviate' },
     stack,
   );
-  const objectOf = (row: number): object => {
-    const { by10, by100 } = metadataOf(row);
-    return {
-      collection,
-      uuid: uuidPrefix + String(row).padStart(12, '0'),
-      vector: bytesOf(corpus.vector(row)),
-      properties: { plain: { fields: { by10: { numberValue: by10 }, by100: { numberValue: by100 } } } },
-    };
-  };
+  const objectOf = ({ id, vector }: Row): object => ({
+    collection,
+    uuid: uuidPrefix + String(id).padStart(12, '0'),
+    vector: bytesOf(corpus.vector(vector)),
+    properties: { plain: { fields: { lot: { numberValue: lotOf(vector) } } } },
+  });
   return {
     name: 'Weaviate',
-    efforts: efforts.graph,
     write: async (rows) => {
       const { errors } = await call<{ errors: object[] }>('BatchObjects', {
         rows: rows.map(objectOf),
@@ -150,21 +191,17 @@ export async function startWeaviate(
       });
       if (errors.length > 0) throw new Error(`Weaviate refused a row: ${JSON.stringify(errors[0])}`);
     },
-    search: async (question, oneOf, { efSearch = efDefault }) => {
-      if (schema.vectorIndexConfig.ef !== efSearch) {
-        schema.vectorIndexConfig.ef = efSearch;
-        await ask('PUT', `schema/${collection}`, schema);
-      }
-      const [filter] = Object.entries(filterFor(question, oneOf) ?? {}).map(([property, value]) => ({
-        operator: 'EQUAL',
-        target: { property },
-        value,
-      }));
+    setEffort: async (effort) => {
+      const schema = JSON.parse(await ask('GET', `schema/${collection}`)) as { vectorIndexConfig: object };
+      Object.assign(schema.vectorIndexConfig, searchConfigOf(effort));
+      await ask('PUT', `schema/${collection}`, schema);
+    },
+    search: async (question, filter) => {
       const { matches } = await call<{ matches: { metadata: { uuid: string } }[] }>('Search', {
         collection,
         near: { vector: bytesOf(corpus.question(question)) },
-        limit: 10,
-        filter,
+        limit: k,
+        filter: weaviateFilterOf(filter),
         properties: { all: true },
         metadata: { uuid: true, distance: true },
         usesCurrentApi: true,
@@ -174,7 +211,7 @@ export async function startWeaviate(
     awaitIndexed: async () => {
       const isIndexed = async (): Promise<boolean> =>
         !/"vectorQueueLength":[1-9]/.test(await ask('GET', 'nodes?output=verbose'));
-      if (!(await until(isIndexed, { everyMs: 1000, withinMs: 600_000 })))
+      if (!(await until(isIndexed, { everyMs: 1000, withinMs: 3_600_000 })))
         throw new Error('Weaviate has not indexed its rows');
     },
     cpuMs: () => cluster.cpuMs(),

@@ -25,6 +25,7 @@ function settingsOf(place: number, folder: string): Record<string, string> {
     HOME: folder,
     PERSISTENCE_DATA_PATH: join(folder, 'data'),
     ASYNC_INDEXING: 'true',
+    INDEX_RANGEABLE_IN_MEMORY: 'true',
     DISABLE_TELEMETRY: 'true',
     AUTHENTICATION_ANONYMOUS_ACCESS_ENABLED: 'true',
     DEFAULT_VECTORIZER_MODULE: 'none',

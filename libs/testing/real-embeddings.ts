@@ -132,11 +132,14 @@ export async function realEmbeddings(): Promise<
   return { kind: 'available', texts, rows, embed };
 }
 
+const outputOf = async (python: string, program: string, input: string): Promise<Buffer> =>
+  readFileSync(await outputFileOf(python, program, input));
+
 /**
- * Runs a Python program, and returns what it writes to the file that its argument names. The output is cached, so the
- * program runs only once for each input.
+ * Runs a Python program, which writes to the file that its argument names, and returns the path of that output. The
+ * output is cached, so the program runs only once for each input.
  */
-export async function outputOf(python: string, program: string, input: string): Promise<Buffer> {
+export async function outputFileOf(python: string, program: string, input: string): Promise<string> {
   const folder = join(machineCacheDir(), 'real-embeddings');
   const file = join(folder, createHash('sha256').update(program).update(input).digest('hex').slice(0, 16));
   mkdirSync(folder, { recursive: true, mode: 0o755 });
@@ -147,7 +150,7 @@ export async function outputOf(python: string, program: string, input: string): 
       if (ran.code !== 0) throw new Error(ran.stderr.trim().split('\n').at(-1));
       renameSync(`${file}.new`, file);
     }
-    return readFileSync(file);
+    return file;
   } finally {
     lock.release();
   }
