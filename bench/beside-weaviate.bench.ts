@@ -65,7 +65,7 @@ const weaviate = {
   connections: size('WEAVIATE_CONNECTIONS', 16),
 };
 const searchClients = 8;
-/** Recalls that differ by less are equal. Otherwise a few lucky answers of ours would cost Weaviate a far higher `ef`. */
+/** Recalls that differ by less are equal. Otherwise a few lucky answers would cost Weaviate a far higher `ef`. */
 const recallTolerance = 0.001;
 const ourEfforts = [allCells, ...[0.995, 0.998, 0.999, 0.9999].map((recall) => ({ recall }))];
 

@@ -236,7 +236,9 @@ async function compareWithHnsw(): Promise<void> {
         tuned: { limit: { atMost: 1 }, goal: { atMost: 0.7 } },
       });
   };
-  await docs.whileReplacing(() => graph.whileReplacing(compareAll));
+  await graph.rows.rank();
+  // The rows of the baseline stay. Replacing them in its graph would take a large part of a core from both sides.
+  await docs.whileReplacing(compareAll);
 }
 
 /** One client searches, with pauses, and adds the times to `took`. */

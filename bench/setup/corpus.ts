@@ -64,7 +64,7 @@ interface Ranked {
   readonly files: readonly string[];
   readonly questions: number;
   /** Python that defines `cosines(questions)`. It returns the cosines of these questions with so many vectors. */
-  cosinesProgram(vectors: number): string;
+  readonly cosinesProgram: (vectors: number) => string;
 }
 
 async function rank({ files, questions, cosinesProgram }: Ranked, rows: number): Promise<Ranking> {

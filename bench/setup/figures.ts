@@ -1,4 +1,4 @@
-/** Summarizes the results of several rounds, prints them, judges their limits and goals, and records them on request. */
+/** Summarizes several rounds, prints the figures, judges their limits and goals, and records them on request. */
 import { execFileSync } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
