@@ -11,7 +11,7 @@ import { projectRoot } from './prepare.mjs';
  */
 const results = {
   'beside-weaviate': [
-    ['single writes, 16 clients', 'single upserts, 16 clients', "Weaviate's rate"],
+    ['16 clients write', 'single upserts, 16 clients', "Weaviate's rate"],
     ['loading in batches', 'loading in batches of 200, 2 clients', "Weaviate's rate"],
     ['processor until indexed', 'processor time until all is indexed', "Weaviate's time"],
     ['searches by default', 'searches by default', "Weaviate's rate"],
@@ -139,7 +139,7 @@ if (missing.length > 0) throw new Error(`the table has no row for ${missing.join
 
 function thresholdText(threshold) {
   if (threshold === undefined) return '';
-  return 'atLeast' in threshold ? `at least ${threshold.atLeast}` : `at most ${threshold.atMost}`;
+  return 'atLeast' in threshold ? `≥ ${threshold.atLeast}` : `≤ ${threshold.atMost}`;
 }
 
 function goalText(goal, ratio) {
