@@ -4,7 +4,7 @@
  * Security Policy forbids it.
  */
 import { DomUtils, ElementType, parseDocument } from 'htmlparser2';
-import { codeBlock, collapsed, heading, paragraph } from './markdown.ts';
+import { codeBlock, collapsed, escaped, heading } from './markdown.ts';
 
 type Node = ReturnType<typeof parseDocument>['children'][number];
 type Element = Extract<Node, { attribs: unknown }>;
@@ -17,8 +17,7 @@ interface Block {
 
 const wordsOf = (list: string): ReadonlySet<string> => new Set(list.trim().split(/\s+/));
 
-const skippedTags = wordsOf(`
-  title script style noscript template nav svg canvas iframe object audio video button select textarea dialog`);
+const skippedTags = wordsOf('title desc script style noscript template nav canvas iframe object audio video');
 const skippedRoles = wordsOf('navigation banner contentinfo search doc-toc doc-index');
 /** The classes and ids with which DocBook, Sphinx, Texinfo, MediaWiki and others mark their navigation. */
 const skippedNames = wordsOf(`
@@ -27,8 +26,9 @@ const skippedNames = wordsOf(`
 /** The title of such a box is no heading: the text after the box does not belong to it. */
 const boxNames = wordsOf('note tip warning caution important admonition sidebar');
 const blockTags = wordsOf(`
-  address article aside blockquote body caption center dd details div dl dt fieldset figcaption figure footer form h1 h2
-  h3 h4 h5 h6 header hr li main ol p pre section summary table td th tr ul`);
+  address article aside blockquote body button caption center dd details dialog div dl dt fieldset figcaption figure
+  footer form h1 h2 h3 h4 h5 h6 header hr legend li main ol option p pre section summary table td text textarea th tr
+  ul`);
 
 /** The encoding that the page declares. Otherwise UTF-8 if the bytes are valid in it, or else that of old pages. */
 export function encodingOfHtml(bytes: Uint8Array): string {
@@ -82,10 +82,11 @@ function isInside({ parent }: Element, test: (ancestor: Element) => boolean): bo
 function isSkipped(element: Element): boolean {
   const { name, attribs, children } = element;
   if (skippedTags.has(name) || skippedRoles.has(attribs['role'] ?? '') || 'hidden' in attribs) return true;
+  if (name === 'dialog' && !('open' in attribs)) return true;
   // The classes of these two describe the layout of the page, and a section's id is made from its heading.
   if (name === 'html' || name === 'body') return false;
   if (classesOf(element).some((word) => skippedNames.has(word))) return true;
-  if (skippedNames.has(attribs['id']?.toLowerCase() ?? ''))
+  if (!isHeading(element) && skippedNames.has(attribs['id']?.toLowerCase() ?? ''))
     return DomUtils.findOne(isProse, children) === null;
   if (name === 'header' || name === 'footer')
     return (
@@ -97,13 +98,15 @@ function isSkipped(element: Element): boolean {
 
 const isProse = ({ name, children }: Element): boolean => name === 'p' && textOf(children).length > 40;
 
-/** Whether nearly all letters of the element are in links to the same site. */
+/** The number of characters that are no white space. */
+const signsIn = (nodes: Node[]): number => DomUtils.textContent(nodes).replaceAll(/\s+/g, '').length;
+
+/** Whether all text of the element is in links to the same site. */
 function isMenu({ children }: Element): boolean {
   const isLocalLink = ({ name, attribs }: Element): boolean =>
     name === 'a' && /^(?![a-z]+:|\/\/)./i.test(attribs['href'] ?? '');
   const links = DomUtils.findAll(isLocalLink, children);
-  const letters = (nodes: Node[]): number => DomUtils.textContent(nodes).replaceAll(/\P{L}+/gu, '').length;
-  return links.length >= 2 && letters(links) >= 0.9 * letters(children);
+  return links.length >= 2 && signsIn(links) >= signsIn(children);
 }
 
 /** The text with its white space. `apart` is put around each block. */
@@ -123,7 +126,7 @@ function blocksOf(nodes: readonly Node[]): Block[] {
   let words = '';
   const endParagraph = (): void => {
     const text = collapsed(words);
-    if (text !== '') blocks.push({ text: paragraph(text) });
+    if (text !== '') blocks.push({ text: escaped(text) });
     words = '';
   };
   const visit = (node: Node): void => {
@@ -168,19 +171,21 @@ function markerOf(item: Element): string {
   return `${parent.children.filter(isElement).indexOf(item) + 1}.`;
 }
 
-/** Returns undefined for a table that only lays out the page. */
+/** Returns undefined for a table that only lays out the page, or that has text outside of its rows. */
 function tableOf({ children }: Element): Block[] | undefined {
   const isLayout = (inner: Element): boolean => isHeading(inner) || inner.name === 'table';
   if (DomUtils.findOne(isLayout, children) !== null) return undefined;
-  const cellText = (cell: Element): string => collapsed(textOf(cell.children)).replaceAll('|', '\\|');
-  const rows = DomUtils.findAll(({ name }) => name === 'tr', children).map((row) =>
-    row.children.filter(isElement).map(cellText),
+  const cellText = (cell: Element): string => escaped(collapsed(textOf(cell.children)));
+  const elements = DomUtils.findAll(({ name }) => name === 'tr', children).map((row) =>
+    row.children.filter(isElement),
   );
+  const captions = DomUtils.findAll(({ name }) => name === 'caption', children);
+  if (signsIn([...captions, ...elements.flat()]) !== signsIn(children)) return undefined;
+  const rows = elements.map((cells) => cells.map(cellText));
   const width = rows.reduce((most, cells) => Math.max(most, cells.length), 0);
   if (width < 2 || rows.length < 2) return undefined;
   const line = (cell: (at: number) => string): string =>
     `| ${Array.from({ length: width }, (_, at) => cell(at)).join(' | ')} |`;
   const [header, ...body] = rows.map((cells) => line((at) => cells[at] ?? ''));
-  const caption = blocksOf(DomUtils.findAll(({ name }) => name === 'caption', children));
-  return [...caption, { text: [header, line(() => '---'), ...body].join('\n') }];
+  return [...blocksOf(captions), { text: [header, line(() => '---'), ...body].join('\n') }];
 }

@@ -3,7 +3,7 @@
  * paragraphs follow from the gaps between them, and headings from the outline, or else from the sizes of the fonts.
  */
 import { getResolvedPDFJS, type getDocumentProxy } from 'unpdf';
-import { collapsed, heading, paragraph } from './markdown.ts';
+import { collapsed, escaped, heading } from './markdown.ts';
 import { FileError } from './table.ts';
 
 type Pdf = Awaited<ReturnType<typeof getDocumentProxy>>;
@@ -113,12 +113,12 @@ async function outlineOf(pdf: Pdf): Promise<OutlineEntry[]> {
   return entries;
 }
 
-/** A line of a table of contents or of an index: a row of dots, and page numbers. */
-const isListing = ({ text }: Line): boolean => /(\. ?){5}[\divx, ]+$/.test(text);
+/** Shortens the rows of dots in tables of contents and price lists, which would only use up model tokens. */
+const withShortLeaders = (line: Line): Line => ({ ...line, text: line.text.replaceAll(/(\. ?){8,}/g, '… ') });
 
 function markdownOf(all: readonly Line[][], outline: readonly OutlineEntry[]): string {
   const bodySize = commonest(all.flat().map(({ size, text }) => [size, text.length]));
-  const pages = withoutMargins(all, bodySize).map((lines) => lines.filter((line) => !isListing(line)));
+  const pages = withoutMargins(all, bodySize).map((lines) => lines.map(withShortLeaders));
   const spacing = commonest(
     pages.flatMap((lines) =>
       lines
@@ -132,7 +132,7 @@ function markdownOf(all: readonly Line[][], outline: readonly OutlineEntry[]): s
   const blocks = pages.map((lines) => paragraphsOf(lines, gapMax));
   if (!hasOutline) markLargeFonts(blocks.flat(), bodySize);
   const written = ({ level, text }: Line): string =>
-    level === undefined ? paragraph(text) : heading(level, text);
+    level === undefined ? escaped(text) : heading(level, text);
   return blocks.map((page) => page.map(written).join('\n\n')).join('\n\n\f\n\n');
 }
 
@@ -143,18 +143,31 @@ function commonest(weighted: readonly (readonly [value: number, weight: number])
   return [...sums].toSorted((a, b) => b[1] - a[1])[0]?.[0] ?? 0;
 }
 
-/** Removes page numbers and running heads: top and bottom lines that three pages share, apart from their digits. */
+/**
+ * Removes page numbers and running heads: top and bottom lines that three pages share. They may differ only in one
+ * number, which must grow with the page. So the sums at the foot of three invoices stay.
+ */
 function withoutMargins(pages: readonly Line[][], bodySize: number): Line[][] {
-  const outer = pages.flatMap((lines) => {
+  const outer = pages.flatMap((lines, page) => {
     const sorted = lines.toSorted((a, b) => a.y - b.y);
     const apart = (line?: Line, neighbour?: Line): Line[] =>
       line && neighbour && line.size <= bodySize && Math.abs(line.y - neighbour.y) > 1.8 * bodySize
         ? [line]
         : [];
-    return [...apart(sorted[0], sorted[1]), ...apart(sorted.at(-1), sorted.at(-2))];
+    return [...apart(sorted[0], sorted[1]), ...apart(sorted.at(-1), sorted.at(-2))].flatMap((line) => {
+      const { text, y } = line;
+      const counted = text
+        .matchAll(/\d+/g)
+        .map(({ 0: digits, index }) => [
+          text.slice(0, index),
+          Number(digits) - page,
+          text.slice(index + digits.length),
+        ]);
+      return [text, ...counted].map((form) => ({ line, key: JSON.stringify([Math.round(y), form]) }));
+    });
   });
-  const alike = Map.groupBy(outer, ({ y, text }) => `${Math.round(y)} ${text.replaceAll(/\d+/g, '')}`);
-  const margins = new Set([...alike.values()].filter(({ length }) => length >= 3).flat());
+  const alike = [...Map.groupBy(outer, ({ key }) => key).values()].filter(({ length }) => length >= 3);
+  const margins = new Set(alike.flat().map(({ line }) => line));
   return pages.map((lines) => lines.filter((line) => !margins.has(line)));
 }
 

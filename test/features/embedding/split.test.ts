@@ -62,6 +62,7 @@ test('a plain text has no markup, and its passages end with their pages', async 
   expect((await split('# one\n\n*two*\f\f\n\nthree\0\udc00\f...', { format: 'text' })).passages).toEqual([
     { headings: [], line: 1, page: 1, text: '# one\n\n*two*' },
     { headings: [], line: 5, page: 3, text: 'three\ufffd' },
+    { headings: [], line: 5, page: 4, text: '...' },
   ]);
 });
 

@@ -23,7 +23,10 @@ export function pdfOf(
     '<< /Title (A sample) >>',
     ...pages.flatMap((lines, at) => {
       const text = lines
-        .map(([y, line, size = 10]) => `BT /F ${size} Tf 50 ${y} Td (${line}) Tj ET`)
+        .map(
+          ([y, line, size = 10]) =>
+            `BT /F ${size} Tf 50 ${y} Td (${line.replaceAll(/[\\()]/g, '\\$&')}) Tj ET`,
+        )
         .join('\n');
       return [
         `<< /Type /Page /Parent 2 0 R /MediaBox [0 0 600 800] /Resources ${font} /Contents ${6 + 2 * at} 0 R >>`,

@@ -28,9 +28,9 @@ describe('HTML', () => {
       <p hidden>Secret<footer>Imprint</footer>`;
     expect(await read('a.html', page)).toMatchObject({ title: 'Backup & restore', format: 'markdown' });
     expect(await blocksOf('a.html', page)).toEqual([
-      '# Backup & restore',
+      '# Backup \\& restore',
       '## Dumps',
-      'Run pg_dump every day.',
+      'Run pg\\_dump every day.',
       '\\# is no heading',
       'Note',
       'It takes time.',
@@ -59,7 +59,7 @@ describe('HTML', () => {
 describe('PDF', () => {
   const pageOf = (number: number, size: number): PdfLine[] => [
     [780, 'The running head'],
-    [700, `${number} Part ${'ABC'[number - 1]}`, size],
+    [700, `${number} Part ${'ABCD'[number - 1]}`, size],
     [670, 'A paragraph with a hyphen-'],
     [658, 'ated word, which goes on'],
     [646, 'for three lines.'],
@@ -69,11 +69,11 @@ describe('PDF', () => {
   const body = ['A paragraph with a hyphenated word, which goes on for three lines.', 'Another one.'];
 
   test('has pages and paragraphs, headings in large fonts, and no running heads', async () => {
-    expect(await blocksOf('a.pdf', pdfOf([pageOf(1, 20), pageOf(2, 14), [], pageOf(3, 20)]))).toEqual(
+    expect(await blocksOf('a.pdf', pdfOf([pageOf(1, 20), pageOf(2, 14), [], pageOf(4, 20)]))).toEqual(
       [
         ['# 1 Part A', ...body, '\f'],
         ['## 2 Part B', ...body, '\f', '', '\f'],
-        ['# 3 Part C', ...body],
+        ['# 4 Part D', ...body],
       ].flat(),
     );
   });

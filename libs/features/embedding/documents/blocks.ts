@@ -91,20 +91,27 @@ export async function blocksOfText(sent: string, yieldTime: YieldTime): Promise<
   return { blocks };
 }
 
-/** A block whose text still has the markup within its lines. */
-type MarkedUp = Block & { readonly marker?: string; readonly isCode?: true };
+/** A block whose text still has the markup within its lines. Without `syntax`, that is Markdown. */
+type MarkedUp = Block & { readonly marker?: string; readonly syntax?: 'code' | 'html' };
 
 export async function blocksOfMarkdown(sent: string, yieldTime: YieldTime): Promise<Blocks> {
   const { default: MarkdownIt } = await import('markdown-it');
   // Tables are read as paragraphs. The parser would fill in missing cells, of which a short text can have millions.
-  const parser = new MarkdownIt({ html: true }).disable('table');
+  // `~~` stays, because without it a text that is struck out would seem to be valid.
+  const parser = new MarkdownIt({ html: true }).disable(['table', 'strikethrough']);
   // The targets of links are left out anyway. A target that the parser refuses would stay in the text.
-  parser.validateLink = () => true;
+  // It must refuse only the text of a footnote, which looks like the definition of a link.
+  let isFootnote = false;
+  parser.block.ruler.before('reference', 'footnote', ({ src, bMarks, tShift }, at) => {
+    isFootnote = src.startsWith('[^', bMarks[at]! + tShift[at]!);
+    return false;
+  });
+  parser.validateLink = () => !isFootnote;
   parser.normalizeLink = (target) => target;
   const whole = await normalized(sent, yieldTime);
   const { length, title } = frontMatterOf(whole);
   // An embedded image may be longer than a window.
-  const text = whole.slice(length).replaceAll(/(data:[\w/+.-]{1,100};base64,)[\w+/=]+/g, '$1');
+  const text = whole.slice(length).replaceAll(/(data:[\w/+.-]{1,100};base64,)[\w+/=]{1000}[\w+/=]*/g, '$1');
 
   // A link may refer to a definition further down. So all blocks are read before the first link.
   const definitions = {};
@@ -129,13 +136,21 @@ export async function blocksOfMarkdown(sent: string, yieldTime: YieldTime): Prom
     at += read.length;
   }
 
+  isFootnote = false;
+  // In a block of HTML, `*` and the other signs of Markdown are plain text.
+  const htmlParser = new MarkdownIt('zero', { html: true }).enable(['html_inline', 'entity']);
+  const withoutMarkup = (markedUp: string, by = parser): string => {
+    const tokens: Token[] = [];
+    by.inline.parse(markedUp, by, definitions, tokens);
+    return plainText(tokens);
+  };
   const blocks: Block[] = [];
   const pageOf = whole.includes('\f') ? pageCounter(whole) : undefined;
-  for (const { marker = '', isCode, ...block } of found) {
+  for (const { marker = '', syntax, ...block } of found) {
     await yieldTime();
-    const tokens: Token[] = [];
-    if (!isCode) parser.inline.parse(block.text, parser, definitions, tokens);
-    const plain = isCode ? block.text : plainText(tokens);
+    let plain = block.text;
+    if (syntax === 'html') plain = withoutMarkup(withoutScripts(plain), htmlParser);
+    else if (syntax === undefined) plain = withTable(plain, withoutMarkup);
     const page = pageOf && { page: pageOf(block.line) };
     if (/\S/.test(plain)) blocks.push({ ...block, ...page, text: marker + plain });
   }
@@ -187,9 +202,8 @@ function* blocksOfTokens(tokens: readonly Token[], firstLine: number): Generator
     const opening = tokens[at - 1];
     const outer = tokens[at - 2];
     if (type === 'fence' || type === 'code_block')
-      yield { kind: 'lines', text: content, line: type === 'fence' ? line + 1 : line, isCode: true };
-    else if (type === 'html_block' && !/^\s*<(script|style)\b/i.test(content))
-      yield { kind: 'prose', text: content, line };
+      yield { kind: 'lines', text: content, line: type === 'fence' ? line + 1 : line, syntax: 'code' };
+    else if (type === 'html_block') yield { kind: 'prose', text: content, line, syntax: 'html' };
     else if (type !== 'inline') continue;
     else if (opening!.type === 'heading_open' && opening!.level === 0)
       yield {
@@ -200,20 +214,45 @@ function* blocksOfTokens(tokens: readonly Token[], firstLine: number): Generator
       };
     else if (outer?.type === 'list_item_open')
       yield { kind: 'item', text: content, line, marker: outer.info ? `${outer.info}. ` : '- ' };
-    else if (content.split('\n', 2).some(isTableRule))
-      yield { kind: 'lines', text: compactTable(content), line };
-    else yield { kind: 'prose', text: content, line };
+    else yield { kind: tableRuleIn(content.split('\n')) < 0 ? 'prose' : 'lines', text: content, line };
   }
 }
 
-const isTableRule = (line: string): boolean => /^[ |:-]+$/.test(line) && line.includes('|');
+/** Keeps the line ends, so that later text keeps its line. */
+const withoutScripts = (html: string): string =>
+  html.replaceAll(/<(script|style)(?=[\s>]|$).*?(<\/\1>|$)/gis, (script) => '\n'.repeat(lineEndsIn(script)));
 
-/** Removes the rule and the padding, which would only use up model tokens. Each row keeps its line. */
-const compactTable = (table: string): string =>
-  table
-    .split('\n')
-    .map((row) => (isTableRule(row) ? '' : row.replaceAll(/\s+/g, ' ').replaceAll(/^ ?\| ?| ?\| ?$/g, '')))
-    .join('\n');
+const cellsOf = (row: string): string[] =>
+  row
+    .trim()
+    .replaceAll(/^\||(?<!\\)\|$/g, '')
+    .split(/(?<!\\)\|/);
+
+/** The index of the line of hyphens below the header of a table, or -1. */
+const tableRuleIn = (lines: readonly string[]): number =>
+  lines.findIndex(
+    (line, at) =>
+      at > 0 &&
+      line.includes('|') &&
+      cellsOf(line).every((cell) => /^:?-+:?$/.test(cell.trim())) &&
+      cellsOf(line).length === cellsOf(lines[at - 1]!).length,
+  );
+
+/**
+ * Reads a paragraph that may end with a table. Markup never reaches from one cell into the next, so each cell is read
+ * alone. The rule and the padding are removed, because they would only use up model tokens. Each row keeps its line.
+ */
+function withTable(text: string, withoutMarkup: (text: string) => string): string {
+  const lines = text.split('\n');
+  const rule = tableRuleIn(lines);
+  if (rule < 0) return withoutMarkup(text);
+  const cellText = (cell: string): string =>
+    withoutMarkup(cell.replaceAll('\\|', '|').replaceAll(/\s+/g, ' ').trim());
+  const rows = lines
+    .slice(rule - 1)
+    .map((row, at) => (at === 1 ? '' : cellsOf(row).map(cellText).join(' | ')));
+  return (rule === 1 ? rows : [withoutMarkup(lines.slice(0, rule - 1).join('\n')), ...rows]).join('\n');
+}
 
 /** Other words in angle brackets are kept, because they are mostly placeholders or types, as in `List<String>`. */
 const elementsWithinWords = tagOf('a abbr b code em i kbd mark s small span strong sub sup tt u');

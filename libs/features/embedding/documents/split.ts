@@ -54,10 +54,10 @@ export async function splitText(
   const { blocks, title } = await (format === 'text' ? blocksOfText : blocksOfMarkdown)(text, yieldTime);
   const passages: Passage[] = [];
   const piecesMax = blocks.length + passagesMax;
-  for (const section of sectionsOf(blocks)) {
+  for (const section of sectionsOf(blocks, tokensMax / 2)) {
     await yieldTime();
     if (section.blocks.length === 0) continue;
-    const headings = shortened(section.headings, tokensMax / 2);
+    const { headings } = section;
     const head = headings.length === 0 ? '' : `${headings.join(' > ')}\n\n`;
     const room = tokensMax - estimateTokens(head);
     const pieces: (Piece & { readonly line: number })[] = [];
@@ -70,11 +70,11 @@ export async function splitText(
         line += lineEndsIn(piece.text);
       }
     }
-    const { page } = section.blocks[0]!;
+    const { page } = section.blocks.at(-1)!;
     for (const { text: joined, line } of join(pieces, room)) {
       await yieldTime();
-      if (!/[\p{L}\p{N}]/u.test(joined)) continue;
       const start = joined.search(/\S/);
+      if (start < 0) continue;
       passages.push({
         text: head + joined.trim(),
         headings,
@@ -93,25 +93,38 @@ const oneLine = (text: string): string => text.replaceAll(/\s+/g, ' ').trim();
 const cut = (text: string, length: number): string =>
   text.length <= length ? text : `${text.slice(0, length - 1).replace(/[\uD800-\uDBFF]$/, '')}…`;
 
-/** A section may have no blocks. */
-function* sectionsOf(blocks: readonly Block[]): Generator<Section> {
+/** A section may have no blocks. The line of its headings has at most `tokensMax` model tokens. */
+function* sectionsOf(blocks: readonly Block[], tokensMax: number): Generator<Section> {
   let open: { readonly depth: number; readonly text: string }[] = [];
   let section: Section = { headings: [], blocks: [] };
+  /** The headings since the last content. */
+  let above: Block[] = [];
   for (const [at, block] of blocks.entries()) {
     const { depth, page } = block;
-    if (depth === undefined && page === blocks[at - 1]?.page) {
+    if (depth === undefined && page === blocks[at - 1]?.page && section.blocks.length > 0) {
       section.blocks.push(block);
       continue;
     }
     yield section;
-    const text = depth === undefined ? '' : oneLine(block.text);
-    if (depth !== undefined)
-      open = [...open.filter((outer) => outer.depth < depth), { depth, text: cut(text, headingLengthMax) }];
-    // A heading is also content if no passage would show all of it: if it is cut, or nothing stands below it.
-    const next = blocks[at + 1];
-    const isContent =
-      depth === undefined || text.length > headingLengthMax || !next || (next.depth ?? Infinity) <= depth;
-    section = { headings: open.map((heading) => heading.text), blocks: isContent ? [block] : [] };
+    section = { headings: [], blocks: [] };
+    if (depth !== undefined) {
+      const text = cut(oneLine(block.text), headingLengthMax);
+      open = [...open.filter((outer) => outer.depth < depth), { depth, text }];
+      // A heading with nothing below it is content, because no other passage would show it.
+      const next = blocks[at + 1];
+      if (next !== undefined && (next.depth ?? Infinity) > depth) {
+        above.push(block);
+        continue;
+      }
+    }
+    const headings = shortened(
+      open.map(({ text }) => text),
+      tokensMax,
+    );
+    // Headings are also content if their line does not show all of them.
+    const isShown = above.every(({ text }) => headings.includes(oneLine(text)));
+    section = { headings, blocks: isShown ? [block] : [...above, block] };
+    above = [];
   }
   yield section;
 }
