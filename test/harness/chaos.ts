@@ -31,6 +31,7 @@ import { application } from './workloads/application.ts';
 import { backups } from './workloads/backups.ts';
 import { bank } from './workloads/bank.ts';
 import { contended } from './workloads/contended.ts';
+import { documents } from './workloads/documents.ts';
 import { orderedWrites, versionedWrites } from './workloads/histories.ts';
 import { keys } from './workloads/keys.ts';
 import { lists } from './workloads/lists.ts';
@@ -58,6 +59,7 @@ export const workloads: readonly Workload[] = [
   lists({ layouts: ['parts', 'everywhere'] }),
   application,
   tallies,
+  documents,
   tableTopics,
   backups,
 ];
