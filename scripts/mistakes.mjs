@@ -162,6 +162,15 @@ export const mistakes = [
     test: 'rows that all nodes write without a pause get their embedding, which defeats no new text',
   },
   {
+    guarantee: 'Whole documents',
+    name: 'puts-of-a-document-overlap',
+    file: `${features}/embedding/documents/documents.pg.ts`,
+    text: '${hash.slice(0, 32)}',
+    replacement: '${hash.slice(0, 32)}:${deadline.atMs}',
+    testFile: 'test/features/embedding/documents.test.ts',
+    test: 'a delete during a put removes the whole document',
+  },
+  {
     guarantee: 'Durable',
     name: 'url-overrides-session-settings',
     file: `${core}/postgres/connect.pg.ts`,

@@ -35,9 +35,8 @@ export class Documents extends DocumentsCalls {
       const next = await this.#write(request, options);
       const written = sum.written + next.written;
       const embedded = sum.embedded + next.embedded;
-      const consistency = next.consistency === sum.consistency ? sum.consistency : weaker(sum, next);
       // A token covers the writes of only one request.
-      sum = { ...next, written, embedded, consistency, token: null };
+      sum = { ...next, written, embedded, token: null };
       options.onProgress?.(sum);
     }
     return sum;
@@ -69,6 +68,3 @@ export class Documents extends DocumentsCalls {
     );
   }
 }
-
-const weaker = (...answers: readonly WrittenDocument[]): WrittenDocument['consistency'] =>
-  answers.some(({ consistency }) => consistency === 'one') ? 'one' : 'quorum';

@@ -230,7 +230,8 @@ export async function importDocuments(
       return { documents: 1, embedded, unchanged: Math.max(0, passages - changed), removed };
     } catch (cause) {
       // Other errors, such as a model that is down, would hit the following documents too.
-      if (!(cause instanceof PgquorumError) || (cause.status !== 400 && cause.status !== 413)) throw cause;
+      if (!(cause instanceof PgquorumError) || cause.code === 'not_supported') throw cause;
+      if (cause.status !== 400 && cause.status !== 413) throw cause;
       return { failures: [{ place: file.name, problem: cause.detail }] };
     }
   };

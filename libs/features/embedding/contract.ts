@@ -64,7 +64,9 @@ const writes = { ...ofCollection, needs: ['vectors:write'], fenced: true, header
 
 const documentOperations = operations('documents', {
   putDocument: {
-    summary: 'Splits a text into passages, which replace those of its source. Embeds only what has changed.',
+    summary:
+      'Splits a text into passages, which replace those of its source. Embeds only what has changed. Refuses ' +
+      'consistency `one` and `onTimeout=degrade`.',
     http: 'PUT /v1/collections/{collection}/documents',
     rpc: 'Vectors/PutDocument',
     client: { byHand: 'documents.put' },
@@ -75,7 +77,7 @@ const documentOperations = operations('documents', {
     body: z
       .strictObject({
         source,
-        text: z.string().max(textLengthMax).describe('A text without words removes the passages.'),
+        text: z.string().max(textLengthMax).describe('An empty text removes the passages.'),
         format: z
           .enum(['markdown', 'text'])
           .optional()
@@ -116,7 +118,8 @@ const documentOperations = operations('documents', {
     ),
   },
   deleteDocument: {
-    summary: 'Removes the passages of a document, if there are any.',
+    summary:
+      'Removes the passages of a document, if there are any. Refuses consistency `one` and `onTimeout=degrade`.',
     http: 'DELETE /v1/collections/{collection}/documents',
     rpc: 'Vectors/DeleteDocument',
     client: { byHand: 'documents.delete' },

@@ -3,7 +3,8 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
 import { passageIds } from '#features/embedding/documents/passage-id.ts';
 import { EmbeddingEndpoint, vectorOf } from '#testing/embedding-endpoint.ts';
-import { PgquorumClient, type DocumentOptions } from '../../../libs/client/index.ts';
+import { eventually } from '#testing/wait.ts';
+import type { DocumentOptions, PgquorumClient } from '../../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
 import { allOf } from '../import-export/line-client.ts';
 import { GrpcClient } from '../../support/grpc-client.ts';
@@ -17,7 +18,7 @@ const cheap = { index: { type: 'none' }, shards: 4 } as const;
 
 beforeAll(async () => {
   endpoint = await EmbeddingEndpoint.start();
-  cluster = await startCluster({ env: endpoint.env({ maxTokens: 100 }) });
+  cluster = await startCluster({ gateways: 2, env: endpoint.env({ maxTokens: 100 }) });
   client = cluster.client(0, { deadlineMs: 240_000 });
   await cluster.ready();
   await client.collections.put('docs', { ...cheap, embedder: { field: 'text' }, replicationFactor: 2 });
@@ -132,20 +133,22 @@ test('a list has each source once, in pages', async () => {
   });
 });
 
-test('a put that fails keeps the old passages and its progress, and a repeat finishes it', async () => {
+test('if the model refuses a passage, the document stays as it was', async () => {
   await put('failing', sections('old'));
   const names = numbered(120);
   endpoint.before = ({ input }) => (input.includes(passageOf('part40')) ? { status: 400 } : undefined);
   await expect(put('failing', sections(...names))).rejects.toMatchObject({ code: 'text_refused' });
-  const kept = (await rowsOf('failing')).map(({ metadata }) => metadata.text);
-  expect(kept).toEqual(expect.arrayContaining(['old', 'part0', 'part41'].map(passageOf)));
+  await expectPassages('failing', ['old']);
+});
 
-  endpoint.before = () => undefined;
-  endpoint.calls.length = 0;
-  const missing = names.map(passageOf).filter((text) => !kept.includes(text));
-  expect(await put('failing', sections(...names))).toMatchObject({ embedded: missing.length, removed: 1 });
-  expect(endpoint.texts.toSorted()).toEqual(missing.toSorted());
-  await expectPassages('failing', names);
+test('a put repairs a mix of two versions, and embeds only the passages that are missing', async () => {
+  await put('mixed', sections('a', 'b', 'c'));
+  const idOf = passageIds('mixed');
+  await client.vectors.delete('docs', idOf(passageOf('b')), all);
+  const metadata = { source: 'mixed', position: 1, text: passageOf('other') };
+  await client.vectors.upsert('docs', [{ id: idOf(metadata.text), metadata }], all);
+  expect(await put('mixed', sections('a', 'b', 'c'))).toMatchObject({ written: 1, embedded: 1, removed: 1 });
+  await expectPassages('mixed', ['a', 'b', 'c']);
 });
 
 test('with a slow model, the client sends the request again, and no text is embedded twice', async () => {
@@ -178,22 +181,108 @@ test('the token of many batches works, and passages fit into a model with a low 
   });
 });
 
-test('two puts at once leave one of their texts, and not a mix', async () => {
-  await using second = await cluster.startGateway();
-  const other = new PgquorumClient({ url: `http://127.0.0.1:${second.gateway.httpPort}` });
+/** Holds the first call of the model that has this passage, until `release` is called. */
+function holdAt(name: string) {
+  const reached = Promise.withResolvers<void>();
+  const released = Promise.withResolvers<void>();
+  endpoint.before = ({ input }) => {
+    if (!input.includes(passageOf(name))) return undefined;
+    endpoint.before = () => undefined;
+    reached.resolve();
+    return released.promise;
+  };
+  return { reached: reached.promise, release: released.resolve, [Symbol.dispose]: released.resolve };
+}
+
+/** Runs the second write while the first one is half way: until it has ended, or waits in line for a lease. */
+async function overlap(first: () => Promise<unknown>, second: () => Promise<unknown>): Promise<void> {
+  using held = holdAt('part15');
+  const firstWrite = first();
+  await held.reached;
+  let hasEnded = false;
+  const secondWrite = second().finally(() => (hasEnded = true));
+  await eventually('the second write has ended, or waits', async () => {
+    const { items } = await client.leases.list({ prefix: 'pgquorum:document:' });
+    return hasEnded || items.some(({ waiting }) => waiting.length > 0);
+  });
+  held.release();
+  await Promise.all([firstWrite, secondWrite]);
+}
+
+test.each([0, 1])(
+  'of two puts at once, the later gives all passages its metadata (gateway %i)',
+  async (at) => {
+    const source = `labelled${at}`;
+    const names = numbered(16);
+    const label = (through: PgquorumClient, acl: string) => () =>
+      through.documents.put('docs', { source, text: sections(...names), metadata: { acl } }, all);
+    await overlap(label(client, 'public'), label(cluster.client(at), 'secret'));
+    expect((await rowsOf(source)).map(({ metadata }) => metadata)).toMatchObject(
+      names.map(() => ({ acl: 'secret' })),
+    );
+    await expectPassages(source, names);
+  },
+);
+
+test('of two puts at once, the later leaves its text', async () => {
   await put('raced', sections('a', 'b'));
-  // Each put has read the old passages before the other one writes.
-  const both = Promise.withResolvers<void>();
-  let waiting = 0;
-  endpoint.before = () => (++waiting < 2 ? both.promise : both.resolve());
-  await Promise.all([
-    put('raced', sections('x', 'shared', 'a')),
-    other.documents.put('docs', { source: 'raced', text: sections('shared', 'b', 'y') }, all),
-  ]);
-  const texts = (await rowsOf('raced')).map(({ metadata }) => metadata.text).toSorted();
-  expect([['a', 'shared', 'x'].map(passageOf), ['b', 'shared', 'y'].map(passageOf)]).toContainEqual(texts);
-  expect(await put('raced', sections('x', 'shared', 'a'))).toMatchObject({ passages: 3 });
-  await expectPassages('raced', ['x', 'shared', 'a']);
+  const later = { source: 'raced', text: sections('part1', 'b', 'y') };
+  await overlap(
+    () => put('raced', sections('a', ...numbered(16))),
+    () => cluster.client(1).documents.put('docs', later, all),
+  );
+  await expectPassages('raced', ['part1', 'b', 'y']);
+});
+
+test('a delete during a put removes the whole document', async () => {
+  await put('deleted', sections('a'));
+  await overlap(
+    () => put('deleted', sections('a', ...numbered(16))),
+    () => cluster.client(1).documents.delete('docs', { source: 'deleted', ...all }),
+  );
+  await expectPassages('deleted', []);
+});
+
+test('a put waits only for its own document, and only for half of its time', async () => {
+  using held = holdAt('slow');
+  const slow = put('busy', sections('slow'));
+  await held.reached;
+  await put('idle', sections('a'));
+  await client.documents.delete('words', { source: 'busy', ...all });
+  await expect(put('busy', sections('b'), { timeoutMs: 4000, retries: 0 })).rejects.toMatchObject({
+    code: 'document_busy',
+  });
+  held.release();
+  await slow;
+  await expectPassages('busy', ['slow']);
+});
+
+test('documents are never written at one', async () => {
+  const definition = { ...cheap, embedder: { field: 'text' }, consistency: 'one' } as const;
+  await client.collections.put('quick', definition);
+  expect(await put('a', sections('a'), {}, 'quick')).toMatchObject({ consistency: 'quorum' });
+  const refusal = { code: 'not_supported', detail: expect.stringContaining('quorum or all') };
+  for (const options of [{ consistency: 'one' }, { onTimeout: 'degrade' }] as const) {
+    await expect(put('a', sections('b'), options, 'quick')).rejects.toMatchObject(refusal);
+    await expect(client.documents.delete('quick', { source: 'a', ...options })).rejects.toMatchObject(
+      refusal,
+    );
+  }
+  expect(await put('a', sections('a'), all, 'quick')).toMatchObject({ written: 0, removed: 0 });
+});
+
+test('a put whose caller loses its lease while the model works changes nothing', async () => {
+  await put('guarded', sections('a'));
+  const lease = await client.leases.acquire('importer', { ttlMs: 600_000 });
+  const options = { ...all, lease: { resource: lease.resource, epoch: lease.epoch } };
+  await put('guarded', sections('b'), options);
+  using held = holdAt('c');
+  const late = put('guarded', sections('c'), options).catch((cause: unknown) => cause);
+  await held.reached;
+  await lease.release();
+  held.release();
+  expect(await late).toMatchObject({ code: 'fenced' });
+  await expectPassages('guarded', ['b']);
 });
 
 test('a collection with only text search takes the pages of a text, also by gRPC', async () => {
@@ -243,23 +332,4 @@ test('a leased collection takes documents', async () => {
   await put('a', sections('a', 'b'), all, 'leased');
   expect(await put('a', sections('b', 'c'), all, 'leased')).toMatchObject({ embedded: 1, removed: 1 });
   await expectPassages('a', ['b', 'c'], 'leased');
-});
-
-test('a put at quorum sees the changes that one node lacks', async () => {
-  const documents = cluster.places.map((place) => ({ source: `lagging${place}`, text: sections('a', 'b') }));
-  for (const document of documents) await client.documents.put('words', document, all);
-  await cluster.replicator.stop();
-  for (const [lagging, document] of documents.entries()) {
-    const { source } = document;
-    // A majority has the rows of another version of the text.
-    const idOf = (text: string) => passageIds(source)(text);
-    for (const place of cluster.places.filter((other) => other !== lagging)) {
-      await cluster.query(place, `insert into words (id, metadata) values ($1, $2)`, [
-        idOf('gone'),
-        { source },
-      ]);
-      await cluster.query(place, `delete from words where id = $1`, [idOf(passageOf('b'))]);
-    }
-    expect(await client.documents.put('words', document)).toMatchObject({ written: 1, removed: 1 });
-  }
 });

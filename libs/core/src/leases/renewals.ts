@@ -37,6 +37,8 @@ interface Kept {
 export class RenewedLeases {
   /** Reads leases without opening a lease session. */
   readonly reader: LeaseReader;
+  /** For the leases of the gateway's own work. It opens no connection until it is used. */
+  readonly own: LeaseStore;
   readonly #network: LeaseNetwork;
   readonly #stores = new Map<number, LeaseStore>();
   /** By resource. */
@@ -49,6 +51,7 @@ export class RenewedLeases {
     this.#network = network;
     this.#heldMax = heldMax;
     this.reader = new LeaseReader(new Links(network), network.timers);
+    this.own = new LeaseStore(network, { holder: 'gateway', isOwn: true });
   }
 
   /** The number of leases that this process keeps alive. */
@@ -124,7 +127,7 @@ export class RenewedLeases {
 
   /** Ends the leases that this process holds. */
   async close(): Promise<void> {
-    await Promise.all([this.reader.close(), ...[...this.#stores.values()].map((store) => store.close())]);
+    await Promise.all([this.reader, this.own, ...this.#stores.values()].map((part) => part.close()));
   }
 
   /** Starts the TTL of the lease anew. The lease is released unless `#keep` is called again within the TTL. */

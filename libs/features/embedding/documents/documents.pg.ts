@@ -1,31 +1,31 @@
 /**
  * Makes the passages of a source equal to those of a text (docs/guides/documents.md).
  *
- * Nothing is stored about a document but its passages, and a put trusts nothing but the rows that it reads at its
- * consistency level. So a put repairs whatever a failed put has left. Passages that are gone are removed last, so that
- * searches find the document all the time.
+ * The puts and deletes of one document take turns: each request holds the document's lease, and its writes are fenced
+ * by that lease. They read and write at QUORUM or ALL, so each finds all acknowledged writes of those before it.
  *
- * Two puts of one source may remove each other's passages. So a put reads the ids again after its last change, and
- * starts over if they are not its own. Whichever put changes the document last thus leaves it whole.
+ * Nothing is stored about a document but its passages, and a put trusts nothing but the rows that it reads. So a put
+ * repairs whatever a failed put has left. Passages that are gone are removed last, so that searches find the document
+ * all the time.
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import type { TextSource } from '#core/tables/embedder.ts';
 import { checkTenant, plainId } from '#core/tables/tenants.ts';
-import { weakest } from '#core/model/consistency.ts';
-import { backoffMs } from '#core/platform/backoff.ts';
+import type { LeaseStore, WriterLease } from '#core/leases/index.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { mapInSlices, TimeSlice } from '#core/platform/event-loop/time-slices.ts';
-import { until } from '#core/platform/loops.ts';
 import { invalid, isObject } from '#core/platform/requests/fields.ts';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
-import { jittered, monotonicMs } from '#core/platform/runtime.ts';
-import { isOver, remainingMs, timeOver, type Deadline } from '#core/postgres/deadline.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
+import { isOver, remainingMs, timeOver, within, type Deadline } from '#core/postgres/deadline.ts';
+import { notHeldText } from '#core/topology/index.ts';
 import {
   embeddingBytes,
   embedItems,
   fitsInToken,
+  hashOf,
   isNotFound,
   joinTokens,
   metadataText,
@@ -37,7 +37,6 @@ import {
   textIn,
   tokenText,
   type ParsedItem,
-  type QuorumReplicator,
   type Reader,
   type StoredVector,
   type Token,
@@ -59,11 +58,8 @@ import { passageTokensDefault, passageTokensMin, splitText } from './split.ts';
 const sharedBytesMax = 16 * 1024;
 /** Batches grow from the first size while they are quick. So a slow model gets few texts at a time. */
 const batches = { first: 8, max: 256, quickMs: 2000 };
-/** A put that finds the passages of another one starts over after a random pause. */
-const afterOverlap = {
-  attempts: 5,
-  everyMs: (pauses: number) => jittered(backoffMs({ firstMs: 200, maxMs: 2000 }, pauses)),
-};
+/** A put writes its passages when it has collected this many. That limits its memory. */
+const collectedMax = 1000;
 const idsPerPage = 2000;
 /** The model's tokens are only estimated, so passages use this share of its limit. */
 const shareOfLimit = 0.75;
@@ -103,7 +99,8 @@ export interface DocumentListRequest extends Pick<Scan, 'collection' | 'deadline
 
 export interface DocumentParts {
   readonly router: ReplicaRouter;
-  readonly replicator: QuorumReplicator;
+  /** Must allow the reserved names. */
+  readonly leases: LeaseStore;
   readonly scanner: RowScanner;
   readonly reader: Reader;
   readonly executor: WriteExecutor;
@@ -111,6 +108,9 @@ export interface DocumentParts {
 }
 
 type Context = WriteContext & { readonly tenant: string | null };
+
+/** A request that holds the lease of its document. */
+type Turn = Context & { readonly source: string; readonly lease: WriterLease };
 
 /** A passage as a caller would send it to an upsert. */
 interface Row {
@@ -124,7 +124,6 @@ interface Progress {
   embedded: number;
   removed: number;
   token: Token | null;
-  readonly levels: Set<Consistency>;
   readonly coordinators: Set<string>;
 }
 
@@ -136,16 +135,18 @@ export class Documents {
   }
 
   /**
-   * After a third of its time, a put that has written something begins no further batch, and returns `done: false`. A
+   * After a third of its time, a put that has changes to write begins no further batch, and returns `done: false`. A
    * repeat continues the work. So a slow model can embed a document of any size, in calls that proxies do not cut off.
    */
   async put(context: Context, request: DocumentRequest): Promise<WrittenDocument> {
     checkCollection(context);
+    checkLevel(context);
     return this.#reconcile(context, request.source, await this.#rowsOf(context, request));
   }
 
   async remove(context: Context, source: string): Promise<WrittenDocument> {
     checkCollection(context);
+    checkLevel(context);
     return this.#reconcile(context, source, []);
   }
 
@@ -204,75 +205,126 @@ export class Documents {
     );
   }
 
-  async #reconcile(context: Context, source: string, rows: readonly Row[]): Promise<WrittenDocument> {
-    const { collection, deadline, level } = context;
-    await this.#parts.replicator.checkFence(context);
+  async #reconcile(asked: Context, source: string, rows: readonly Row[]): Promise<WrittenDocument> {
+    const { collection, deadline, level: consistency } = asked;
+    await this.#checkCallersLease(asked, 'nothing was written');
+    const lease = await this.#acquire(asked, source);
     const progress: Progress = {
       written: 0,
       embedded: 0,
       removed: 0,
       token: { collection: collection.name, writes: [], positions: [] },
-      levels: new Set([level]),
       coordinators: new Set(),
     };
-    const changes = (): number => progress.written + progress.removed;
-    const storedIdsNow = async (): Promise<Set<string>> => {
-      const token = changes() === 0 ? null : await this.#tokenOf(progress, deadline);
-      return this.#storedIds({ ...context, token, level: weakest([...progress.levels])! }, source);
-    };
-    const attempt = async (): Promise<'done' | 'out of time' | null> => {
-      const before = changes();
-      if (!(await this.#replace(context, { rows, stored: await storedIdsNow() }, progress)))
-        return 'out of time';
-      if (changes() === before) return 'done';
-      const stored = await storedIdsNow();
-      return stored.size === rows.length && rows.every(({ id }) => stored.has(id)) ? 'done' : null;
-    };
-    const done = (await until(attempt, { ...afterOverlap, deadline })) === 'done';
+    // The next request waits in line, so the answer need not wait for the release.
+    const done = await this.#replace({ ...asked, source, lease }, rows, progress).finally(
+      () => void lease.release(),
+    );
+    await this.#checkCallersLease(asked, 'the document may have been changed before');
 
-    const { written, embedded, removed, levels } = progress;
+    const { written, embedded, removed } = progress;
     const token = tokenText(await this.#tokenOf(progress, deadline));
-    const consistency = weakest([...levels])!;
     return { source, passages: rows.length, written, embedded, removed, done, consistency, token };
   }
 
-  async #storedIds(
-    scan: Omit<Scan, 'filter'> & Pick<Context, 'tenant'>,
-    source: string,
-  ): Promise<Set<string>> {
-    const stored = new Set<string>();
-    for await (const id of this.#ids(scan, idPrefixOf(source))) if (sourceOfId(id) === source) stored.add(id);
-    return stored;
+  /** Waits for the lease of the document for half of the remaining time. The other half is for the work. */
+  async #acquire({ collection, tenant, deadline }: Context, source: string): Promise<WriterLease> {
+    const hash = hashOf(collection.name, storedIds(collection, tenant)(source)).toString('hex');
+    const ended = new AbortController();
+    const options = { waitMs: remainingMs(deadline) / 2, signal: ended.signal };
+    const acquiring = this.#parts.leases.acquire(`pgquorum:document:${hash.slice(0, 32)}`, options);
+    const outcome = await within(deadline, acquiring).catch((cause: unknown) => {
+      ended.abort();
+      // The lease may be granted at this very moment. An error of `acquiring` is `cause`, or comes too late.
+      acquiring
+        .then((late) => (late.kind === 'granted' ? late.lease.release() : undefined))
+        .catch(() => undefined);
+      throw cause;
+    });
+    if (outcome.kind === 'granted') return outcome.lease;
+    throw new PgquorumError('document_busy', `another request is changing the document ${source}`);
   }
 
-  /** Writes the rows, and removes the other stored passages. Returns false if the time does not suffice. */
-  async #replace(
-    context: Context,
-    { rows, stored }: { readonly rows: readonly Row[]; readonly stored: ReadonlySet<string> },
-    progress: Progress,
-  ): Promise<boolean> {
-    const { deadline } = context;
+  /** A write has only one fence, which is the lease of the document. So the lease that the caller names is read here. */
+  async #checkCallersLease({ fence, deadline }: Context, outcome: string): Promise<void> {
+    if (fence === undefined) return;
+    const now = await within(deadline, this.#parts.leases.check(fence.resource, String(fence.epoch)));
+    if (now.kind === 'fenced') throw new PgquorumError('fenced', `${notHeldText(fence, now.by)}; ${outcome}`);
+  }
+
+  /**
+   * Writes the rows, and removes the other passages of the source. Returns false if the time does not suffice.
+   *
+   * Most of the time goes to the model, and so do most failures. So the passages are collected, and written together.
+   */
+  async #replace(turn: Turn, rows: readonly Row[], progress: Progress): Promise<boolean> {
+    const { deadline, source } = turn;
+    const stored = new Set<string>();
+    for await (const id of this.#ids(turn, idPrefixOf(source))) if (sourceOfId(id) === source) stored.add(id);
+
     // New passages come first, so that a repeat does not begin by reading all that is done.
     const waiting = rows.toSorted((a, b) => Number(stored.has(a.id)) - Number(stored.has(b.id)));
+    const collected: ParsedItem<WriteItem>[] = [];
+    const isLate = (): boolean => remainingMs(deadline) < (2 / 3) * deadline.timeoutMs;
     let size = batches.first;
-    while (waiting.length > 0) {
-      if (progress.written > 0 && remainingMs(deadline) < (2 / 3) * deadline.timeoutMs) return false;
+    while (waiting.length > 0 && !(isLate() && progress.written + collected.length > 0)) {
+      if (collected.length >= collectedMax) await this.#write(turn, collected.splice(0), progress);
       const beganMs = monotonicMs();
-      const batch = waiting.splice(0, size);
-      await this.#write(context, await this.#changed(context, batch, stored), progress);
+      const items = await this.#embed(
+        turn,
+        await this.#changed(turn, waiting.splice(0, size), stored),
+        progress,
+      );
+      collected.push(...items.filter(({ ok }) => ok));
+      const failed = items.find((item) => !item.ok);
+      if (failed !== undefined) {
+        // A model with a rate limit may never embed the whole document in one request. So keep what it has finished.
+        if (isLate() && failed.error.code !== 'text_refused') await this.#write(turn, collected, progress);
+        throw failed.error;
+      }
       const isQuick = monotonicMs() - beganMs < batches.quickMs;
       size = isQuick ? Math.min(batches.max, 2 * size) : Math.max(batches.first, size / 2);
     }
 
-    const { executor, reader } = this.#parts;
     const wanted = new Set(rows.map(({ id }) => id));
-    const gone = [...stored].filter((id) => !wanted.has(id));
-    while (gone.length > 0) {
-      const keys = keysOf(context, gone.splice(0, batches.max));
-      const results = await executor.remove(context, keys, (missed) => reader.locate(context, missed));
-      progress.removed += record(progress, results);
+    const gone = waiting.length > 0 ? [] : [...stored].filter((id) => !wanted.has(id));
+    await this.#write(turn, collected, progress, gone);
+    return waiting.length === 0;
+  }
+
+  /** Upserts the items, and then deletes the passages that are `gone`. */
+  async #write(
+    turn: Turn,
+    items: readonly ParsedItem<WriteItem>[],
+    progress: Progress,
+    gone: readonly string[] = [],
+  ): Promise<void> {
+    const { executor, reader } = this.#parts;
+    const { source, lease, deadline, ...asked } = turn;
+    await this.#checkCallersLease(turn, 'the put has stopped');
+    if (isOver(deadline)) throw timeOver(deadline);
+    // From here on, a caller that disconnects stops nothing. Otherwise a Ctrl-C could leave a mix of two versions.
+    const { signal: _, ...untilTimeout } = deadline;
+    const fence = { resource: lease.resource, epoch: Number(lease.epoch) };
+    const context = { ...asked, deadline: untilTimeout, fence };
+    try {
+      for (let at = 0; at < items.length; at += batches.max)
+        progress.written += record(
+          progress,
+          await executor.upsert(context, items.slice(at, at + batches.max)),
+        );
+      for (let at = 0; at < gone.length; at += batches.max) {
+        const keys = keysOf(context, gone.slice(at, at + batches.max));
+        const results = await executor.remove(context, keys, (missed) => reader.locate(context, missed));
+        progress.removed += record(progress, results);
+      }
+    } catch (cause) {
+      if (!hasCode(cause, 'fenced')) throw cause;
+      // The code `fenced` would tell the caller to stop its work. But it may repeat the request.
+      throw new PgquorumError('document_busy', `the request has lost the lease of the document ${source}`, {
+        cause,
+      });
     }
-    return true;
   }
 
   /** The ids after `from` that begin with a prefix, in order, and without the tenant. */
@@ -332,21 +384,22 @@ export class Documents {
     return changed.filter((item) => item !== null);
   }
 
-  /** If some texts cannot be embedded, writes the others before it throws. */
-  async #write(context: Context, items: readonly WriteItem[], progress: Progress): Promise<void> {
-    if (items.length === 0) return;
-    const { embedders, executor } = this.#parts;
-    const { collection, deadline } = context;
+  /** An item whose text cannot be embedded is returned with its error. */
+  async #embed(
+    { collection, deadline }: Context,
+    items: readonly WriteItem[],
+    progress: Progress,
+  ): Promise<readonly ParsedItem<WriteItem>[]> {
     // Leaves time to write what the model has finished.
     const earlier = { ...deadline, atMs: deadline.atMs - deadline.timeoutMs / 6 };
     const embedded = await embedItems(
-      { embedders, collection, deadline: earlier },
+      { embedders: this.#parts.embedders, collection, deadline: earlier },
       items.map((item): ParsedItem<WriteItem> => ({ ok: true, item })),
     );
-    progress.written += record(progress, await executor.upsert(context, embedded));
     progress.embedded += embedded.filter(
       (entry, at) => entry.ok && entry.item.embedding !== items[at]!.embedding,
     ).length;
+    return embedded;
   }
 
   /** Several batches may have more keys than a token can name. */
@@ -370,6 +423,16 @@ function checkCollection({ collection, tenant }: Pick<Context, 'collection' | 't
   // The first folder of a source would otherwise be taken for its tenant.
   if (definition.tenant !== undefined && tenant === null)
     throw invalid(`collection ${name} has tenants; act as one of them, with the header Pgquorum-Tenant`);
+}
+
+/** A write that only one replica has is hidden from the next put, and would later appear among its passages. */
+function checkLevel({ level, onTimeout }: Context): void {
+  if (level !== 'one' && onTimeout !== 'degrade') return;
+  throw new PgquorumError(
+    'not_supported',
+    `with ${level === 'one' ? 'consistency=one' : 'onTimeout=degrade'}, two versions of a document could mix; ` +
+      'write documents at quorum or all, without onTimeout=degrade',
+  );
 }
 
 /** The field of the metadata that gets the text of a passage. Of several searched fields, it is the last. */
@@ -409,7 +472,6 @@ function record(progress: Progress, { results, token }: WriteResults): number {
     }
     count += 1;
     progress.coordinators.add(result.coordinator);
-    if (result.reached !== undefined) progress.levels.add(result.reached);
   }
   progress.token = joinTokens(progress.token, token);
   return count;

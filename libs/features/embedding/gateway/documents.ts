@@ -59,13 +59,17 @@ export class DocumentsController {
   ): Promise<WrittenDocument> {
     const { consistency, coordinator, onTimeout, timeoutMs = call.timeoutMs ?? documentTimeoutMs } = input;
     const { settings, directory } = this;
-    const context = await writeContextOf({ settings, directory }, input.collection, 'upsert', {
-      caller: call,
-      options: given({ consistency, coordinator, onTimeout, timeoutMs }),
-      idempotencyKey: null,
-      lease: input.lease,
-      body: input.text ?? '',
-    });
+    const contextAt = (level: typeof consistency): Promise<WriteContext> =>
+      writeContextOf({ settings, directory }, input.collection, 'upsert', {
+        caller: call,
+        options: given({ consistency: level, coordinator, onTimeout, timeoutMs }),
+        idempotencyKey: null,
+        lease: input.lease,
+        body: input.text ?? '',
+      });
+    let context = await contextAt(consistency);
+    // Documents refuse ONE. A default of the collection or the gateway is meant for rows, so it is raised.
+    if (consistency === undefined && context.level === 'one') context = await contextAt('quorum');
     const { name } = context.collection;
     try {
       const answer = await write({ ...context, tenant: call.tenant });

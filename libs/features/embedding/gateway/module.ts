@@ -1,9 +1,10 @@
 import { Global, Module } from '@nestjs/common';
 import { endpointsOf } from '#core/platform/secrets/secrets.ts';
 import { OFFERED_EMBEDDER, provide, SETTINGS } from '#host/gateway/core.module.ts';
+import { RenewedLeases } from '#core/leases/index.ts';
 import { RowScanner } from '#core/rows/index.pg.ts';
 import { ReplicaRouter } from '#core/quorum/index.pg.ts';
-import { QuorumReplicator, Reader, WriteExecutor } from '#core/quorum/index.ts';
+import { Reader, WriteExecutor } from '#core/quorum/index.ts';
 import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { DocumentsController } from './documents.ts';
 import { EmbeddersController } from './embedders.ts';
@@ -26,9 +27,9 @@ import { Embedders } from '../embedders/embedders.ts';
     { provide: OFFERED_EMBEDDER, useExisting: Embedders },
     provide(
       Documents,
-      [ReplicaRouter, QuorumReplicator, RowScanner, Reader, WriteExecutor, Embedders],
-      (router, replicator, scanner, reader, executor, embedders) =>
-        new Documents({ router, replicator, scanner, reader, executor, embedders }),
+      [ReplicaRouter, RenewedLeases, RowScanner, Reader, WriteExecutor, Embedders],
+      (router, { own: leases }, scanner, reader, executor, embedders) =>
+        new Documents({ router, leases, scanner, reader, executor, embedders }),
     ),
   ],
   exports: [OFFERED_EMBEDDER],

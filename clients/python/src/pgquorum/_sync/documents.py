@@ -11,8 +11,6 @@ from .._request import Fence
 from ..errors import DeadlineExceeded
 from .calls import DocumentsCalls
 
-LEVELS = ("one", "quorum", "all")
-
 
 class Documents(DocumentsCalls):
     def put(
@@ -37,7 +35,7 @@ class Documents(DocumentsCalls):
 
         Args:
             source: The name of the document, such as its path or its URL.
-            text: A text without words removes the passages.
+            text: An empty text removes the passages.
             format: Default: `markdown`. In both formats, a form feed begins a new page.
             metadata: Each passage gets these fields.
             timeout_ms: Applies to each request.
@@ -65,7 +63,6 @@ class Documents(DocumentsCalls):
             if total is not None:
                 answer["written"] += total["written"]
                 answer["embedded"] += total["embedded"]
-                answer["consistency"] = min(answer["consistency"], total["consistency"], key=LEVELS.index)
                 # A token covers the writes of only one request.
                 answer["token"] = None
             total = answer

@@ -319,6 +319,14 @@ export const errorCodes = {
     'The endpoint refuses to embed this text',
     'If the text is too long for the model, divide it into several rows. Otherwise read the log of the endpoint.',
   ),
+  document_busy: entry(
+    503,
+    'UNAVAILABLE',
+    true,
+    'The request could not get or keep its turn to change the document',
+    'The puts and deletes of one document take turns. Repeat the request. Until a repeat succeeds, the document may ' +
+      'have passages of two versions.',
+  ),
   change_refused: entry(
     409,
     'FAILED_PRECONDITION',
