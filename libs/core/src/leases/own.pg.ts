@@ -4,7 +4,8 @@
  */
 import type { ClusterNode } from '../postgres/cluster-node.ts';
 import { PostgresLeaseNetwork } from './network.pg.ts';
-import { LeaseStore } from './store.ts';
+import { LeaseStore, type WriterLease } from './store.ts';
+import { hasCode } from '../platform/errors/error.ts';
 import { every, type Schedule } from '../platform/loops.ts';
 import { WorkChecks } from '../postgres/work-checks.pg.ts';
 
@@ -21,6 +22,35 @@ export function ownLeases(options: OwnLeaseOptions): LeaseStore {
   const { cluster, node, ttlMs } = options;
   const network = new PostgresLeaseNetwork(cluster, () => options.nodes.map(({ address }) => address));
   return new LeaseStore(network, { holder: node.name, ttlMs, isOwn: true });
+}
+
+export interface NeededLease {
+  readonly resource: string;
+  readonly checks: WorkChecks;
+  /** SQL: whether there is work for a holder. */
+  readonly neededSql: string;
+  readonly signal: AbortSignal;
+}
+
+/**
+ * One round of a loop whose work runs once in the cluster. If there is work and the lease is free, takes the lease and
+ * runs `work`. Otherwise returns undefined. While there is no work, it opens no connection of its own.
+ */
+export async function holdIfNeeded<T>(
+  options: OwnLeaseOptions,
+  { resource, checks, neededSql, signal }: NeededLease,
+  work: (lease: WriterLease) => Promise<T>,
+): Promise<T | undefined> {
+  const isFreeSql = `not exists (select from pgquorum.lease l where l.resource = '${resource}')`;
+  if (!(await checks.isAny(`(${neededSql} and ${isFreeSql})`))) return undefined;
+  await using leases = ownLeases(options);
+  const outcome = await leases.tryAcquire(resource, { signal }).catch((cause: unknown) => {
+    // Without a majority of the voters, no lease can be granted. That is not an error here, because the health check
+    // reports it.
+    if (signal.aborted || hasCode(cause, 'replicas_unavailable')) return null;
+    throw cause;
+  });
+  return outcome?.kind === 'granted' ? await work(outcome.lease) : undefined;
 }
 
 /** After a restart of its server, a node still has the leader of before. */

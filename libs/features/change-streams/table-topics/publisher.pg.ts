@@ -2,9 +2,9 @@
  * The loop `table-topics` of a replicator. If a collection has a table topic and nobody has the publisher's lease, the
  * loop takes the lease, and publishes the topics of the whole cluster. It stores no position: a new publisher compares.
  */
-import { ownLeases } from '#core/leases/index.pg.ts';
+import { holdIfNeeded } from '#core/leases/index.pg.ts';
 import type { WriterLease } from '#core/leases/index.ts';
-import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
 import { pause } from '#core/platform/runtime.ts';
 import { isLockConflict } from '#core/postgres/classify.ts';
@@ -24,9 +24,6 @@ export interface PublisherOptions extends Pick<TopicPublisherOptions, 'cluster' 
   readonly onCompared: (collection: string) => void;
 }
 
-const needsPublisherSql = `(${choicesSql} is not null
-  and not exists (select from pgquorum.lease l where l.resource = '${publisherLease}'))`;
-
 const reportSql = `insert into pgquorum.table_topic_report (epoch, topics) values ($1, $2)
   on conflict (only_row) do update set epoch = excluded.epoch, topics = excluded.topics`;
 
@@ -38,16 +35,8 @@ const afterFailureMs = 2000;
 export async function runTableTopics(options: PublisherOptions, schedule: Schedule): Promise<void> {
   const { signal } = schedule;
   await using checks = WorkChecks.on(options.node.address);
-  await every(schedule, async () => {
-    if (!(await checks.isAny(needsPublisherSql))) return;
-    await using leases = ownLeases(options);
-    const outcome = await leases.tryAcquire(publisherLease, { signal }).catch((cause: unknown) => {
-      // Without a majority of the voters, no lease can be granted. Health reports that.
-      if (signal.aborted || hasCode(cause, 'replicas_unavailable')) return null;
-      throw cause;
-    });
-    if (outcome?.kind !== 'granted') return;
-    const { lease } = outcome;
+  const needed = { resource: publisherLease, checks, neededSql: `${choicesSql} is not null`, signal };
+  const publish = async (lease: WriterLease): Promise<void> => {
     await using publisher = new Publisher(options, lease);
     let reported = '';
     await every(
@@ -59,7 +48,8 @@ export async function runTableTopics(options: PublisherOptions, schedule: Schedu
         reported = report;
       },
     );
-  });
+  };
+  await every(schedule, () => holdIfNeeded(options, needed, publish));
 }
 
 class Publisher implements AsyncDisposable {

@@ -4,10 +4,10 @@
  * (holder.pg.ts). While no row waits, the loop has no connection of its own.
  */
 import type pg from 'pg';
-import { ownLeases } from '#core/leases/index.pg.ts';
+import { holdIfNeeded } from '#core/leases/index.pg.ts';
 import { listCollections, type CollectionRow } from '#core/tables/catalog.pg.ts';
 import { unknownEndpoint } from '#core/tables/embedder.ts';
-import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { every, until, type Schedule } from '#core/platform/loops.ts';
 import { isLockConflict, isStatementError } from '#core/postgres/classify.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
@@ -39,11 +39,10 @@ export interface EmbedderOptions extends HolderOptions {
 }
 
 /**
- * SQL: whether rows are due, the embedder lease is free, and this node may take it. A joining node may not, because it
- * lacks rows. Nor may a node that is not allowed to write embeddings (`mayDeriveSql`).
+ * SQL: whether rows are due, and this node may take the embedder lease. A joining node may not, because it lacks rows.
+ * Nor may a node that is not allowed to write embeddings (`mayDeriveSql`).
  */
 const needsHolderSql = `(cardinality(${dueSql}) > 0
-  and not exists (select from pgquorum.lease l where l.resource = '${embedderLease}')
   and exists (select from pgquorum.node n
     where n.joining_since is null and ${mayDeriveSql}))`;
 
@@ -81,18 +80,13 @@ export function runEmbedder(options: EmbedderOptions, schedule: Schedule): Promi
 
 function hold(options: EmbedderOptions, checks: WorkChecks, schedule: Schedule): Promise<void> {
   const { signal } = schedule;
+  const needed = { resource: embedderLease, checks, neededSql: needsHolderSql, signal };
   return every(schedule, async () => {
-    if (options.embedders.known.length === 0 || !(await checks.isAny(needsHolderSql))) return;
-    await using leases = ownLeases(options);
-    const outcome = await leases.tryAcquire(embedderLease, { signal }).catch((cause: unknown) => {
-      // Without a majority of the voters, no lease can be granted. That is not an error here, because the health check
-      // reports it.
-      if (signal.aborted || hasCode(cause, 'replicas_unavailable')) return null;
-      throw cause;
+    if (options.embedders.known.length === 0) return;
+    const ended = await holdIfNeeded(options, needed, async (lease) => {
+      await using holder = new Holder(options);
+      return await holder.run({ ...schedule, signal: AbortSignal.any([signal, lease.signal]) });
     });
-    if (outcome?.kind !== 'granted') return;
-    await using holder = new Holder(options);
-    const ended = await holder.run({ ...schedule, signal: AbortSignal.any([signal, outcome.lease.signal]) });
     // After a failure, wait longer, so that another replicator can take the lease first.
     return ended === 'failing' ? 5 * schedule.everyMs : undefined;
   });
