@@ -21,6 +21,7 @@ import kafkajs, {
   type PartitionAssigner,
 } from 'kafkajs';
 import { clearTimer, pause, setRepeatingTimer } from '#core/platform/runtime.ts';
+import { WorkQueue } from '#core/platform/work-queue.ts';
 import { header } from '#core/changelog/encoding/codec.ts';
 import { gapIn, headerOf, type Gap, type Partition, type ReceivedMessage } from './message.ts';
 
@@ -85,7 +86,7 @@ export class Member {
    * that the map was replaced, and stops.
    */
   #positions = new Map<string, Position>();
-  #turn: Promise<unknown> = Promise.resolve();
+  readonly #queue = new WorkQueue();
   #kafkaFailure: Error | null = null;
   #handlerFailure: { readonly error: unknown } | null = null;
 
@@ -114,7 +115,7 @@ export class Member {
     await this.#consume().catch((error: Error) => this.#fail(error));
     end();
     signal.removeEventListener('abort', end);
-    await this.#turn;
+    await this.#queue.ended();
     await Promise.allSettled([this.#consumer.disconnect(), this.#admin.disconnect()]);
     if (this.#handlerFailure !== null) throw this.#handlerFailure.error;
     return this.#kafkaFailure;
@@ -188,14 +189,16 @@ export class Member {
     const assigned = topics.flatMap(({ topic, partitions }) =>
       partitions.map((partition) => ({ topic, partition })),
     );
-    this.#inTurn(async () => {
-      for (const position of await this.#committed(assigned)) await this.#begin(position, positions);
-      this.hasJoined = true;
-    }).catch((error: Error) => {
-      // Errors from a rebalance are ignored, because a new assignment follows. Leaving the group would cause another
-      // rebalance.
-      if (!isCausedBy(error, /REBALANCE_IN_PROGRESS|ILLEGAL_GENERATION/)) this.#fail(error);
-    });
+    this.#queue
+      .add(async () => {
+        for (const position of await this.#committed(assigned)) await this.#begin(position, positions);
+        this.hasJoined = true;
+      })
+      .catch((error: Error) => {
+        // Errors from a rebalance are ignored, because a new assignment follows. Leaving the group would cause another
+        // rebalance.
+        if (!isCausedBy(error, /REBALANCE_IN_PROGRESS|ILLEGAL_GENERATION/)) this.#fail(error);
+      });
   }
 
   async #begin(position: Position, positions: Map<string, Position>): Promise<void> {
@@ -226,7 +229,7 @@ export class Member {
     // because the heartbeat after the handler reports a failure.
     const beat = (): void => void payload.heartbeat().catch(() => undefined);
     const timer = setRepeatingTimer(beat, this.#group.config.heartbeatInterval ?? 3000);
-    await this.#inTurn(() => this.#take(payload)).finally(() => clearTimer(timer));
+    await this.#queue.add(() => this.#take(payload)).finally(() => clearTimer(timer));
   }
 
   async #take(payload: EachBatchPayload): Promise<void> {
@@ -298,13 +301,6 @@ export class Member {
       this.#ended.abort();
       return false;
     }
-  }
-
-  #inTurn(work: () => Promise<void>): Promise<void> {
-    const done = this.#turn.then(work);
-    // A failure reaches the caller through `done`, and must not stop the work that is queued next.
-    this.#turn = done.catch(() => undefined);
-    return done;
   }
 
   #fail(error: Error): void {

@@ -7,6 +7,7 @@ import type { WriterLease } from '#core/leases/index.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
 import { pause } from '#core/platform/runtime.ts';
+import { WorkQueue } from '#core/platform/work-queue.ts';
 import { isLockConflict } from '#core/postgres/classify.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
@@ -64,7 +65,8 @@ class Publisher implements AsyncDisposable {
   readonly #sources = new Map<string, Source>();
   readonly #failures = new Map<string, string>();
   #visits: Promise<void>[] = [];
-  #turn: Promise<unknown> = Promise.resolve();
+  /** Comparisons run one after another, because each reads a whole table, and has its own connections. */
+  readonly #comparisons = new WorkQueue();
 
   constructor(options: PublisherOptions, lease: WriterLease) {
     const { node: own, nodes } = options;
@@ -105,7 +107,7 @@ class Publisher implements AsyncDisposable {
         choice,
         brokers,
         isLeaseHeld: () => this.#lease.isHeld,
-        inTurn: (work) => this.#inTurn(work),
+        inTurn: (work) => this.#comparisons.add(work),
         onSent: (rows) => onSent(collection, rows),
         onCompared: () => onCompared(collection),
         logger: logger.child({ collection }),
@@ -114,13 +116,6 @@ class Publisher implements AsyncDisposable {
     }
     if (this.#visits.length === 0) this.#visits = this.#nodes.map((node) => this.#visit(node));
     this.#assign();
-  }
-
-  /** Comparisons run one after another, because each reads a whole table, and has its own connections. */
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
-    const done = this.#turn.then(work);
-    this.#turn = done.catch(() => undefined); // the caller gets the failure
-    return done;
   }
 
   /** Keeps a connection to the node, and asks for its offers. Never rejects. */
