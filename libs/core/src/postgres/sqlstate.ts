@@ -11,6 +11,7 @@
  *   paused.
  * - poison: this change cannot be applied here. It becomes a dead letter.
  */
+import { isPgquorumError } from '../platform/errors/error.ts';
 
 export type ErrorClass = 'retry' | 'wait-for-other' | 'operator' | 'poison';
 
@@ -171,6 +172,10 @@ export function problemText(error: unknown): string {
   const message = (error instanceof Error ? error.message : String(error)).slice(0, 500);
   return sqlstate === null ? message : `${message} (SQLSTATE ${sqlstate})`;
 }
+
+/** Like `problemText`, but an error of pgquorum is told without its code. */
+export const detailOf = (error: unknown): string =>
+  isPgquorumError(error) ? error.detail : problemText(error);
 
 /** Finds one of these conditions in the text of a stored problem. */
 export const sqlStateInText = (...wanted: readonly Condition[]): RegExp =>

@@ -4,14 +4,13 @@
  */
 import { holdIfNeeded } from '#core/leases/index.pg.ts';
 import type { WriterLease } from '#core/leases/index.ts';
-import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
 import { pause } from '#core/platform/runtime.ts';
 import { WorkQueue } from '#core/platform/work-queue.ts';
 import { isLockConflict } from '#core/postgres/classify.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { hasCondition, problemText } from '#core/postgres/sqlstate.ts';
+import { detailOf, hasCondition } from '#core/postgres/sqlstate.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
 import { prepareSession, Source, sourceConnection } from './source.pg.ts';
 import { TopicPublisher, type TopicPublisherOptions } from './topic-publisher.ts';
@@ -127,7 +126,7 @@ class Publisher implements AsyncDisposable {
       } catch (cause) {
         // A slot that was cancelled has already said for which transaction it waited.
         if (!hasCondition(cause, 'query_canceled') || !this.#failures.has(node.name))
-          this.#failures.set(node.name, isPgquorumError(cause) ? cause.detail : problemText(cause));
+          this.#failures.set(node.name, detailOf(cause));
         this.#assign();
         await pause(afterFailureMs, signal);
       }

@@ -10,10 +10,10 @@ import type { TableTopicState } from '#core/health/index.ts';
 import { keyText, type KeyTexts } from '#core/model/changes/change.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
-import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { monotonicMs, pause, unlessAborted, wallClockText } from '#core/platform/runtime.ts';
-import { hasCondition, problemText } from '#core/postgres/sqlstate.ts';
+import { detailOf, hasCondition } from '#core/postgres/sqlstate.ts';
 import { chooseSources } from './choose-sources.ts';
 import { compare, type Share } from './compare.pg.ts';
 import { DirtyKeys, type DirtyKey, type Taken } from './dirty-keys.ts';
@@ -365,7 +365,7 @@ export class TopicPublisher implements AsyncDisposable {
 
   #fail(part: Part, cause: unknown): void {
     if (this.#ended.signal.aborted) return;
-    const why = isPgquorumError(cause) ? cause.detail : problemText(cause);
+    const why = detailOf(cause);
     if (why !== this.#failures.get(part)?.why)
       this.#options.logger.info({ part, reason: why }, 'a step of a table topic has failed, and is repeated');
     this.#note(part, why);

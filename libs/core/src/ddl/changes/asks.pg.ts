@@ -6,14 +6,13 @@
  * locks both. The statement also decides how long to wait: the loop gives up when nobody asks any more.
  */
 import type pg from 'pg';
-import { isPgquorumError } from '../../platform/errors/error.ts';
 import { every, retry, until, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
-import { problemText } from '../../postgres/sqlstate.ts';
+import { detailOf } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { lockOwnersSql, SchemaCluster, type Waiting } from './cluster.pg.ts';
 import { quiesceForStatements } from './quiesce.pg.ts';
@@ -107,7 +106,7 @@ async function serve(client: pg.Client, options: AsksOptions, stop: AbortSignal)
   } catch (cause) {
     logger.warn({ err: cause, need }, 'could not serve a schema change');
     // If this replicator stops, the next one serves the statement.
-    if (!stop.aborted) await answer(isPgquorumError(cause) ? cause.detail : problemText(cause));
+    if (!stop.aborted) await answer(detailOf(cause));
   } finally {
     unwanted.abort();
     await watching;

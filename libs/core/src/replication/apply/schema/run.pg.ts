@@ -4,10 +4,10 @@
  */
 import type pg from 'pg';
 import { lockCollections } from '../../../tables/catalog.pg.ts';
-import { hasCode, isPgquorumError, PgquorumError } from '../../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../../platform/errors/error.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 import { isConnectionError, isLockConflict } from '../../../postgres/classify.ts';
-import { hasCondition, problemText } from '../../../postgres/sqlstate.ts';
+import { detailOf, hasCondition } from '../../../postgres/sqlstate.ts';
 import { attempt, begin } from '../../../postgres/transaction.pg.ts';
 import { ApplySession, type SessionOptions } from '../target/session.pg.ts';
 import type { Server } from '../../../postgres/connect.pg.ts';
@@ -131,7 +131,7 @@ export async function runSchemaChange(
     if (isConnectionError(cause) || hasCode(cause, 'not_ready')) throw cause;
     if (hasCondition(cause, 'schema_change_fenced')) throw awaited(change, 'the end of a failover');
     if (isLockConflict(cause)) throw awaited(change, 'a lock that another session holds');
-    throw failed(change, isPgquorumError(cause) ? cause.detail : problemText(cause), cause);
+    throw failed(change, detailOf(cause), cause);
   }
   session.catalog.forgetAll();
   return true;
