@@ -55,12 +55,7 @@ export const header = {
   writerEpoch: 'writer-epoch',
 } as const;
 
-/** Encodes changes as messages. The appender of a topic needs nothing else from a format. */
-export interface ChangeEncoder {
-  record(change: Change, commit: Commit, originName: string, place?: TransactionPlace): RecordContent;
-}
-
-export class ChangeCodec implements ChangeEncoder {
+export class ChangeCodec {
   readonly #type: Type;
   readonly #plain: Type;
   readonly #write: WriteMessage;

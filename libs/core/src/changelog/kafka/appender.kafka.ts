@@ -3,7 +3,7 @@ import { isDataChange, rowBytes, type Change, type LogBatch } from '../../model/
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { BackwardBytes } from '../encoding/backward-bytes.ts';
-import type { ChangeEncoder } from '../encoding/codec.ts';
+import type { ChangeCodec } from '../encoding/codec.ts';
 import type { Codec } from '../encoding/record-batch.ts';
 import type { ChangeLogAppender } from '../port.ts';
 import type { Commit, TransactionPlace } from '../encoding/message.ts';
@@ -295,7 +295,7 @@ export interface KafkaAppenderOptions {
   /** The name of the origin, which consumers see. */
   readonly originName: string;
   readonly settings: TopicSettings;
-  readonly codec: ChangeEncoder;
+  readonly codec: ChangeCodec;
   readonly compression?: Codec | undefined;
   readonly observer?: KafkaObserver | undefined;
 }
