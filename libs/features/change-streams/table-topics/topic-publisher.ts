@@ -84,6 +84,8 @@ export class TopicPublisher implements AsyncDisposable {
   #sources: readonly (Source | null)[] = [];
   /** The table of one of the sources. It stays while there is no source. */
   #table: SourceTable | null = null;
+  /** Ends the wait of the send loop for the first table. */
+  #wake = (): void => undefined;
   #sourcesText = '';
   #open: { readonly topic: TableTopic; readonly signal: AbortSignal } | null = null;
   #batchKeys = batchKeysMax;
@@ -123,6 +125,7 @@ export class TopicPublisher implements AsyncDisposable {
     const used = new Set(this.#sources.filter((source) => source !== null));
     const [first] = used;
     if (first !== undefined) this.#table = offerOf(first).table;
+    if (this.#table !== null) this.#wake();
     const text = JSON.stringify([
       this.#sources.map((source) => source?.id),
       [...used].map((source) => offerOf(source).fingerprint),
@@ -163,7 +166,7 @@ export class TopicPublisher implements AsyncDisposable {
     let end: string | null = null;
     while (!signal.aborted) {
       if (this.#table === null) {
-        await pause(100, signal);
+        await new Promise<void>((resolve) => (this.#wake = resolve));
         continue;
       }
       const closed = new AbortController();
@@ -414,6 +417,7 @@ export class TopicPublisher implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#ended.abort();
+    this.#wake();
     await Promise.all([this.#sending, this.#comparison?.ended]);
   }
 }
