@@ -4,14 +4,10 @@ import { randomUUID } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { type Admin, Kafka, logLevel } from 'kafkajs';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
 import { eventually } from '#testing/wait.ts';
 import { testRunFolder } from '#testing/test-run.ts';
-
-const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable') process.stderr.write(`skipped: Kafka (${availability.reason})\n`);
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+import { describeWithKafka } from '../support/with-kafka.ts';
 
 function client(brokers: string[]): Kafka {
   return new Kafka({

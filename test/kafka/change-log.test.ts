@@ -1,14 +1,14 @@
 /** Properties of the Kafka change log beyond the contract of all change logs (test/changelog/change-log.ts). */
-import { describe, expect, jest, test } from '@jest/globals';
+import { expect, jest, test } from '@jest/globals';
 import { once } from 'node:events';
 import net from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
 import { Kafka, logLevel, type Admin } from 'kafkajs';
 import type { Change } from '#core/model/changes/change.ts';
 import { codecs } from '#core/changelog/encoding/record-batch.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { BatchSource, collection } from '../changelog/log-batches.ts';
+import { describeWithKafka } from '../support/with-kafka.ts';
 import {
   beginning,
   closing,
@@ -21,9 +21,6 @@ import {
   read,
   withAdmin,
 } from './kafka-log-fixture.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 /** Starts a server that accepts connections and never answers. */
 async function silentBroker() {

@@ -2,20 +2,18 @@
  * An operator enables compaction for a topic. Readers that are behind must notice that messages are gone, and other
  * readers must continue.
  */
-import { describe, expect, test } from '@jest/globals';
+import { expect, test } from '@jest/globals';
 import { randomUUID } from 'node:crypto';
 import { Kafka, logLevel } from 'kafkajs';
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
+import { describeWithKafka } from '../support/with-kafka.ts';
 import { beginning, codeOf, heldAfter, keysOf, read } from './kafka-log-fixture.ts';
 
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 const topic = `pgquorum.test.${randomUUID()}`;
 const compactConfig = {
   'cleanup.policy': 'compact',

@@ -3,17 +3,14 @@
  * If it has lost all data, all readers have a gap. Users write on all nodes all the time, and the nodes must have the
  * same data at the end.
  */
-import { describe, expect, test } from '@jest/globals';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { topicName } from '#core/model/names.ts';
 import { arrives, has, written } from '../identity/writers.ts';
+import { describeWithKafka } from '../support/with-kafka.ts';
 import { allReady, finish, happened, showsAndRepairs, startWithKafka } from './gaps.ts';
 
-const availability = await kafkaAvailable();
-const describeKafka = availability.kind === 'available' ? describe : describe.skip;
-
-describeKafka('with Kafka as the change log', () => {
+describeWithKafka('with Kafka as the change log', () => {
   test('a broker that returns with its data is no gap; lost data is noticed, shown and repaired', async () => {
     await using writing = await startWithKafka('own');
     const { cluster, servers, writers } = writing;

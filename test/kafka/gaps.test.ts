@@ -7,9 +7,8 @@
  * All tests use the same cluster, one after the other. For a broker that dies, see data-loss.test.ts. For nodes
  * that go back to an earlier state, see identity.test.ts.
  */
-import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { Kafka, logLevel, type Admin } from 'kafkajs';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
@@ -20,10 +19,8 @@ import type { Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
 import { identityOf } from '../identity/copies.ts';
 import { arrives, has, written, type Writer, type WrittenCluster } from '../identity/writers.ts';
+import { describeWithKafka } from '../support/with-kafka.ts';
 import { allReady, finish, happened, showsAndRepairs, sourceOn, startWithKafka } from './gaps.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 let admin: Admin;
 let writing: WrittenCluster;

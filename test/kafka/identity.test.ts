@@ -4,10 +4,9 @@
  * of the others may not have read yet. All tests use the same cluster, one after the other, and all nodes are written
  * to. At the end they must have the same data, no acknowledged write may be lost, and no deleted row may return.
  */
-import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { isLong } from '#testing/variables.ts';
@@ -18,10 +17,8 @@ import type { TestGateway } from '../support/gateway-fixture.ts';
 import { healthOf, isReplicating } from '../health/health-fixture.ts';
 import { baseBackup, cloneOf, copyFolder, identityOf, promote } from '../identity/copies.ts';
 import { arrives, goBack, has, settled, Writer, written, type WrittenCluster } from '../identity/writers.ts';
+import { describeWithKafka } from '../support/with-kafka.ts';
 import { allReady, finish, happened, readinessOf, showsAndRepairs, startWithKafka } from './gaps.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 let writing: WrittenCluster;
 let cluster: Cluster;

@@ -1,14 +1,14 @@
 /** The Kafka change log while its broker crashes or stops, and returns with all messages or without the last ones. */
-import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { randomUUID } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import type { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { collectGarbage } from '#testing/garbage.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
+import { describeWithKafka } from '../support/with-kafka.ts';
 import { Following } from './following.ts';
 import {
   beginning,
@@ -20,9 +20,6 @@ import {
   type Log,
 } from './kafka-log-fixture.ts';
 import { Origin, writeOf } from './origin.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 test('a reader keeps nothing of its failed attempts to connect', async () => {
   const errors: WeakRef<Error>[] = [];

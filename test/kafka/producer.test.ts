@@ -1,17 +1,15 @@
 /** The producer of the change log relies on Kafka to recognize repeated batches. */
-import { beforeAll, describe, expect, test } from '@jest/globals';
+import { beforeAll, expect, test } from '@jest/globals';
 import { AcknowledgedOffsets } from '#core/changelog/kafka/acknowledged.ts';
 import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
 import { KafkaProducer, type PartitionBatch } from '#core/changelog/kafka/producer.kafka.ts';
 import { writeBatchHeader, writeRecords } from '#core/changelog/encoding/record-batch.ts';
 import { ensureTopic } from '#core/changelog/kafka/topic.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
+import { describeWithKafka } from '../support/with-kafka.ts';
 import { closing, newLog, openAppender, withAdmin } from './kafka-log-fixture.ts';
 
 const partitions = 4;
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 function batchOf(partition: number, count: number, valueBytes = 10): PartitionBatch {
   const bytes = new BackwardBytes(256);

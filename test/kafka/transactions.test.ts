@@ -1,15 +1,12 @@
 /** Transactions in a topic: what its messages say, and what its reader returns. */
-import { describe, expect, test } from '@jest/globals';
+import { expect, test } from '@jest/globals';
 import { changeType } from '#core/changelog/encoding/codec.ts';
 import { TopicConnection } from '#core/changelog/kafka/client.kafka.ts';
 import { fetchMessages } from '#core/changelog/kafka/fetch.kafka.ts';
 import { inspectTopic } from '#core/changelog/kafka/topic.kafka.ts';
 import type { LogBatch } from '#core/model/changes/change.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { describeWithKafka } from '../support/with-kafka.ts';
 import { beginning, keysOf, newLog, openReader, openAppender, read, type Log } from './kafka-log-fixture.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 const puts = (...keys: string[]) => keys.map((key) => ({ key, kind: 'put' as const }));
 /** The batch without its end: what the topic gets if the writer crashes in the middle of the transaction. */

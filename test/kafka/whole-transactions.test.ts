@@ -1,20 +1,17 @@
 /** Transactions arrive whole through Kafka. */
-import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { topicName } from '#core/model/names.ts';
 import { loadSettings } from '#testing/settings.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { readTopicToEnd } from '#host/replicator/change-log.ts';
 import { countedRowByRow } from '../apply/whole.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+import { describeWithKafka } from '../support/with-kafka.ts';
 
 describeWithKafka('through Kafka', () => {
   let cluster: Cluster;

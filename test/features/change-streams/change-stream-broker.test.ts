@@ -1,12 +1,9 @@
 /** A stream that gets nothing from the topic of a node says so, and does not look as if it were up to date. */
-import { describe, expect, test } from '@jest/globals';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { listen } from '../../changelog/change-listener.ts';
 import { startCluster } from '../../harness/cluster.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+import { describeWithKafka } from '../../support/with-kafka.ts';
 
 describeWithKafka('a stream from Kafka', () => {
   test('names the nodes in `waiting` while their broker is down, or nothing feeds their topic', async () => {

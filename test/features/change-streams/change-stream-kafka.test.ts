@@ -2,18 +2,15 @@
  * Change streams for external consumers, with Kafka as the change log. The stream is the same as with the WAL, can be
  * resumed at another gateway while a node is down, and returns 410 if the topic was replaced.
  */
-import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { Kafka, logLevel } from 'kafkajs';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { topicName } from '#core/model/names.ts';
 import { PgquorumClient } from '../../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
+import { describeWithKafka } from '../../support/with-kafka.ts';
 import { allOf } from '../import-export/line-client.ts';
 import { ChangeListener, listen } from '../../changelog/change-listener.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 describeWithKafka('streams of changes from Kafka', () => {
   let cluster: Cluster;

@@ -1,11 +1,10 @@
 /** `consumeChanges` of `pgquorum/kafka`, on a real broker. For a broker's power failure, see outage.test.ts. */
 import { randomBytes } from 'node:crypto';
-import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from '@jest/globals';
+import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from '@jest/globals';
 import { Kafka, logLevel, type Admin } from 'kafkajs';
 import { codecs } from '#core/changelog/encoding/record-batch.ts';
 import type { ConflictRecord } from '#core/model/changes/change.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import {
   GapError,
@@ -15,9 +14,7 @@ import {
 } from '#features/change-streams/consumer/index.ts';
 import { Following } from '../../kafka/following.ts';
 import { Origin, writeOf, type OriginOptions, type Write } from '../../kafka/origin.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+import { describeWithKafka } from '../../support/with-kafka.ts';
 
 describeWithKafka('consumeChanges', () => {
   let brokers: string[];

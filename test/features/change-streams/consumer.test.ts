@@ -1,5 +1,5 @@
 /** A consumer that a user could write, with kafkajs, protobufjs and the .proto file. It uses no code of pgquorum. */
-import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { randomUUID } from 'node:crypto';
 import { Kafka, logLevel, type KafkaMessage } from 'kafkajs';
 import protobuf from 'protobufjs';
@@ -7,12 +7,9 @@ import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogAppender } from '#core/changelog/kafka/appender.kafka.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+import { describeWithKafka } from '../../support/with-kafka.ts';
 
 const origin = 2 as NodeNumber;
 const dimension = 768;

@@ -2,17 +2,14 @@
  * The checker of the chaos run for consumers, under the two faults that surely keep writes out of all topics. In the
  * chaos run, that is a matter of timing, and a later write of the key may hide it.
  */
-import { describe, test } from '@jest/globals';
+import { test } from '@jest/globals';
 import { logSlot } from '#core/model/names.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { copies } from '../../harness/checkers/copies.ts';
 import { startCluster } from '../../harness/cluster.ts';
 import { diskDestroyed } from '../../harness/faults/topology.ts';
 import { Run, type Fault } from '../../harness/run.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+import { describeWithKafka } from '../../support/with-kafka.ts';
 
 const slotLost: Fault = async ({ cluster, place, replicator }) => {
   await cluster.dropSlot(place, logSlot(cluster.name, cluster.numbered[place]!.number));

@@ -5,18 +5,15 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { logSlot } from '#core/model/names.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
 import { jobWait } from '../../harness/faults/topology.ts';
 import { Following } from '../../kafka/following.ts';
 import { asApp, quietly, schemasConverged, startApplication } from '../../schemas/application.ts';
+import { describeWithKafka } from '../../support/with-kafka.ts';
 import { allOf } from '../import-export/line-client.ts';
-
-const availability = await kafkaAvailable();
-const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 const follow = (cluster: Cluster): Following =>
   new Following({ brokers: [...cluster.brokers], cluster: cluster.name });

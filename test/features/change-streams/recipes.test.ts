@@ -1,5 +1,5 @@
 /** Runs the programs in docs/guides/kafka.md, each as a process. Only the broker's address and the cluster differ. */
-import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { randomBytes } from 'node:crypto';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -18,6 +18,7 @@ import { eventually } from '#testing/wait.ts';
 import { topicName } from '#core/model/names.ts';
 import { BatchSource } from '../../changelog/log-batches.ts';
 import { Origin } from '../../kafka/origin.ts';
+import { describeWithKafka } from '../../support/with-kafka.ts';
 
 const kafka = await kafkaAvailable();
 const python =
@@ -25,7 +26,6 @@ const python =
 if (kafka.kind === 'unavailable') process.stderr.write(`skipped: recipes for consumers (${kafka.reason})\n`);
 else if (python.kind === 'unavailable')
   process.stderr.write(`skipped: the recipe for consumers in Python (${python.reason})\n`);
-const describeWithKafka = kafka.kind === 'available' ? describe : describe.skip;
 const testWithPython = python.kind === 'available' ? test : test.skip;
 
 const text = readFileSync(join(projectRoot, 'docs/guides/kafka.md'), 'utf8');

@@ -6,7 +6,8 @@ import { startKafka } from '#testing/broker.kafka.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../../harness/cluster.ts';
 import { followAdvice } from '../../health/health-fixture.ts';
-import { describeWithKafka, fillSql, Published, putSql, startWithTopics } from './table-topics.ts';
+import { describeWithKafka } from '../../support/with-kafka.ts';
+import { fillSql, Published, putSql, startWithTopics } from './table-topics.ts';
 
 const collections = { docs: { index: { type: 'none' } } } as const;
 const firstsOf = ({ sink }: Published, id: string): unknown[] =>

@@ -6,15 +6,8 @@ import type { Cluster } from '../../harness/cluster.ts';
 import { followAdvice } from '../../health/health-fixture.ts';
 import { asApp, startApplication } from '../../schemas/application.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../../support/metric-lines.ts';
-import {
-  describeWithKafka,
-  fillSql,
-  kafkaOf,
-  Published,
-  putSql,
-  startWithTopics,
-  withAdmin,
-} from './table-topics.ts';
+import { describeWithKafka } from '../../support/with-kafka.ts';
+import { fillSql, kafkaOf, Published, putSql, startWithTopics, withAdmin } from './table-topics.ts';
 
 const { ConfigResourceTypes, Partitioners } = kafkajs;
 

@@ -1,14 +1,11 @@
 /** What the tests of table topics share. The numbers in their names are those of docs/internals/table-topics.md. */
-import { describe, expect } from '@jest/globals';
+import { expect } from '@jest/globals';
 import { Kafka, logLevel, type Admin } from 'kafkajs';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { TableTopic, TableTopicRequest } from '../../../libs/client/index.ts';
 import { Sink, sinkIsEqual, topicOf } from '../../harness/checkers/sink.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../../harness/cluster.ts';
-
-export const describeWithKafka = (await kafkaAvailable()).kind === 'available' ? describe : describe.skip;
 
 /** The nodes replicate by WAL. */
 export async function startWithTopics(options: ClusterOptions = {}): Promise<Cluster> {
