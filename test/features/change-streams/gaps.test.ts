@@ -1,6 +1,6 @@
 /**
- * What happens to a table without a change in the log is reported as a gap: to `consumeChanges`, and to the clients of
- * the gateway's stream.
+ * A table can change without a change in the log. pgquorum then reports a gap to `consumeChanges`, and to the clients
+ * of the gateway's stream.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

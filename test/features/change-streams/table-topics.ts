@@ -1,4 +1,4 @@
-/** What the tests of table topics share. The numbers in their names are those of docs/internals/table-topics.md. */
+/** The tests of table topics share these helpers. docs/internals/table-topics.md has the numbers in their names. */
 import { expect } from '@jest/globals';
 import { Kafka, logLevel, type Admin } from 'kafkajs';
 import { sharedKafka } from '#testing/broker.kafka.ts';

@@ -1,6 +1,6 @@
 /** Chooses the node from which each shard of a collection is published. Pure. */
 
-/** What a node has of a collection. */
+/** A node offers these shards of a collection, and says how far behind it is. */
 export interface Offer {
   /** Tells the collection from earlier ones of the same name. */
   readonly epoch: number;

@@ -65,7 +65,7 @@ const batchKeysMax = 1000;
 const checkEndEveryMs = 2000;
 const retryMs = 1000;
 const comparisonBackoff = { firstMs: 500, maxMs: 15_000 };
-/** Finds what no other cause covers, such as rows that were written with the triggers off. */
+/** A daily comparison finds all other differences, such as rows that were written with the triggers off. */
 const compareEveryMs = 24 * 3_600_000;
 /** A failure is reported when it has lasted this long. */
 const patienceMs = 5000;

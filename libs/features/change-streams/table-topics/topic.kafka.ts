@@ -34,7 +34,7 @@ export interface TopicOptions {
   readonly observer: KafkaObserver;
 }
 
-/** What a comparison needs to know of a message. */
+/** A comparison reads only these headers of a message. */
 export type MessageHeaders = {
   /** The text of the row's key. */
   readonly key: string;

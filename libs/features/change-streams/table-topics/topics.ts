@@ -28,7 +28,7 @@ export const choicesSql = settingSql(topicsSetting);
 export const tableTopicName = (cluster: string, collection: string): string =>
   `pgquorum.${cluster}.table.${collection}`;
 
-/** What one node knows of the topics. */
+/** One node returns these facts about the topics. */
 export interface TopicDetails {
   readonly cluster: string;
   readonly index: number;
