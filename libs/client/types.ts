@@ -2328,7 +2328,7 @@ export interface EmbedderEndpoint {
 export interface DocumentRequest {
   /** The name of the document, such as its path or its URL. */
   readonly source: string;
-  /** A text without words removes the passages. */
+  /** An empty text removes the passages. */
   readonly text: string;
   /** Default: `markdown`. In both formats, a form feed begins a new page. */
   readonly format?: 'markdown' | 'text';

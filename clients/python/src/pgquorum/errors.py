@@ -310,6 +310,14 @@ class TextRefused(PgquorumError):
     code = "text_refused"
 
 
+class DocumentBusy(PgquorumError):
+    """The request could not get or keep its turn to change the document. The puts and deletes of one document take
+    turns. Repeat the request. Until a repeat succeeds, the document may have passages of two versions.
+    """
+
+    code = "document_busy"
+
+
 class ChangeRefused(PgquorumError):
     """This part of a collection cannot be changed. Add a CRDT field with another name."""
 

@@ -549,13 +549,13 @@ class ItemProblem(TypedDict):
         "collection_attached", "not_attached", "table_changed", "rows_differ", "conflicts_open", "attach_refused",
         "attach_incomplete", "detach_refused", "schema_change_refused", "pg_upgrade_refused", "uninstall_refused",
         "uninstalled", "table_busy", "resolver_missing", "embedder_misfit", "embedder_unavailable",
-        "reranker_misfit", "reranker_unavailable", "text_refused", "change_refused", "not_supported",
-        "node_not_found", "node_exists", "node_reachable", "node_answers", "node_removed", "discovery_failed",
-        "last_node", "rebalance_running", "membership_busy", "too_few_slots", "vector_not_found", "invalid_vector",
-        "dimension_mismatch", "invalid_key", "invalid_metadata", "consistency_not_met", "invalid_token",
-        "not_yet_visible", "constraint_violated", "version_mismatch", "idempotency_key_reused",
-        "crdt_unknown_field", "crdt_wrong_operation", "crdt_bad_value", "crdt_overflow", "shard_elsewhere",
-        "version_missing", "dead_letter_not_found", "replay_failed", "clash_not_found",
+        "reranker_misfit", "reranker_unavailable", "text_refused", "document_busy", "change_refused",
+        "not_supported", "node_not_found", "node_exists", "node_reachable", "node_answers", "node_removed",
+        "discovery_failed", "last_node", "rebalance_running", "membership_busy", "too_few_slots",
+        "vector_not_found", "invalid_vector", "dimension_mismatch", "invalid_key", "invalid_metadata",
+        "consistency_not_met", "invalid_token", "not_yet_visible", "constraint_violated", "version_mismatch",
+        "idempotency_key_reused", "crdt_unknown_field", "crdt_wrong_operation", "crdt_bad_value", "crdt_overflow",
+        "shard_elsewhere", "version_missing", "dead_letter_not_found", "replay_failed", "clash_not_found",
         "late_transaction_not_found", "conflict_not_found", "position_expired", "not_resolvable", "ddl_failed",
         "job_not_found", "backup_not_found", "pg_dump_missing", "pg_dump_failed", "job_not_cancellable",
         "job_cancelled", "job_abandoned", "lease_held", "lease_lost", "fenced", "lease_holder_unknown",
@@ -2662,7 +2662,7 @@ class DocumentRequest(TypedDict):
     source: str
     """The name of the document, such as its path or its URL."""
     text: str
-    """A text without words removes the passages."""
+    """An empty text removes the passages."""
     format: NotRequired[Literal["markdown", "text"]]
     """Default: `markdown`. In both formats, a form feed begins a new page."""
     title: NotRequired[str]

@@ -2437,12 +2437,13 @@ class DocumentsCalls(Calls):
         passage_tokens: int | None = None,
         lease: Fence | None = None,
     ) -> api.WrittenDocument:
-        """Splits a text into passages, which replace those of its source. Embeds only what has changed.
+        """Splits a text into passages, which replace those of its source. Embeds only what has changed. Refuses
+        consistency `one` and `onTimeout=degrade`.
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
             source: The name of the document, such as its path or its URL.
-            text: A text without words removes the passages.
+            text: An empty text removes the passages.
             format: Default: `markdown`. In both formats, a form feed begins a new page.
             title: Default: from the front matter, or the main heading.
             metadata: Each passage gets these fields.
@@ -2537,7 +2538,7 @@ class DocumentsCalls(Calls):
         coordinator: Literal["primary", "nearest"] | None = None,
         lease: Fence | None = None,
     ) -> api.WrittenDocument:
-        """Removes the passages of a document, if there are any.
+        """Removes the passages of a document, if there are any. Refuses consistency `one` and `onTimeout=degrade`.
 
         Args:
             source: The name of the document, such as its path or its URL.
