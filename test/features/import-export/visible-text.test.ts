@@ -1,6 +1,6 @@
 /**
  * The law of the readers and the splitter: the passages have each visible character of a document, in order.
- * Other programs judge what is visible: parse5 reads HTML as browsers do, and commonmark.js is the reference for Markdown.
+ * Other programs judge what is visible: parse5 reads HTML as browsers do, and commonmark.js reads Markdown.
  * docs/guides/documents.md lists the parts that are left out on purpose.
  */
 import { expect, test } from '@jest/globals';
@@ -42,7 +42,7 @@ const joined = (parts: fc.Arbitrary<string>, maxLength: number, between = ''): f
 const ascii = fc.constantFrom(
   ...String.raw`! " # $ % & ' ( ) * + , - . / : ; < = > ? @ [ \ ] ^ _ { | } ~ 1 a`.split(' '),
   ...'` ``` ** __ --- === +++ ~~~ 1. 2) [1]: [a](b) ![a](b) {#a} &amp; &#65; <b> <table> <!-- -->'.split(' '),
-  ...[' ', ' ', ' ', '# ', '- ', '> ', 'word', 'Some longer words. '],
+  ...' , , ,# ,- ,> ,word,Some longer words. '.split(','),
 );
 const anyText = joined(
   fc.oneof({ weight: 9, arbitrary: ascii }, fc.constantFrom('\n', '\n\n', 'é', '😀', '数')),

@@ -245,7 +245,7 @@ export class Documents {
     throw new PgquorumError('document_busy', `another request is changing the document ${source}`);
   }
 
-  /** A write has only one fence, which is the lease of the document. So the lease that the caller names is read here. */
+  /** A write has only one fence: the lease of the document. So the lease that the caller names is read here. */
   async #checkCallersLease({ fence, deadline }: Context, outcome: string): Promise<void> {
     if (fence === undefined) return;
     const now = await within(deadline, this.#parts.leases.check(fence.resource, String(fence.epoch)));
