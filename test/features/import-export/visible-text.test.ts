@@ -94,7 +94,9 @@ test('Markdown loses no visible character', async () => {
   const texts = joined(fc.oneof({ weight: 3, arbitrary: anyText }, elements), 5)
     // The first line rules out front matter. The judge knows neither tables nor the anchors of headings, and it takes
     // an emoji beside `_` for a letter.
-    .map((text) => `Text\n\n${text.replaceAll(/[|😀]/gu, '').replaceAll('{#', '{')}`);
+    .map((text) => `Text\n\n${text.replaceAll(/[|😀]/gu, '').replaceAll('{#', '{')}`)
+    // After a broken tag, a browser shows the code of the next script.
+    .map((text) => text.replaceAll(/<(?!(\/?(b|table|div|script)>|!--))/g, '< '));
   await fc.assert(
     fc.asyncProperty(texts, limits, (text, tokensMax) =>
       expectKept('a.md', text, visibleInMarkdown(text), tokensMax),
