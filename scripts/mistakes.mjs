@@ -38,6 +38,15 @@ const lateCommit = {
 
 export const mistakes = [
   {
+    guarantee: 'Fresh, or marked',
+    name: 'cut-off-region-counts-as-fresh',
+    file: `${core}/nodes/freshness.ts`,
+    text: 'lostNodesWrite: !hasMajority',
+    replacement: 'lostNodesWrite: false',
+    testFile: `${core}/nodes/freshness.test.ts`,
+    test: 'a gateway that reaches no majority says how long it has not heard of the others',
+  },
+  {
     guarantee: 'Read your writes',
     name: 'search-misses-a-late-commit',
     file: `${features}/search/codes/log.pg.ts`,

@@ -122,6 +122,13 @@ export const leaseHeader = z.object({
   ),
 });
 
+export const staleMs = z
+  .int()
+  .optional()
+  .describe(
+    'Set if the answer may lack writes that are more than ten seconds old. It has those that are older than this.',
+  );
+
 const codes = Object.keys(errorCodes) as [ErrorCode, ...ErrorCode[]];
 
 const problemFields = {
@@ -134,7 +141,7 @@ const problemFields = {
 };
 
 /** The error of a single item. The error of a request also has the request's id. */
-export const itemProblem = z.object(problemFields).meta({ id: 'ItemProblem' });
+export const itemProblem = z.object({ ...problemFields, staleMs }).meta({ id: 'ItemProblem' });
 export const problem = z.object({ ...problemFields, requestId: z.string() }).meta({
   id: 'Problem',
   description: 'Some codes have additional fields, such as a receipt or the results of items.',

@@ -453,6 +453,11 @@ export interface StoredVector {
   readonly metadata: unknown;
   readonly version: Version | null;
   readonly node: string;
+  /**
+   * Set if the answer may lack writes that are more than ten seconds old. It has those that are older than
+   * this.
+   */
+  readonly staleMs?: number;
   readonly crdt?: unknown;
   /** All other columns of the table, with `include=columns`. */
   readonly columns?: unknown;
@@ -514,6 +519,11 @@ export interface ListRequest {
 export interface VectorPage {
   readonly items: readonly ListedVector[];
   readonly nextCursor?: string;
+  /**
+   * Set if the answer may lack writes that are more than ten seconds old. It has those that are older than
+   * this.
+   */
+  readonly staleMs?: number;
 }
 
 export interface ListedVector {
@@ -534,6 +544,11 @@ export interface CountRequest {
 
 export interface VectorCount {
   readonly count: number;
+  /**
+   * Set if the answer may lack writes that are more than ten seconds old. It has those that are older than
+   * this.
+   */
+  readonly staleMs?: number;
 }
 
 export interface FacetsRequest {
@@ -548,6 +563,11 @@ export interface FacetsRequest {
 
 export interface Facets {
   readonly facets: readonly Facet[];
+  /**
+   * Set if the answer may lack writes that are more than ten seconds old. It has those that are older than
+   * this.
+   */
+  readonly staleMs?: number;
 }
 
 export interface Facet {
@@ -2515,6 +2535,11 @@ export interface SearchAnswer {
   readonly shardsTotal: number;
   readonly partial: boolean;
   readonly nodes: readonly string[];
+  /**
+   * Set if the answer may lack writes that are more than ten seconds old. It has those that are older than
+   * this.
+   */
+  readonly staleMs?: number;
   readonly explain?: readonly {
     readonly node: string;
     /**

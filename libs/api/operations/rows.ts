@@ -15,6 +15,7 @@ import {
   page,
   pageQuery,
   shows,
+  staleMs,
   version,
 } from '../schemas.ts';
 import { wire } from '../wire.ts';
@@ -92,7 +93,7 @@ export const rowOperations = operations('vectors', {
     bodyOptional: true,
     answers: answer(
       'A page. It may be short, or empty: only a page without `nextCursor` is the last one.',
-      page(listedVector).meta({ id: 'VectorPage' }),
+      page(listedVector).extend({ staleMs }).meta({ id: 'VectorPage' }),
     ),
   },
   countVectors: {
@@ -110,7 +111,7 @@ export const rowOperations = operations('vectors', {
     query: z.strictObject({ timeoutMs }),
     body: z.strictObject({ filter, token: token.optional() }).meta({ id: 'CountRequest' }),
     bodyOptional: true,
-    answers: answer('The number.', z.object({ count: z.int() }).meta({ id: 'VectorCount' })),
+    answers: answer('The number.', z.object({ count: z.int(), staleMs }).meta({ id: 'VectorCount' })),
   },
   countFacets: {
     summary: 'Counts the vectors that pass a filter by the values of their fields.',
@@ -135,7 +136,7 @@ export const rowOperations = operations('vectors', {
       .meta({ id: 'FacetsRequest' }),
     answers: answer(
       'In the order of the fields.',
-      z.object({ facets: z.array(facet) }).meta({ id: 'Facets' }),
+      z.object({ facets: z.array(facet), staleMs }).meta({ id: 'Facets' }),
     ),
   },
   patchVectors: {

@@ -19,6 +19,7 @@ import {
   metadata,
   shows,
   sibling,
+  staleMs,
   version,
 } from '../schemas.ts';
 import { wire } from '../wire.ts';
@@ -130,6 +131,7 @@ export const storedVector = shows<StoredVector>()(
       metadata: z.unknown(),
       version: version.nullable(),
       node: z.string(),
+      staleMs,
       crdt: z.unknown().optional(),
       columns: z.unknown().optional().describe('All other columns of the table, with `include=columns`.'),
       siblings: z.array(sibling).optional(),

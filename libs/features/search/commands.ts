@@ -88,6 +88,7 @@ const search = command({
     const answer = await cli.client.vectors.search(args.collection, request as SearchRequest);
     if (answer.partial)
       cli.warn(`only ${answer.shardsSearched} of ${answer.shardsTotal} shards were searched`);
+    cli.warnIfStale(answer);
     const passages = args.groupBy === undefined ? await passagesText(answer.matches) : undefined;
     const matches =
       passages ??

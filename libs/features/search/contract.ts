@@ -11,6 +11,7 @@ import {
   itemProblem,
   shortPageQuery,
   shows,
+  staleMs,
   version,
 } from '#api/schemas.ts';
 import {
@@ -64,6 +65,7 @@ export const searchAnswer = shows<SearchResult>()(
       shardsTotal: z.int(),
       partial: z.boolean(),
       nodes: z.array(z.string()),
+      staleMs,
       explain: z
         .array(
           z.object({

@@ -14,7 +14,16 @@ import type { Given, globalOptions } from './options.ts';
 import { eraseBar, Progress } from './progress.ts';
 import { readClusterFile } from './cluster-file.ts';
 import { colored, widthOfStream } from './terminal.ts';
-import { forTerminal, jsonLine, oneLine, tableText, withoutPasswords, yellow, type Columns } from './text.ts';
+import {
+  durationText,
+  forTerminal,
+  jsonLine,
+  oneLine,
+  tableText,
+  withoutPasswords,
+  yellow,
+  type Columns,
+} from './text.ts';
 
 export type FrameOptions = Given<typeof globalOptions> & {
   readonly yes?: boolean;
@@ -143,6 +152,13 @@ export class Cli {
   /** Prints a message for the user that is not the result. */
   note(text: string): void {
     this.#emit({ note: withoutPasswords(forTerminal(text, false)) }, text);
+  }
+
+  /** Warns if one of these answers comes from a stale replica. With `--json`, the answers show that themselves. */
+  warnIfStale(...answers: readonly { readonly staleMs?: number }[]): void {
+    const staleMs = Math.max(0, ...answers.map((answer) => answer.staleMs ?? 0));
+    if (staleMs > 0 && !this.options.json)
+      this.warn(`no fresh replica answered: this may lack the writes of the last ${durationText(staleMs)}`);
   }
 
   warn(text: string): void {

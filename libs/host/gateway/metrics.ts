@@ -26,6 +26,7 @@ export class GatewayMetrics {
   readonly #calls: Histogram<'method' | 'code'>;
   readonly #writes: Counter<'collection' | 'outcome'>;
   readonly #secondReads: Counter<'node' | 'outcome'>;
+  readonly #staleAnswers: Counter<'collection'>;
   readonly #leaseCalls: Counter<'call' | 'outcome'>;
 
   constructor(cluster: string) {
@@ -59,6 +60,12 @@ export class GatewayMetrics {
       labelNames: ['node', 'outcome'],
       registers,
     });
+    this.#staleAnswers = new Counter({
+      name: 'pgquorum_stale_answers_total',
+      help: 'Searches, lists, counts and rows by id with staleMs, because no fresh replica answered.',
+      labelNames: ['collection'],
+      registers,
+    });
     this.registry.registerMetric(new Counter({ ...rowByRowMetric, registers: [] }));
     this.#leaseCalls = new Counter({
       name: 'pgquorum_lease_calls_total',
@@ -74,6 +81,10 @@ export class GatewayMetrics {
 
   countSecondRead({ late, outcome }: SecondRead): void {
     this.#secondReads.inc({ node: late, outcome });
+  }
+
+  countIfStale(collection: string, staleMs: number | undefined): void {
+    if (staleMs !== undefined) this.#staleAnswers.inc({ collection });
   }
 
   countWrite(collection: string, outcome: string, items = 1): void {

@@ -4,6 +4,7 @@
  */
 import type { LeaseReader } from '#core/leases/reader.ts';
 import { Breaker } from '#core/nodes/breaker.ts';
+import { Freshness } from '#core/nodes/freshness.ts';
 import { inOrderOf, type RoutedNode, type RoutedNodes } from '#core/nodes/routed-node.ts';
 import { newReplicas } from '#core/topology/replica-sets.ts';
 import { ShardPlacement } from '#core/topology/shard-placement.ts';
@@ -332,6 +333,8 @@ export class Gateway implements RoutedNodes<SeenNode> {
   readonly transactions: TransactionReplicas<SeenNode>;
   readonly coordinator: TransactionManager;
   readonly haveTransactions = true;
+  /** It gets no probes, so all replicas count as fresh. */
+  readonly freshness = new Freshness({ isUp: () => true, senderNumber: () => undefined });
   readonly executor: WriteExecutor;
   readonly reader: Reader;
   readonly #zone: string | undefined;

@@ -26,11 +26,9 @@ const list = command({
   run: async ({ collection, embeddings, limit, cursor, ...args }, cli) => {
     const include = ['metadata', 'crdt', 'version', ...(embeddings ? (['embedding'] as const) : [])] as const;
     const request = { filter: args.filter, fields: args.fields, limit, cursor, include };
-    cli.list(
-      await cli.client.vectors.list(collection, request, patient),
-      { ID: (row) => row.id, METADATA: contentText },
-      'no row matches',
-    );
+    const page = await cli.client.vectors.list(collection, request, patient);
+    cli.warnIfStale(page);
+    cli.list(page, { ID: (row) => row.id, METADATA: contentText }, 'no row matches');
   },
 });
 
@@ -41,6 +39,7 @@ const count = command({
   examples: [`pgquorum rows count docs --filter '{"lang": "en"}'`],
   run: async (args, cli) => {
     const answer = await cli.client.vectors.count(args.collection, { filter: args.filter }, patient);
+    cli.warnIfStale(answer);
     cli.print(answer, String(answer.count));
   },
 });
@@ -56,6 +55,7 @@ const facets = command({
       { fields: field, filter: args.filter, limit },
       patient,
     );
+    cli.warnIfStale(answer);
     const rows = answer.facets.flatMap((facet) =>
       facet.values.map((facetValue) => ({ field: facet.field, ...facetValue })),
     );

@@ -110,6 +110,7 @@ export const get = command({
   run: async ({ collection, ids, siblings, consistency: level }, cli) => {
     const include = siblings ? 'siblings' : undefined;
     const items = await cli.client.vectors.getAll(collection, ids, { consistency: level, include });
+    cli.warnIfStale(...items.map((item) => ('error' in item ? item.error : item)));
     if (items.length === 1 && 'error' in items[0]!) {
       const { error } = items[0];
       throw new CommandError(error.code, sentenceOf(error), { exitCode: exitCodeOf(error.code) });

@@ -571,6 +571,8 @@ class ItemProblem(TypedDict):
     )
     detail: str
     hint: str
+    staleMs: NotRequired[int]
+    """Set if the answer may lack writes that are more than ten seconds old. It has those that are older than this."""
 
 
 @final
@@ -628,6 +630,8 @@ class StoredVector(TypedDict):
     metadata: Any
     version: Version | None
     node: str
+    staleMs: NotRequired[int]
+    """Set if the answer may lack writes that are more than ten seconds old. It has those that are older than this."""
     crdt: NotRequired[Any]
     columns: NotRequired[Any]
     """All other columns of the table, with `include=columns`."""
@@ -722,6 +726,8 @@ class ListedVector(TypedDict):
 class VectorPage(TypedDict):
     items: Sequence[ListedVector]
     nextCursor: NotRequired[str]
+    staleMs: NotRequired[int]
+    """Set if the answer may lack writes that are more than ten seconds old. It has those that are older than this."""
 
 
 @final
@@ -734,6 +740,8 @@ class CountRequest(TypedDict):
 @final
 class VectorCount(TypedDict):
     count: int
+    staleMs: NotRequired[int]
+    """Set if the answer may lack writes that are more than ten seconds old. It has those that are older than this."""
 
 
 @final
@@ -767,6 +775,8 @@ class Facet(TypedDict):
 @final
 class Facets(TypedDict):
     facets: Sequence[Facet]
+    staleMs: NotRequired[int]
+    """Set if the answer may lack writes that are more than ten seconds old. It has those that are older than this."""
 
 
 @final
@@ -2902,6 +2912,8 @@ class SearchAnswer(TypedDict):
     shardsTotal: int
     partial: bool
     nodes: Sequence[str]
+    staleMs: NotRequired[int]
+    """Set if the answer may lack writes that are more than ten seconds old. It has those that are older than this."""
     explain: NotRequired[Sequence[SearchAnswerExplainItem]]
 
 

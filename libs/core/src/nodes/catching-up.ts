@@ -63,7 +63,7 @@ const awayMaxMs = 600_000;
 const nothing: Applied = { position: -Infinity, ms: null };
 
 /** The last heartbeats of a node that went down may not have reached all others, so small differences are ignored. */
-const isAbout = (applied: Applied, other: Applied): boolean =>
+export const isAbout = (applied: Applied, other: Applied): boolean =>
   applied.ms !== null && other.ms !== null && Math.abs(applied.ms - other.ms) <= graceMs;
 
 export class CatchingUp {

@@ -1,6 +1,7 @@
 /** Other folders import nodes/ through this file. None of these parts talks to a server. */
 export { breakerStates, type BreakerState } from './breaker.ts';
 export { firstAnswer, type Attempt, type OnSecondRead, type SecondRead } from './first-answer.ts';
+export { staleField } from './freshness.ts';
 export { Hedging } from './hedging.ts';
 export type { Committed } from './revisions.ts';
 export {

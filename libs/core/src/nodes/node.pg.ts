@@ -107,7 +107,7 @@ export interface NodeOptions {
   /** The name of the application that the servers see. */
   readonly application: string;
   readonly probeEveryMs?: number | undefined;
-  /** The process serves requests, so one connection of the pool stays open if the node is far. */
+  /** The process serves requests. One connection to a far node stays open, and probes ask how fresh the node is. */
   readonly staysReady?: boolean | undefined;
   /** Returns a connection of other work, such as Raft, that status queries may borrow while the node is idle. */
   readonly lend?: ((address: NodeAddress) => LentConnection | undefined) | undefined;
@@ -182,7 +182,10 @@ export class Node implements RoutedNode, StatusSession {
   constructor(node: KnownNode, options: NodeOptions) {
     const { poolMax, othersMax = 0, application } = options;
     this.#options = options;
-    this.#probes = new Probe({ checksTables: options.onlyWatches !== true });
+    this.#probes = new Probe({
+      checksTables: options.onlyWatches !== true,
+      servesReads: options.staysReady === true,
+    });
     this.name = node.name;
     this.number = node.number;
     this.spare = node.spare;

@@ -24,6 +24,7 @@ import {
   type TopologyNode,
 } from '../topology/index.ts';
 import { CatchingUp } from './catching-up.ts';
+import { Freshness } from './freshness.ts';
 import { Node, idleAfterMs, type KnownNode, type NodeOptions } from './node.pg.ts';
 import type { ProbeAnswer } from './probe.pg.ts';
 import { Revisions, type Committed } from './revisions.ts';
@@ -43,7 +44,7 @@ export interface NodesOptions {
   readonly application?: string;
   /** How often a node that is up is probed. The default finds a dead node within a second. */
   readonly probeEveryMs?: number;
-  /** The process serves requests, so it keeps a connection to each far node ready for them. */
+  /** The process serves requests. It keeps a connection to each far node ready, and follows `freshness`. */
   readonly staysReady?: boolean;
   readonly lend?: NodeOptions['lend'];
   /** The process writes to no collection through these nodes. `checkTables` then finds nothing. */
@@ -66,6 +67,14 @@ const clockVotesMs = 600_000;
 
 export class Nodes implements RoutedNodes<Node> {
   readonly clock: ClusterClock;
+  /** Without `staysReady`, all replicas count as fresh. */
+  readonly freshness = new Freshness({
+    isUp: (name) => this.#isUp(name),
+    senderNumber: (origin, target) =>
+      this.byName(origin)?.isJoining === true || edgeBetween(this.#topology, origin, target) === undefined
+        ? undefined
+        : (this.#answers.get(origin) ?? this.byName(origin))?.number,
+  });
   readonly #following: Disposable;
   #all: readonly Node[];
   #byName: ReadonlyMap<string, Node>;
@@ -139,6 +148,8 @@ export class Nodes implements RoutedNodes<Node> {
         });
         this.#answers.set(from.name, answer);
         this.#reconcile();
+        if (this.#options.staysReady === true)
+          this.freshness.answered(from.name, answer, askedAtMs, [...this.#byName.keys()]);
       },
     });
   }

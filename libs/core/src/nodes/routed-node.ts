@@ -9,6 +9,7 @@ import { isNodeFailure } from '../postgres/classify.ts';
 import { deadlineIn, isOver, remainingMs, type Deadline } from '../postgres/deadline.ts';
 import { roundTripMs, sessionTimeoutMs } from '../postgres/timeouts.ts';
 import type { NodeTopology } from '../topology/index.ts';
+import type { Freshness } from './freshness.ts';
 
 /** How a request uses a collection. */
 export interface TableUse {
@@ -49,6 +50,7 @@ export interface RoutedNodes<N extends RoutedNode = RoutedNode> {
   readonly hasZone: boolean;
   readonly topology: NodeTopology;
   readonly haveTransactions: boolean;
+  readonly freshness: Freshness;
   /** The newest writer that a probe has shown. It may have been replaced since. */
   readonly writerName?: string | undefined;
   byName(name: string): N | undefined;

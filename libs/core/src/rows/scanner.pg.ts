@@ -24,7 +24,14 @@ import {
   readExpecting,
   type ReplicaRouter,
 } from '../quorum/index.pg.ts';
-import { expectAssigned, notYetVisible, replicaLists, type Routed, type Token } from '../quorum/index.ts';
+import {
+  expectAssigned,
+  notYetVisible,
+  replicaLists,
+  type Routed,
+  type RouteState,
+  type Token,
+} from '../quorum/index.ts';
 import {
   countRows,
   countValues,
@@ -55,6 +62,8 @@ export interface Scan extends Pick<Selection, 'filter'> {
    * any of them. The values of a row may come from an outdated replica.
    */
   readonly level?: Consistency;
+  /** At ONE, this is called for each part of the result that comes from a stale replica. */
+  readonly onStale?: (staleMs: number) => void;
 }
 
 type Read<T> = (client: pg.PoolClient, collection: CollectionRow, selection: Selection) => Promise<T>;
@@ -133,9 +142,12 @@ export class RowScanner {
     await this.#router.run(routed, {
       collection,
       deadline,
-      order: ({ shard }, { collection: current }) => this.#order(current, shard, level),
+      order: ({ shard }, state) => this.#order(shard, level, state),
       work: async (node, items, { collection: current }) => {
+        const asked = items.map(({ shard }) => shard);
+        const staleMs = level === 'one' ? this.#router.staleMs(node, current, asked) : 0;
         const found = await this.#readOn(node, { ...scan, collection: current }, items, read);
+        if (staleMs > 0) scan.onStale?.(staleMs);
         answers.push({ node, found });
         // Only the current replicas of a shard count for the level. The nodes that the shard is moving to do not have
         // all of its rows yet.
@@ -156,14 +168,15 @@ export class RowScanner {
   }
 
   /**
-   * At ONE the replica on which this gateway writes comes first. At QUORUM and ALL the order is the same for all
-   * shards, so that fewer nodes have to scan the table.
+   * At ONE the replica on which this gateway writes comes first, unless it is stale. At QUORUM and ALL the order is
+   * the same for all shards, so that fewer nodes have to scan the table.
    */
-  #order(collection: CollectionRow, shard: ShardNumber, level: Consistency): Node[] {
-    const replicas = this.#router.replicasOf(collection, shard);
+  #order(shard: ShardNumber, level: Consistency, state: RouteState<Node>): readonly Node[] {
+    const replicas = this.#router.replicasOf(state.collection, shard);
+    if (level === 'one') return this.#router.freshFirst(replicas, shard, state);
     const { all } = this.#router.nodes;
     const rank = (node: Node): number => all.indexOf(node) + (node.isUp ? 0 : all.length);
-    return level === 'one' ? replicas : replicas.toSorted((a, b) => rank(a) - rank(b));
+    return replicas.toSorted((a, b) => rank(a) - rank(b));
   }
 
   /** Throws `not_yet_visible` if the node lacks writes of the token. */

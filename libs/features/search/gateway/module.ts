@@ -59,9 +59,9 @@ class RerankersController {
     ),
     provide(
       SearchOperations,
-      [CollectionDirectory, Searcher, ReadRates, TEXT_EMBEDDER, Rerankers],
-      (directory, searcher, reads, embedders, rerankers) =>
-        new SearchOperations({ directory, searcher, reads, embedders, rerankers }),
+      [CollectionDirectory, Searcher, ReadRates, TEXT_EMBEDDER, Rerankers, GatewayMetrics],
+      (directory, searcher, reads, embedders, rerankers, metrics) =>
+        new SearchOperations({ directory, searcher, reads, embedders, rerankers, metrics }),
     ),
   ],
 })

@@ -16,6 +16,7 @@ import { isPgquorumError, type PgquorumError } from '#core/platform/errors/error
 import { unknownField } from '#core/platform/requests/fields.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import type { Deadline } from '#core/postgres/deadline.ts';
+import type { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { deadlineOf, type ReadCall } from '#host/gateway/serving/caller.ts';
 import type { Searcher } from '../queries/searcher.pg.ts';
 import { attempt, embedSearches, parseSearches } from '../queries/batch.ts';
@@ -30,6 +31,7 @@ interface Parts {
   readonly reads: ReadRates;
   readonly embedders: TextEmbedder;
   readonly rerankers: Rerankers;
+  readonly metrics: GatewayMetrics;
 }
 
 export class SearchOperations {
@@ -63,13 +65,15 @@ export class SearchOperations {
     parsed: readonly (SearchRequest | PgquorumError)[],
     tenant: string | null,
   ): Promise<SearchOutcome[]> {
-    const { searcher, reads, embedders, rerankers } = this.#parts;
+    const { searcher, reads, embedders, rerankers, metrics } = this.#parts;
     const outcomes = await searchAndRerank(parsed, { rerankers, deadline }, async (plain) => {
       const requests = await embedSearches({ embedders, collection, deadline }, plain);
       const nowMs = monotonicMs();
       for (const request of requests) if (!isPgquorumError(request)) reads.note(collection.name, null, nowMs);
       return searcher.searchAll(collection, requests, deadline).catch(throwPlain(tenant));
     });
+    for (const outcome of outcomes)
+      if (!isPgquorumError(outcome)) metrics.countIfStale(collection.name, outcome.staleMs);
     return outcomes.map((outcome) => plainOutcome(tenant, outcome));
   }
 

@@ -2,6 +2,7 @@
  * Combines a search by distance with a search by text. Runs both, and adds up the ranks of each row (reciprocal rank
  * fusion). Pure.
  */
+import { staleField } from '#core/nodes/index.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { kMax, type SearchRequest } from './request.ts';
 import { byDistance, type Match, type SearchOutcome, type SearchResult } from './result.ts';
@@ -45,10 +46,11 @@ export function fuse(request: SearchRequest, sides: readonly SearchOutcome[]): S
   return { ...together(found), matches: fuseMatches(lists).slice(0, request.k) };
 }
 
-/** Combines what several results report beside their matches: the shards, the nodes and the explanations. */
+/** Combines what several results report beside their matches: shards, nodes, age and explanations. */
 export const together = (found: readonly SearchResult[]): SearchResult => ({
   ...found.reduce((least, result) => (result.shardsSearched < least.shardsSearched ? result : least)),
   nodes: [...new Set(found.flatMap(({ nodes }) => nodes))],
+  ...staleField(...found.map(({ staleMs }) => staleMs)),
   ...(found[0]!.explain === undefined ? {} : { explain: found.flatMap(({ explain }) => explain ?? []) }),
 });
 

@@ -7,7 +7,7 @@ import { isToasted } from '#core/tables/vector-index.ts';
 import { mapInSlices } from '#core/platform/event-loop/time-slices.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { firstAnswer, Hedging, type Attempt, type OnSecondRead } from '#core/nodes/index.ts';
-import type { Node, Nodes } from '#core/nodes/index.pg.ts';
+import type { Node } from '#core/nodes/index.pg.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { statement } from '#core/tables/write-statements.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
@@ -19,7 +19,7 @@ import { forUsers } from '#core/postgres/session.pg.ts';
 import { awaitAll } from '#core/postgres/await-all.ts';
 import { isStatementError, isTemporary } from '#core/postgres/classify.ts';
 import { inOneAnswer } from '#core/postgres/driver/pipeline.pg.ts';
-import { checkStillHeld, isReached } from '#core/quorum/index.pg.ts';
+import { checkStillHeld, isReached, type ReplicaRouter } from '#core/quorum/index.pg.ts';
 import { notYetVisible, type Token } from '#core/quorum/index.ts';
 import { CodeSearch } from './code-search.pg.ts';
 import type { KeyList, UsedFilter } from '../codes/key-lists.ts';
@@ -67,6 +67,8 @@ export interface FoundRows {
   readonly rows: readonly (readonly Row[])[];
   /** Names of the nodes that found them. */
   readonly nodes: readonly string[];
+  /** How old the rows may be, or 0 if they are fresh. */
+  readonly staleMs: number;
   /** Only for searches that ask for an explanation. */
   readonly explained: ReadonlyMap<Search, readonly Explanation[]>;
 }
@@ -77,8 +79,11 @@ interface Asked {
   readonly deadline: Deadline;
 }
 
+/** If every node holds every shard, the first shard stands for all. */
+export const anyShard = 0 as ShardNumber;
+
 export class NodeSearcher {
-  readonly #nodes: Nodes;
+  readonly #router: ReplicaRouter;
   readonly #memory: SearchMemory;
   readonly #onSecondRead: OnSecondRead | undefined;
   readonly #hedging = new Hedging();
@@ -86,8 +91,8 @@ export class NodeSearcher {
   readonly #samples = new FilterSamples();
   readonly #indexes = new NodeIndexes();
 
-  constructor(nodes: Nodes, memory: SearchMemory, onSecondRead?: OnSecondRead) {
-    this.#nodes = nodes;
+  constructor(router: ReplicaRouter, memory: SearchMemory, onSecondRead?: OnSecondRead) {
+    this.#router = router;
     this.#memory = memory;
     this.#onSecondRead = onSecondRead;
   }
@@ -116,8 +121,8 @@ export class NodeSearcher {
   }
 
   /**
-   * Asks other nodes for the same rows. Returns null if they do not have all shards, or if too many recent searches
-   * have asked a second node.
+   * Asks other nodes for the same rows. Returns null if they do not have all shards, if they are clearly staler than
+   * the late node, or if too many recent searches have asked a second node.
    */
   #askOthers(
     late: Node,
@@ -125,17 +130,18 @@ export class NodeSearcher {
     part: readonly Search[],
     shards: readonly ShardNumber[] | null,
   ): Attempt<FoundRows> | null {
-    const near = this.#nodes.lateNear(late, collection.name);
+    const router = this.#router;
+    const near = router.nodes.lateNear(late, collection.name);
     const others = [
       ...(near === undefined ? [] : [near]),
-      ...this.#nodes
+      ...router.nodes
         .anyOrder(collection.name)
         .filter(
           (node) =>
             node !== late && node.isUp && !node.isLate && !this.#memory.isLoading(node, collection.name),
         ),
     ];
-    const asked = shards === null ? others.slice(0, 1).map((node) => [node, null] as const) : replicasOf();
+    const asked = shards === null ? wholeReplica() : replicasOf();
     if (asked.length === 0) return null;
     if (asked.some(([node]) => node !== near) && !this.#hedging.take()) return null;
     return async (deadline) => {
@@ -145,14 +151,22 @@ export class NodeSearcher {
       return {
         rows: part.map((_, at) => found.flatMap(({ rows }) => rows[at]!)),
         nodes: found.flatMap(({ nodes }) => nodes),
+        staleMs: Math.max(...found.map(({ staleMs }) => staleMs)),
         explained: new Map(
           part.map((search) => [search, found.flatMap(({ explained }) => explained.get(search) ?? [])]),
         ),
       };
     };
 
+    function wholeReplica(): (readonly [Node, null])[] {
+      const other = router
+        .withoutStale([late, ...others], collection, anyShard)
+        .find((node) => node !== late);
+      return other === undefined ? [] : [[other, null]];
+    }
+
     function replicasOf(): (readonly [Node, readonly ShardNumber[]])[] {
-      const map = (collection.map ?? []).filter(({ shard }) => shards!.includes(shard));
+      const map = router.freshMap(collection, shards!, [late, ...others]);
       const { nodes, missing } = coverShards(
         map,
         others.map(({ name }) => name),
@@ -170,6 +184,7 @@ export class NodeSearcher {
     { shards, deadline }: Asked,
   ): Promise<FoundRows> {
     const work = async (client: pg.PoolClient): Promise<FoundRows> => {
+      const staleMs = this.#router.staleMs(node, collection, shards ?? [anyShard]);
       await checkReached(client, collection, part[0]!.request.token, shards);
       const held = () => (shards === null ? Promise.resolve() : checkStillHeld(client, collection, shards));
       const explained = new Map<Search, [Explanation]>();
@@ -192,7 +207,7 @@ export class NodeSearcher {
           },
         );
       const rows = await this.#foreignShards.around({ node, collection, shards }, part, run);
-      return { rows, nodes: [node.name], explained };
+      return { rows, nodes: [node.name], staleMs, explained };
     };
     return node.read({ collection: collection.name, access: 'read' }, deadline, work, forUsers);
   }

@@ -54,6 +54,8 @@ export interface SearchResult {
   readonly shardsTotal: number;
   readonly partial: boolean;
   readonly nodes: readonly string[];
+  /** Set if a searched replica may lack writes: it has those that are older than this. */
+  readonly staleMs?: number;
   /** Set if it was requested: what each node did. */
   readonly explain?: readonly Explanation[];
 }

@@ -19,7 +19,7 @@ import {
 import type { ReplicaRouter } from '#core/quorum/index.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { JsonText } from '#core/platform/requests/json-text.ts';
-import type { OnSecondRead } from '#core/nodes/index.ts';
+import { staleField, type OnSecondRead } from '#core/nodes/index.ts';
 import type { Nodes } from '#core/nodes/index.pg.ts';
 import { versionView } from '#core/model/versioning/version-view.ts';
 import { attempt, connectionsMax, partsOf } from './batch.ts';
@@ -175,6 +175,7 @@ export class Searcher {
   ): SearchResult[] {
     const shardsTotal = collection.table.shards;
     const nodes = [...new Set(answers.flatMap((answer) => answer.nodes))];
+    const stale = staleField(...answers.map(({ staleMs }) => staleMs));
     return part.map((search, at) => {
       const rows = answers.flatMap((answer) => answer.rows[at]!).filter(isMatch(search));
       // Without a shard map, the rows come from one statement, which has sorted and limited them.
@@ -185,6 +186,7 @@ export class Searcher {
         shardsTotal,
         partial: shardsSearched < shardsTotal,
         nodes,
+        ...stale,
         ...explained(search, answers),
       };
     });

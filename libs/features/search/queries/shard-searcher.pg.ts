@@ -20,7 +20,7 @@ import { requestError } from '#core/postgres/request-error.ts';
 import type { ReplicaRouter } from '#core/quorum/index.pg.ts';
 import type { Assignment, Routed, RouteState } from '#core/quorum/index.ts';
 import type { SearchMemory } from '../codes/memory.pg.ts';
-import { NodeSearcher, type FoundRows } from './node-searcher.pg.ts';
+import { anyShard, NodeSearcher, type FoundRows } from './node-searcher.pg.ts';
 import type { Search } from './statement.ts';
 
 export interface SearchedShards {
@@ -28,8 +28,7 @@ export interface SearchedShards {
   readonly shardsSearched: number;
 }
 
-/** If every node holds every shard, the first shard is routed in place of all. */
-const wholeCollection: readonly Routed[] = [{ shard: 0 as ShardNumber }];
+const wholeCollection: readonly Routed[] = [{ shard: anyShard }];
 
 export class ShardSearcher {
   readonly #router: ReplicaRouter;
@@ -39,7 +38,7 @@ export class ShardSearcher {
   constructor(router: ReplicaRouter, memory: SearchMemory, onSecondRead?: OnSecondRead) {
     this.#router = router;
     this.#memory = memory;
-    this.#nodeSearcher = new NodeSearcher(router.nodes, memory, onSecondRead);
+    this.#nodeSearcher = new NodeSearcher(router, memory, onSecondRead);
   }
 
   /** For a collection without a shard map. All searches of `part` must have the same read token. */
@@ -53,11 +52,11 @@ export class ShardSearcher {
     await this.#router.run(wholeCollection, {
       collection,
       deadline,
-      order: (_item, { tried }) => {
+      order: ({ shard }, state) => {
         // Each call of `anyOrder` rotates the nodes. If a failover did so too, every search could begin with the node
         // that fails.
-        if (tried.size === 0) order = this.#nodesFor(collection);
-        return order;
+        if (state.tried.size === 0) order = this.#nodesFor(collection);
+        return this.#router.freshFirst(order, shard, state);
       },
       work: async (node) => {
         answers.push(await this.#nodeSearcher.ask(node, collection, part, { shards: null, deadline }));
@@ -138,7 +137,8 @@ export class ShardSearcher {
 
   /**
    * Assigns the shards to as few nodes as possible. Nodes that are late or locked, that have not caught up after being
-   * down, or that have refused the map, are only asked for shards that no other node has.
+   * down, or that have refused the map, are only asked for shards that no other node has. A stale replica is not
+   * asked for a shard that a fresher one has, even if that one is late.
    */
   #assignShards(
     items: readonly Routed[],
@@ -150,9 +150,13 @@ export class ShardSearcher {
       (node) =>
         refused.has(node) || node.isLate || nodes.isBehind(node) || node.locks.stopsWrites(collection.name),
     );
-    const wanted = new Set(items.map(({ shard }) => shard));
+    const willing = candidates.filter((node) => !refused.has(node));
     const cover = coverShards(
-      (collection.map ?? []).filter(({ shard }) => wanted.has(shard)),
+      this.#router.freshMap(
+        collection,
+        items.map(({ shard }) => shard),
+        willing,
+      ),
       candidates.map(({ name }) => name),
       new Set(avoided.map(({ name }) => name)),
     );

@@ -1,4 +1,5 @@
 import { expect, test } from '@jest/globals';
+import { Freshness } from '#core/nodes/freshness.ts';
 import type { Node } from '#core/nodes/index.pg.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
@@ -28,8 +29,9 @@ async function search(collection: CollectionRow, error: Error, newer = collectio
       return name === 'n1' ? Promise.reject(error) : Promise.resolve({ nodes: [name] });
     },
   }));
+  const freshness = new Freshness({ isUp: () => true, senderNumber: () => undefined });
   const router = new Router({
-    replicas: { nodes: { anyOrder: () => all, isBehind: () => false } },
+    replicas: { nodes: { anyOrder: () => all, isBehind: () => false, freshness } },
     directory: { newerThan: () => Promise.resolve(newer) },
   } as unknown as RouterParts<Node>);
   const part = [{ request: { allowPartial: false } } as Search];

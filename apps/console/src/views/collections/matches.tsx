@@ -182,7 +182,7 @@ const views = [
 ];
 
 export function Found({ collection, answer }: FoundProps) {
-  const { matches, request, partial, shardsSearched, shardsTotal } = answer;
+  const { matches, request, partial, shardsSearched, shardsTotal, staleMs } = answer;
   const view = useRoute().query['view'] === 'plot' ? 'plot' : 'list';
   const isByWordsAlone =
     request.text !== undefined && (collection.definition.embedder === undefined || request.textWeight === 1);
@@ -191,6 +191,11 @@ export function Found({ collection, answer }: FoundProps) {
       {partial && (
         <Notice tone="warn" title={`Only ${shardsSearched} of ${shardsTotal} shards were searched`}>
           The others have no replica that answers, so matches may be missing.
+        </Notice>
+      )}
+      {staleMs !== undefined && (
+        <Notice tone="warn" title="No fresh replica answered">
+          The matches may lack the writes of the last {Math.ceil(staleMs / 1000)} seconds.
         </Notice>
       )}
       {matches.length === 0 ? (

@@ -13,6 +13,8 @@ import {
 } from '#api/own-messages.ts';
 import { job } from '#api/schemas.ts';
 import { readJson, writeValue, type SentJson } from '#api/wire.ts';
+import { staleField } from '#core/nodes/index.ts';
+import { staleMsOf } from '#core/quorum/index.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { mapInSlices } from '#core/platform/event-loop/time-slices.ts';
 import type { CallContext } from '#host/gateway/grpc/call.ts';
@@ -82,9 +84,12 @@ export class VectorsGrpcController {
       },
     );
     return {
-      results: await mapInSlices(results, (result) =>
-        'error' in result ? { id: result.id ?? '', error: showItemError(result.error) } : showStored(result),
-      ),
+      results: await mapInSlices(results, (result) => ({
+        ...('error' in result
+          ? { id: result.id ?? '', error: showItemError(result.error) }
+          : showStored(result)),
+        ...staleField(staleMsOf(result)),
+      })),
     };
   }
 }

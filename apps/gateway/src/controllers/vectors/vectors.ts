@@ -18,6 +18,7 @@ import {
   parsePatch,
   parseReadOptions,
   shapeOf,
+  staleMsOf,
   storedIds,
   tokenText,
   type ItemResult,
@@ -206,12 +207,14 @@ export class VectorOperations {
     const stored = storedIds(collection, tenant)(key);
     const shard = shardOf(stored, collection.definition);
     this.#reads.note(name, shard, monotonicMs());
-    const reading = this.#reader.get(
-      collection,
-      { id: stored, shard },
-      { deadline, siblings, columns, level, token },
-    );
-    return plainRow(tenant, await reading.catch(throwPlain(tenant)));
+    const found = await this.#reader
+      .get(collection, { id: stored, shard }, { deadline, siblings, columns, level, token })
+      .catch((error: unknown) => {
+        if (isPgquorumError(error)) this.#metrics.countIfStale(collection.name, staleMsOf({ id, error }));
+        return throwPlain(tenant)(error);
+      });
+    this.#metrics.countIfStale(collection.name, found.staleMs);
+    return plainRow(tenant, found);
   }
 
   async getAll(name: string, body: unknown, call: ReadCall): Promise<ReadResult[]> {
@@ -229,6 +232,7 @@ export class VectorOperations {
       level,
       token,
     });
+    for (const result of found) this.#metrics.countIfStale(collection.name, staleMsOf(result));
     return plainResults(tenant, wanted, found);
   }
 

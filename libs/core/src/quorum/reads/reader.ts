@@ -1,7 +1,7 @@
 /**
  * Reads by id. At ONE, the first live node of the shard that knows the key answers. The first node is the one on which
- * this gateway writes, unless that node has failed. If a replica in the gateway's zone does not know the key, other
- * zones are not asked. For other levels see level-reader.ts.
+ * this gateway writes, unless that node has failed or is stale. If a replica in the gateway's zone does not know the
+ * key, other zones are not asked. For other levels see level-reader.ts.
  */
 import { firstAnswer, type Attempt, type OnSecondRead, type RoutedNode } from '../../nodes/index.ts';
 import type { CollectionRow } from '../../tables/catalog.pg.ts';
@@ -134,16 +134,18 @@ export class Reader {
     const answered = new Map<KeyItem, 'unknown' | 'behind'>();
     /** The keys that a replica in this zone has reported as unknown. */
     const unknownHere = new Set<KeyItem>();
+    /** For each unknown key, the `staleMs` of the freshest node that has reported it. */
+    const unknownFor = new Map<KeyItem, number>();
     const { nodes } = this.#router;
     await this.#router.run(items, {
       collection,
       deadline: options.deadline,
       // Nodes that refused the shard map come last: the map may name a node that has not copied the shard yet.
-      order: (item, { collection: current, refused }) =>
+      order: (item, state) =>
         this.#router
-          .replicasOf(current, item.shard)
+          .freshFirst(this.#router.replicasOf(state.collection, item.shard), item.shard, state)
           .filter((node) => nodes.isNear(node) || !unknownHere.has(item))
-          .toSorted((a, b) => Number(refused.has(a)) - Number(refused.has(b))),
+          .toSorted((a, b) => Number(state.refused.has(a)) - Number(state.refused.has(b))),
       partsRefused: true,
       work: async (node, asked, { collection: current, refused }) => {
         let read: NodeRows;
@@ -160,9 +162,11 @@ export class Reader {
           for (const item of asked) unknownHere.add(item);
         return asked.filter((item) => {
           const row = read.rows?.get(item.id);
-          if (row !== undefined) found.set(item.id, this.#resultOf(row, read.node));
-          else if (answered.get(item) !== 'behind')
+          if (row !== undefined) found.set(item.id, this.#resultOf(row, read));
+          else if (answered.get(item) !== 'behind') {
             answered.set(item, read.rows === null ? 'behind' : 'unknown');
+            unknownFor.set(item, Math.min(unknownFor.get(item) ?? Infinity, read.staleMs));
+          }
           return row === undefined;
         });
       },
@@ -172,7 +176,12 @@ export class Reader {
           const answer = answered.get(item);
           if (answer === undefined && isPgquorumError(cause) && cause.code !== 'replicas_unavailable')
             throw cause;
-          found.set(item.id, answers[answer ?? 'none'](item.id));
+          found.set(
+            item.id,
+            answer === 'unknown'
+              ? notThere(item.id, unknownFor.get(item))
+              : answers[answer ?? 'none'](item.id),
+          );
         }
       },
     });
@@ -194,9 +203,10 @@ export class Reader {
     );
   }
 
-  #resultOf(row: StoredRow, node: RoutedNode): ReadResult {
+  #resultOf(row: StoredRow, { node, staleMs }: NodeRows): ReadResult {
     return resultOf(row, {
       node: node.name,
+      staleMs,
       nameOf: (number) => this.#router.nodes.nameOf(number),
     });
   }
@@ -208,8 +218,10 @@ export class Reader {
     items: readonly KeyItem[],
     options: ReadHeldOptions,
   ): Promise<NodeRows> {
+    const shards = items.map(({ shard }) => shard);
     const readOn = async (from: RoutedNode, deadline: Deadline): Promise<NodeRows> => ({
       node: from,
+      staleMs: this.#router.staleMs(from, collection, shards),
       rows: await this.#router.replicas.of(from).readRows({ collection, items, deadline }, options),
     });
     let askedTwice = false;
@@ -238,24 +250,23 @@ export class Reader {
     return answer;
   }
 
-  /** Returns another node that holds the shards of all items. */
+  /** Returns another node that holds the shards of all items, and is not clearly staler. */
   #otherThan(node: RoutedNode, collection: CollectionRow, items: readonly KeyItem[]): RoutedNode | null {
     const { nodes, placement } = this.#router;
     const replicaNames = items.map(({ shard }) => placement.replicasOf(collection, shard));
     const others = nodes
       .inOrder(replicaNames[0]!, usualReplica(collection))
       .filter((peer) => peer !== node && peer.isUp && !nodes.lacks(peer, collection.name));
-    return (
-      others.find(
-        (peer) => peer.silentMs < stalledMs && replicaNames.every((names) => names.includes(peer.name)),
-      ) ?? null
+    const able = others.filter(
+      (peer) => peer.silentMs < stalledMs && replicaNames.every((names) => names.includes(peer.name)),
     );
+    const fresh = items.map(({ shard }) => this.#router.withoutStale([node, ...able], collection, shard));
+    return able.find((peer) => fresh.every((kept) => kept.includes(peer))) ?? null;
   }
 }
 
-/** Results for a key of which no node returned a row. */
+/** Results for a key for which no node could answer. */
 const answers = {
-  unknown: notThere,
   behind: (id: string): ReadResult => ({ id, error: notYetVisible() }),
   none: (id: string): ReadResult => ({
     id,
@@ -265,6 +276,7 @@ const answers = {
 
 interface NodeRows {
   readonly node: RoutedNode;
+  readonly staleMs: number;
   /** Null if the node does not have all of the token's writes to these keys. */
   readonly rows: ReadonlyMap<string, StoredRow> | null;
 }

@@ -1,4 +1,5 @@
 /** Makes the answer of a read from a node's row. Pure. */
+import { staleField } from '../../nodes/index.ts';
 import { versionView, type NameOfNode, type VersionView } from '../../model/versioning/version-view.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
@@ -12,6 +13,8 @@ export interface StoredVector {
   readonly metadata: JsonText | null;
   readonly version: VersionView | null;
   readonly node: string;
+  /** Set if the replica may lack writes: it has those that are older than this. */
+  readonly staleMs?: number;
   /** Only in collections that declare CRDT fields. */
   readonly crdt?: unknown;
   /** All other columns of the table, if they were requested. */
@@ -25,19 +28,26 @@ export type ReadResult = StoredVector | { readonly id: string | null; readonly e
 export interface ReadFrom {
   readonly node: string;
   readonly nameOf: NameOfNode;
+  readonly staleMs?: number;
 }
 
-export const notThere = (id: string): ReadResult => ({
+export const notThere = (id: string, staleMs?: number): ReadResult => ({
   id,
-  error: new PgquorumError('vector_not_found', `vector ${JSON.stringify(id)}`),
+  error: new PgquorumError('vector_not_found', `vector ${JSON.stringify(id)}`, {
+    extra: staleField(staleMs),
+  }),
 });
+
+/** The `staleMs` of a row, or of the error that says that there is none. */
+export const staleMsOf = (result: ReadResult): number | undefined =>
+  'error' in result ? (result.error.extra['staleMs'] as number | undefined) : result.staleMs;
 
 /** A tombstone gives the same result as a key that does not exist. */
 export function resultOf(row: StoredRow, from: ReadFrom): ReadResult {
-  return row.present ? storedVector(row, from) : notThere(row.id);
+  return row.present ? storedVector(row, from) : notThere(row.id, from.staleMs);
 }
 
-function storedVector(row: StoredRow, { node, nameOf }: ReadFrom): StoredVector {
+function storedVector(row: StoredRow, { node, nameOf, staleMs }: ReadFrom): StoredVector {
   const { hlc, origin, counter, clock } = row;
   const version =
     hlc != null && origin != null && counter != null && clock != null
@@ -51,6 +61,7 @@ function storedVector(row: StoredRow, { node, nameOf }: ReadFrom): StoredVector 
     ...(row.columns === undefined ? {} : { columns: new JsonText(row.columns) }),
     version,
     node,
+    ...staleField(staleMs),
     ...(row.siblings === undefined
       ? {}
       : { siblings: row.siblings.map((sibling) => siblingView(sibling, nameOf)) }),

@@ -15,9 +15,10 @@
 import { pauseForLock, type RoutedNode, type RoutedNodes } from '../../nodes/index.ts';
 import type { ShardPlacement } from '../../topology/index.ts';
 import type { CollectionRow } from '../../tables/catalog.pg.ts';
+import type { ShardMap } from '../../model/shards/entry.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/runtime.ts';
+import { monotonicMs, pause } from '../../platform/runtime.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { timeOver, isOver, remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { otherWriterIn, requestError } from '../../postgres/request-error.ts';
@@ -119,8 +120,8 @@ export interface RouterParts<N extends RoutedNode> {
 
 /**
  * Which replica gets upserts, deletes, and reads at ONE. Using the same replica for all of them lets a gateway read its
- * own writes. The primary of a leased shard is its writer. If no replica is in the zone of the gateway, the primary
- * counts as the nearest.
+ * own writes, unless that replica is stale (`Router.freshFirst`). The primary of a leased shard is its writer. If no
+ * replica is in the zone of the gateway, the primary counts as the nearest.
  */
 export const usualReplica = ({ definition }: CollectionRow): 'primary' | 'nearest' =>
   definition.writes === 'leased' ? 'primary' : (definition.coordinator ?? 'nearest');
@@ -148,6 +149,58 @@ export class Router<N extends RoutedNode = RoutedNode> {
       .inOrder(this.placement.replicasOf(collection, shard), choice)
       .filter((node) => !this.nodes.lacks(node, collection.name))
       .sort((a, b) => rank(a) - rank(b));
+  }
+
+  /**
+   * Returns these replicas of a shard, without those that are up and lag clearly more than another one that is up
+   * (nodes/freshness.ts).
+   */
+  withoutStale(replicas: readonly N[], collection: CollectionRow, shard: ShardNumber): readonly N[] {
+    const { freshness } = this.nodes;
+    const nowMs = monotonicMs();
+    if (freshness.isAllFresh(nowMs)) return replicas;
+    const up = replicas.flatMap(({ name, isUp }) => (isUp ? name : []));
+    const best = freshness.freshest(up, this.#replicasOfShard(collection, shard), nowMs);
+    return replicas.filter(({ name, isUp }) => !isUp || best.includes(name));
+  }
+
+  /** The order for a read at ONE: the replicas that were not tried yet, with the stale ones after the fresh ones. */
+  freshFirst(replicas: readonly N[], shard: ShardNumber, { collection, tried }: RouteState<N>): readonly N[] {
+    const left = replicas.filter((node) => !tried.has(node));
+    const kept = this.withoutStale(left, collection, shard);
+    if (kept.length === left.length) return left;
+    const rank = (node: N): number => (node.isUp ? Number(!kept.includes(node)) : 2);
+    return left.toSorted((a, b) => rank(a) - rank(b));
+  }
+
+  /** The entries of the shard map for `shards`. Of the nodes `among`, each has only those that `withoutStale` keeps. */
+  freshMap(collection: CollectionRow, shards: readonly ShardNumber[], among: readonly N[]): ShardMap {
+    const wanted = new Set(shards);
+    const entries = (collection.map ?? []).filter(({ shard }) => wanted.has(shard));
+    if (this.nodes.freshness.isAllFresh(monotonicMs())) return entries;
+    return entries.map((entry) => {
+      const replicas = among.filter(({ name }) => entry.replicas.includes(name));
+      const kept = this.withoutStale(replicas, collection, entry.shard);
+      const stale = replicas.flatMap((node) => (kept.includes(node) ? [] : node.name));
+      return { ...entry, replicas: entry.replicas.filter((name) => !stale.includes(name)) };
+    });
+  }
+
+  /**
+   * How old the node's rows of these shards may be, or 0 if they are fresh. Call this before the read: what the gateway
+   * learns later says nothing about the rows that were read.
+   */
+  staleMs(node: N, collection: CollectionRow, shards: readonly ShardNumber[]): number {
+    const { freshness } = this.nodes;
+    const nowMs = monotonicMs();
+    if (freshness.isAllFresh(nowMs)) return 0;
+    const ageOf = (shard: ShardNumber) =>
+      freshness.staleMs(node.name, this.#replicasOfShard(collection, shard), nowMs);
+    return Math.max(0, ...[...new Set(shards)].map(ageOf));
+  }
+
+  #replicasOfShard(collection: CollectionRow, shard: ShardNumber) {
+    return { collection: collection.name, replicas: this.placement.replicasOf(collection, shard) };
   }
 
   /** Resolves when each item is done or has failed. Rejects only when `failed` or `assign` throws. */
