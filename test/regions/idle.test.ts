@@ -55,6 +55,8 @@ async function expectIdle(): Promise<void> {
         (statement as unknown as pg.QueryConfig).text?.includes('changed_table'),
       );
       expect(perSecond(checks.length)).toBeLessThanOrEqual(idleMax.tableChecks);
+      // The rare probes of far nodes must still show that the near node is fresh.
+      expect(await cluster.sites[0].client.vectors.count('docs')).toEqual({ count: 0 });
       return true;
     },
     longWait,

@@ -170,7 +170,7 @@ export class Probe {
     this.#steady = checksTables ? steadyWithTables : steady;
     this.#moving = movingSql(servesReads ? `, ${writtenSql}, ${withheldSql}` : '');
     this.#plain = {
-      name: servesReads ? 'serve' : checksTables ? 'probe' : 'watch',
+      name: checksTables ? 'probe' : 'watch',
       text: repeatedQuerySql({ steady: this.#steady, moving: this.#moving }),
     };
   }
