@@ -27,6 +27,7 @@ import {
 import * as processes from './faults/processes.ts';
 import { clusterResized, nodeJoins, nodeLeaves, shardMoves, writersHandedOver } from './faults/topology.ts';
 import type { Fault, Run, Workload } from './run.ts';
+import { ages } from './workloads/ages.ts';
 import { application } from './workloads/application.ts';
 import { backups } from './workloads/backups.ts';
 import { bank } from './workloads/bank.ts';
@@ -44,6 +45,7 @@ import { tallies } from './workloads/tallies.ts';
 export const workloads: readonly Workload[] = [
   keys,
   searches,
+  ages,
   // No `truncate` here: it would wait for a running backup, and all writers of its table would wait behind it.
   contended({ truncates: false }),
   // Without Kafka, a stream keeps a slot, which `slotDropped` and `slotsHaveReaders` do not expect.
@@ -125,9 +127,17 @@ export function actsOf({ cluster, choice, initialNodes }: Run, round = 0): Act[]
   const spare = initialNodes.length + round;
   const withSpare = spare < cluster.nodes.length;
   const acts: Act[] = [
-    { faults: ['region cut off'], place: 0 },
+    { faults: ['region cut off', 'reads outlast the bound'], place: 0 },
     { faults: ['server frozen'] },
-    { faults: ['new gateway searches', 'searched shard moves', 'gateway frozen', 'replicator frozen'] },
+    {
+      faults: [
+        'new gateway searches',
+        'searched shard moves',
+        'gateway frozen',
+        'replicator frozen',
+        'reads outlast the bound',
+      ],
+    },
     {
       faults: [...clockFaults, 'sessions ended', 'links afflicted'],
       place: clockPlace,
