@@ -9,6 +9,8 @@ export interface Problem {
   readonly detail: string;
   readonly hint: string;
   readonly requestId?: string;
+  /** With `vector_not_found`: the replica may lack the writes of this many milliseconds. */
+  readonly staleMs?: number;
 }
 
 /** Codes of errors that the client itself reports, in addition to those of docs/reference/errors.md. */

@@ -59,7 +59,7 @@ export type Operation = { readonly collection: CollectionRow } & (
 /** A vector that `get` has read. It is plain JSON, so that it can be stored and passed on. */
 export interface TransactionVector extends Omit<
   StoredVector,
-  'embedding' | 'metadata' | 'columns' | 'siblings'
+  'embedding' | 'metadata' | 'columns' | 'siblings' | 'staleMs'
 > {
   readonly embedding: EmbeddingView | null;
   readonly metadata: unknown;
