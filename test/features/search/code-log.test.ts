@@ -144,6 +144,17 @@ describe.each(['n', 'list'])('with what a gateway remembers of the field %s, a r
     expect(await ask('k902', 61)).toMatchObject({ id: 'k902' });
   });
 
+  test('after its mark was deleted, and then the older marks that second entries have become', async () => {
+    await cluster.query(
+      0,
+      `create temporary table aside on commit drop as table ${name}; delete from ${name}; insert into ${name} table aside`,
+    );
+    await untilKept(67);
+    await cluster.query(0, `update ${name} set metadata = metadata; ${letPass('k908')}`);
+    await eventually('both kinds of marks are deleted', async () => (await maintain()) <= 1000);
+    expect(await ask('k908', 67)).toMatchObject({ id: 'k908' });
+  });
+
   test('among more updates than a search looks at', async () => {
     await untilKept(62);
     await cluster.query(0, `update ${name} set metadata = metadata; ${letPass('k903')}`);

@@ -257,7 +257,7 @@ async function deleteMarks(client: pg.Client, table: CollectionTable, { number }
        order by xid desc offset ${keptMarks} limit 1
      ), gone as (
        delete from ${log} e where code is null and (xid <= (select xid from last) or (${hasRow}) is null) returning 1
-     ) update pgquorum.index_edition set marks_after = coalesce((select xid from last), marks_after),
+     ) update pgquorum.index_edition set marks_after = greatest(marks_after, (select xid from last)),
        measured_at = measured_at + (select count(*) from gone) where number = ${number}`,
   );
 }
