@@ -68,7 +68,15 @@ export const byDistance = (a: Pick<Match, 'distance'>, b: Pick<Match, 'distance'
   (a.distance ?? Number.MAX_VALUE) - (b.distance ?? Number.MAX_VALUE);
 
 /** Gives the matches or the error the ids that a tenant knows. */
-export const plainOutcome = (tenant: string | null, outcome: SearchOutcome): SearchOutcome =>
-  isPgquorumError(outcome)
-    ? plainError(tenant, outcome)
-    : { ...outcome, matches: outcome.matches.map((match) => plainRow(tenant, match)) };
+export function plainOutcome(tenant: string | null, outcome: SearchOutcome): SearchOutcome {
+  if (isPgquorumError(outcome)) return plainError(tenant, outcome);
+  const { matches, explain } = outcome;
+  return {
+    ...outcome,
+    matches: matches.map((match) => plainRow(tenant, match)),
+    ...(tenant !== null && explain !== undefined && { explain: explain.map(forTenant) }),
+  };
+}
+
+/** Leaves out what would tell of the rows of other tenants. */
+const forTenant = ({ compared: _, candidates: __, fields: ___, ...rest }: Explanation): Explanation => rest;
