@@ -16,13 +16,15 @@ const dimension = 64;
 /** The number of rows. With three nodes, each holds two thirds of them. */
 const rows = 900;
 const rewritten = 40;
-const narrowFilter = { n: { $lt: 20 } };
+/** Gateways remember the field `n`. The field `list` is an array, so they keep the keys that pass its filter. */
+const narrowFilters = [{ n: { $lt: 20 } }, { list: { $lt: 20 } }];
+const metadataOf = (n: number) => ({ at: Date.now(), n, list: [n] });
 
 interface Written {
   readonly id: string;
   readonly embedding: number[];
   readonly token: string;
-  readonly filter?: typeof narrowFilter;
+  readonly filter?: (typeof narrowFilters)[number];
 }
 
 const vectorOf = (choice: Choice): number[] =>
@@ -35,7 +37,7 @@ export async function searches(run: Run, { hasRestores = false } = {}): Promise<
     const items = Array.from({ length: count }, (_, at): VectorItem => ({
       id: `row ${(first + at) % rows}`,
       embedding: vectorOf(choice),
-      metadata: { at: Date.now(), n: (first + at) % rows },
+      metadata: metadataOf((first + at) % rows),
     }));
     const { results } = await api.vectors.upsert(
       name,
@@ -79,13 +81,13 @@ export async function searches(run: Run, { hasRestores = false } = {}): Promise<
     return true;
   }
 
-  /** Repeats a filter, so that the gateway keeps its keys. Then an update lets a row pass, and keeps its vector. */
-  async function withKeptKeys({ api, choice }: Client): Promise<boolean> {
+  /** Repeats a filter, so that the gateway knows which rows pass. Then an update lets a row pass, with its vector. */
+  async function withKnownFilter({ api, choice }: Client): Promise<boolean> {
     const id = `new ${written++}`;
     const embedding = vectorOf(choice);
     const write = (n: number) =>
-      upsert(api, name, { id, embedding, metadata: { at: Date.now(), n } }, { consistency: 'one' });
-    const search = { embedding, filter: narrowFilter, k: 1 };
+      upsert(api, name, { id, embedding, metadata: metadataOf(n) }, { consistency: 'one' });
+    const search = { embedding, filter: choice.of(narrowFilters), k: 1 };
     await write(rows);
     await api.vectors.searchAll(
       name,
@@ -140,7 +142,7 @@ export async function searches(run: Run, { hasRestores = false } = {}): Promise<
     pauseMs: 1500,
     steps: {
       'searches for a row just written': throughGateway,
-      'searches with a repeated filter': withKeptKeys,
+      'searches with a repeated filter': withKnownFilter,
       'searches in SQL for the newest rows': bySql,
       'rewrites of searched rows': (client) => rewrite(client, (next += rewritten), rewritten),
     },
