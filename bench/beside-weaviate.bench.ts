@@ -12,7 +12,7 @@
  *
  * Sizes: BENCH_ROWS (300,000, which is the most), BENCH_SEARCHES (500) for each effort that is tried, and BENCH_SECONDS
  * (2) of each turn. Weaviate has BENCH_WEAVIATE_SHARDS (1), BENCH_WEAVIATE_BITS (8; 32 turns `rq` off), and
- * BENCH_WEAVIATE_CONNECTIONS (16).
+ * BENCH_WEAVIATE_CONNECTIONS (32).
  */
 import { availableParallelism } from 'node:os';
 import { batchRows, searches, warmUpMsFor } from './setup/corpus-collection.ts';
@@ -62,7 +62,7 @@ const weaviate = {
   program,
   shards: size('WEAVIATE_SHARDS', 1),
   bits: size('WEAVIATE_BITS', 8),
-  connections: size('WEAVIATE_CONNECTIONS', 16),
+  connections: size('WEAVIATE_CONNECTIONS', 32),
 };
 const searchClients = 8;
 /** Recalls that differ by less are equal. Otherwise a few lucky answers would cost Weaviate a far higher `ef`. */
