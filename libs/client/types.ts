@@ -2553,7 +2553,7 @@ export interface SearchAnswer {
     readonly quantization?: 'halfvec' | 'binary';
     /** With the index `async`: who has compared the codes. The node does while the gateway lacks them. */
     readonly codes?: 'gateway' | 'node';
-    /** How many codes the gateway has compared. Cells and filters make it less than all. */
+    /** How many codes the gateway has compared, in all its scans. Cells and narrow filters make it less. */
     readonly compared?: number;
     /** The fields of the filter that the gateway has tested in its own memory. */
     readonly fields?: readonly string[];

@@ -93,7 +93,9 @@ export const searchAnswer = shows<SearchResult>()(
             compared: z
               .int()
               .optional()
-              .describe('How many codes the gateway has compared. Cells and filters make it less than all.'),
+              .describe(
+                'How many codes the gateway has compared, in all its scans. Cells and narrow filters make it less.',
+              ),
             fields: z
               .array(z.string())
               .optional()

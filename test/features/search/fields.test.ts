@@ -98,7 +98,7 @@ describe('with a new filter for each search', () => {
       expect.arrayContaining(['n', 'page']),
     );
     const metrics = await fetch(`http://127.0.0.1:${cluster.gateway.gateway.httpPort}/metrics`);
-    expect(await metrics.text()).toMatch(/^pgquorum_field_loads_total\{collection="wide".*\} [23]$/m);
+    expect(await metrics.text()).toMatch(/^pgquorum_field_loads_total\{collection="wide".*\} [2-9]$/m);
   });
 });
 
@@ -152,8 +152,46 @@ test('a large tenant finds all its rows by its field, and no others', async () =
   );
   await buildIndex(cluster, 'tenants');
   const api = cluster.client(0, { tenant: 'acme' });
-  await untilByFields(api, 'tenants', { id: '1' });
-  expect(await explainExact('tenants', { id: '1', k: 3000 }, api)).toMatchObject({ candidates: 2100 });
+  const isRemembered = async (): Promise<boolean> => {
+    await api.vectors.search('tenants', { id: '1' });
+    return (await codesInMemory(cluster.client(), 'tenants'))?.fields.includes('$tenant') === true;
+  };
+  await eventually('the gateway remembers the tenants', isRemembered, { everyMs: 10 });
+  // A search by fields needs no sample. Its numbers would tell of the other tenant.
+  expect(await explainExact('tenants', { id: '1', k: 3000 }, api)).toEqual({
+    node: 'n1',
+    way: 'index',
+    rowsMatching: null,
+    codes: 'gateway',
+    ms: expect.any(Number),
+  });
+});
+
+test('the codes of rows that were deleted before a field is loaded pass no filter', async () => {
+  await create('thinned', 1000);
+  await expectExact(cluster.client(), 'thinned', { id: 'k1' });
+  await cluster.query(0, `delete from thinned where metadata -> 'n' > '900'`);
+  const search = { id: 'k1', filter: { n: { $lte: 5 } } };
+  await untilByFields(cluster.client(), 'thinned', search);
+  expect(await explainExact('thinned', search)).toMatchObject({ compared: 5 });
+});
+
+test('many fields with long texts are read in smaller pages', async () => {
+  const metadata = `(select jsonb_object_agg('f' || f, repeat('x', 990)) from generate_series(1, 30) f)`;
+  await create('long', 2500, metadata);
+  const filter = Object.fromEntries(Array.from({ length: 30 }, (_, at) => [`f${at + 1}`, { $ne: 1 }]));
+  await untilByFields(cluster.client(), 'long', { id: 'k1', k: 1, include: [], filter });
+});
+
+test('a very long list and a very deep path are left to Postgres', async () => {
+  await create('huge', 600);
+  const values = Array.from({ length: 2001 }, (_, at) => at);
+  const deep = 'a.'.repeat(8) + 'a';
+  await untilByFields(cluster.client(), 'huge', { id: 'k1', filter: { [deep]: null, n: { $gt: 0 } } });
+  expect((await codesInMemory(cluster.client(), 'huge'))!.fields).toEqual(['n']);
+  expect(await explainExact('huge', { id: 'k1', filter: { n: { $in: values } } })).not.toHaveProperty(
+    'fields',
+  );
 });
 
 test('many fields stay within their share of the memory, and the longest unused gives way', async () => {

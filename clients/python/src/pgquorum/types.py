@@ -2897,7 +2897,7 @@ class SearchAnswerExplainItem(TypedDict):
     codes: NotRequired[Literal["gateway", "node"]]
     """With the index `async`: who has compared the codes. The node does while the gateway lacks them."""
     compared: NotRequired[int]
-    """How many codes the gateway has compared. Cells and filters make it less than all."""
+    """How many codes the gateway has compared, in all its scans. Cells and narrow filters make it less."""
     fields: NotRequired[Sequence[str]]
     """The fields of the filter that the gateway has tested in its own memory."""
     candidates: NotRequired[int]

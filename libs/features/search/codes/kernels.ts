@@ -123,8 +123,8 @@ function signsWat(layout: Layout): string {
 }
 
 /**
- * The signs of the query vector alone rule out most records, so only the others are compared with all its planes. The
- * compiler would load the query vector anew for each record, so `before` copies it into locals.
+ * The signs of the query vector alone rule out most records, so only the others are compared with all its planes.
+ * The compiler would load the query vector anew for each record, so `before` copies it into locals.
  */
 function roughTestWat(layout: Layout): { readonly before: string; readonly test: string } {
   if (layout.kind !== 'signs') return { before: '', test: '' };

@@ -13,6 +13,7 @@ import type { Codebook } from '#core/tables/vector-index.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { clearTimer, monotonicMs, setRepeatingTimer, type Timer } from '#core/platform/runtime.ts';
+import { WorkQueue } from '#core/platform/work-queue.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { Filtered } from '#core/rows/index.ts';
 import { ColumnBudget } from '../fields/column.ts';
@@ -78,15 +79,15 @@ interface Searched {
   readonly logs: Map<string, Log>;
   store: CodeStore | null;
   /** Whole readings and rewrites run one after the other, so that the first node is soon served. */
-  queue: Promise<unknown>;
+  readonly queue: WorkQueue;
   overflow: { readonly neededBytes: number; readonly count: number; readonly retryAtMs: number } | null;
 }
 
 export class SearchMemory implements Disposable {
   /** Called after each search on a node, with the place where its codes were compared. */
   onSearch: ((collection: string, codes: 'gateway' | 'node') => void) | undefined;
-  /** Called when a field was read from a node. */
-  onFieldLoaded: ((collection: string) => void) | undefined;
+  /** Called when the gateway begins to read a field from a node. */
+  onFieldLoad: ((collection: string) => void) | undefined;
   readonly #bytesMax: number;
   readonly #logger: Logger;
   readonly #collections = new Map<string, Searched>();
@@ -157,16 +158,16 @@ export class SearchMemory implements Disposable {
     const { table } = collection;
     const log = this.#collections.get(table.collection)?.logs.get(node.name);
     if (log?.loaded == null) return null;
-    const { store, entries } = log.loaded;
-    const onLoaded = (): void => this.onFieldLoaded?.(table.collection);
+    const { store } = log.loaded;
+    const onLoad = (): void => this.onFieldLoad?.(table.collection);
     log.fields ??= new RememberedFields({
       table,
       codebook: log.codebook,
       store,
       budget: this.#columns!,
-      onLoaded,
+      onLoad,
     });
-    return log.fields.use(collection, filter, entries);
+    return log.fields.use(collection, filter);
   }
 
   /** A search has met entries that the memory lacks. */
@@ -186,7 +187,7 @@ export class SearchMemory implements Disposable {
     let owner = this.#collections.get(name);
     if (owner?.vectors !== vectors) {
       if (owner !== undefined) this.#forget(owner);
-      owner = { name, vectors, logs: new Map(), store: null, queue: Promise.resolve(), overflow: null };
+      owner = { name, vectors, logs: new Map(), store: null, queue: new WorkQueue(), overflow: null };
       this.#collections.set(name, owner);
     }
     const before = owner.logs.get(node);
@@ -247,7 +248,7 @@ export class SearchMemory implements Disposable {
     const isWorn =
       loaded !== null && loaded.position.removed - loaded.removedBefore > removedShareMax * loaded.entries;
     await (loaded === null || isWorn
-      ? inTurn(owner, () => this.#load(node, log))
+      ? owner.queue.add(() => this.#load(node, log))
       : this.#catchUp(node, log, loaded));
     await log.fields?.loadPage(node, log.loaded!.position);
   }
@@ -277,7 +278,7 @@ export class SearchMemory implements Disposable {
     try {
       const empty = { store, source, position, entries: 0, removedBefore: position.removed };
       const loaded = await readRanges(node, empty, rangesBetween(null, position));
-      if (loaded !== null) await log.fields?.follow(node, log.loaded!.position);
+      if (loaded !== null) await log.fields?.reread(node, log.loaded!.position);
       if (loaded === null || owner.logs.get(node.name) !== log || store.isDisposed) return;
       this.#replace(log, loaded);
     } finally {
@@ -291,7 +292,7 @@ export class SearchMemory implements Disposable {
       position !== null && follows(position, before.position)
         ? await readRanges(node, { ...before, position }, rangesBetween(before.position, position))
         : null;
-    if (loaded !== null) await log.fields?.follow(node, before.position);
+    if (loaded !== null) await log.fields?.reread(node, before.position);
     if (log.loaded === before) this.#replace(log, loaded);
   }
 
@@ -306,17 +307,19 @@ export class SearchMemory implements Disposable {
 
   #rewriteIfDue(owner: Searched): void {
     if (owner.store === null || (!owner.store.needsRewrite && owner.overflow === null)) return;
-    inTurn(owner, async () => {
-      if (owner.store?.needsRewrite === true) await owner.store.rewrite();
-      // Only now is it certain that the codes fit.
-      if (owner.logs.values().every(({ loaded }) => loaded !== null)) owner.overflow = null;
-    }).catch((cause: unknown) => {
-      if (!this.#isStoreEnded(owner, cause))
-        this.#logger.error(
-          { collection: owner.name, err: cause },
-          'cannot rearrange the codes of a collection',
-        );
-    });
+    owner.queue
+      .add(async () => {
+        if (owner.store?.needsRewrite === true) await owner.store.rewrite();
+        // Only now is it certain that the codes fit.
+        if (owner.logs.values().every(({ loaded }) => loaded !== null)) owner.overflow = null;
+      })
+      .catch((cause: unknown) => {
+        if (!this.#isStoreEnded(owner, cause))
+          this.#logger.error(
+            { collection: owner.name, err: cause },
+            'cannot rearrange the codes of a collection',
+          );
+      });
   }
 
   /** Cleans up after a failure. Returns true if it says no more than that the store was full, or was given up. */
@@ -408,12 +411,6 @@ const keepsFailing = ({ failures, searchedAtMs }: Log): boolean =>
 function dropFields(log: Log): void {
   log.fields?.[Symbol.dispose]();
   log.fields = null;
-}
-
-function inTurn(owner: Searched, work: () => Promise<void>): Promise<void> {
-  const done = owner.queue.then(work);
-  owner.queue = done.catch(() => undefined); // the caller gets the error
-  return done;
 }
 
 /** Adds the entries that `goal.position` needs. Returns null if the node has begun a new incarnation meanwhile. */

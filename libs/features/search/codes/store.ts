@@ -32,8 +32,8 @@ export interface Source {
   readonly longKeys: Set<string>;
 }
 
-/** Keeps something for each record, and must therefore know where the records go. */
-export interface Follower extends Disposable {
+/** Something that is kept for each record, and must therefore know where the records go. */
+export interface RecordData extends Disposable {
   onMoved(from: number, to: number, recordBytes: number): void;
   onFreed(page: number): void;
 }
@@ -91,8 +91,8 @@ export async function hashesOf(keys: Buffer): Promise<Uint32Array> {
 export class CodeStore implements Disposable {
   /** Null while there are no cells. New cells must earn it anew. */
   trust: CellTrust | null = null;
-  /** They end with the store. */
-  readonly followers = new Set<Follower>();
+  /** It ends with the store. */
+  readonly recordData = new Set<RecordData>();
   readonly #arena: Arena;
   /** By the id of the codebook. */
   readonly #segments = new Map<string, Segment>();
@@ -201,14 +201,14 @@ export class CodeStore implements Disposable {
       this.#unlink(record);
       return (this.#arena.words[(record + field.sources) >>> 2]! &= ~closed) !== 0;
     };
-    const freed = (page: number): void => this.followers.forEach((follower) => follower.onFreed(page));
+    const freed = (page: number): void => this.recordData.forEach((data) => data.onFreed(page));
     for (const [id, segment] of this.#segments) {
       const { needsCells } = segment;
       if (needsCells) this.trust = null;
       const size = recordBytes(segment.layout);
       const moved = (from: number, to: number): void => {
         this.#link(to);
-        for (const follower of this.followers) follower.onMoved(from, to, size);
+        for (const data of this.recordData) data.onMoved(from, to, size);
       };
       if (closed !== 0 || needsCells) await this.#inSlices(segment.rewrite({ keeps, moved, freed }));
       if (needsCells) this.trust = new CellTrust();
@@ -268,6 +268,18 @@ export class CodeStore implements Disposable {
       late: goal.enough?.isTrial ? new Set(keys.filter((_key, at) => stages[at] === lateStage)) : null,
       bound: keys.length < goal.count ? Infinity : estimates.at(-1)!,
     };
+  }
+
+  pages(): { readonly address: number; readonly count: number; readonly recordBytes: number }[] {
+    return [...this.#segments.values()].flatMap((segment) => {
+      const { runs } = segment.plan(null);
+      const size = recordBytes(segment.layout);
+      return Array.from({ length: runs.length / 2 }, (_, at) => ({
+        address: runs[2 * at]!,
+        count: runs[2 * at + 1]!,
+        recordBytes: size,
+      }));
+    });
   }
 
   /** Estimates the share of the records that pass a test. */
@@ -402,7 +414,7 @@ export class CodeStore implements Disposable {
   [Symbol.dispose](): void {
     this.#disposed.abort();
     this.#sources.clear();
-    for (const follower of this.followers) follower[Symbol.dispose]();
+    for (const data of this.recordData) data[Symbol.dispose]();
     for (const segment of this.#segments.values()) segment[Symbol.dispose]();
     this.#segments.clear();
     this.#arena.charge(-this.#tableBytes);

@@ -7,17 +7,20 @@
  */
 import { ArenaFull, pageBytes, type Arena } from '../codes/arena.ts';
 import { pageOf } from '../codes/segment.ts';
-import type { CodeStore, Follower } from '../codes/store.ts';
-import { Tagger, unknownTag } from './values.ts';
+import type { CodeStore, RecordData } from '../codes/store.ts';
+import { noRowTag, Tagger, unknownTag } from './values.ts';
 
 /** Scans read the tags of a page in groups of this many. */
 const tagsAtOnce = 32;
+
+const chunkBytes = (recordBytes: number): number =>
+  4 * tagsAtOnce * Math.ceil(Math.floor(pageBytes / recordBytes) / tagsAtOnce);
 
 /** The memory that all columns of a gateway share. They take only what no codes need. */
 export class ColumnBudget {
   readonly arena: Arena;
   /** The longest unused column comes first. */
-  readonly columns = new Set<Column>();
+  readonly columns = new Set<TagColumn>();
   readonly #bytesMax: number;
 
   constructor(arena: Arena, bytesMax: number) {
@@ -29,8 +32,13 @@ export class ColumnBudget {
     return this.columns.values().reduce((sum, { bytes }) => sum + bytes, 0);
   }
 
+  /** Whether a column of this size would fit if all others gave way. */
+  couldHold(bytes: number): boolean {
+    return bytes <= Math.min(this.#bytesMax, this.bytes + this.arena.freeBytes);
+  }
+
   /** Returns the address of a page, if necessary at the cost of other columns. Null if there is none to be had. */
-  allocate(wanting: Column): number | null {
+  allocate(wanting: TagColumn): number | null {
     while (this.bytes + pageBytes > this.#bytesMax || this.arena.freeBytes < pageBytes)
       if (!this.dropOne(wanting)) return null;
     try {
@@ -42,14 +50,14 @@ export class ColumnBudget {
   }
 
   /** Drops the longest unused column that has memory. Returns false if there is none. */
-  dropOne(except?: Column): boolean {
+  dropOne(except?: TagColumn): boolean {
     const unused = this.columns.values().find((column) => column !== except && column.bytes > 0);
     unused?.[Symbol.dispose]();
     return unused !== undefined;
   }
 }
 
-export class Column implements Follower {
+export class TagColumn implements RecordData {
   readonly tagger = new Tagger();
   readonly #budget: ColumnBudget;
   readonly #store: CodeStore;
@@ -60,11 +68,25 @@ export class Column implements Follower {
   /** Where the next chunk goes. 0 if it needs a new page. */
   #next = 0;
 
+  /**
+   * The present records begin as having no row. Those of deleted rows stay so, and pass no test. A column that does not
+   * fit is disposed of at once.
+   */
   constructor(budget: ColumnBudget, store: CodeStore) {
     this.#budget = budget;
     this.#store = store;
+    const pages = store.pages();
+    if (
+      store.isDisposed ||
+      !budget.couldHold(pages.reduce((sum, page) => sum + chunkBytes(page.recordBytes), 0))
+    )
+      return;
     budget.columns.add(this);
-    store.followers.add(this);
+    store.recordData.add(this);
+    for (const { address, count, recordBytes } of pages) {
+      const first = this.#addChunk(address, recordBytes) >>> 2;
+      if (first !== 0) budget.arena.words.fill(noRowTag, first, first + count);
+    }
   }
 
   get bytes(): number {
@@ -113,7 +135,7 @@ export class Column implements Follower {
 
   #addChunk(page: number, recordBytes: number): number {
     if (this.isDisposed) return 0;
-    const size = 4 * tagsAtOnce * Math.ceil(Math.floor(pageBytes / recordBytes) / tagsAtOnce);
+    const size = chunkBytes(recordBytes);
     const fits = this.#next % pageBytes > 0 && (this.#next % pageBytes) + size <= pageBytes;
     const chunk = fits ? this.#next : this.#budget.allocate(this);
     if (chunk === null) {
@@ -129,7 +151,7 @@ export class Column implements Follower {
 
   [Symbol.dispose](): void {
     this.#budget.columns.delete(this);
-    this.#store.followers.delete(this);
+    this.#store.recordData.delete(this);
     for (const page of this.#pages.keys()) this.#budget.arena.free(page);
     this.#pages.clear();
     this.#chunks.clear();

@@ -54,6 +54,10 @@ export interface Narrowing<Column> {
   readonly isWhole: boolean;
 }
 
+/** The rest of a larger filter is left to Postgres, because its test would hold up other requests. */
+const most = { comparisons: 32, values: 2000, names: 8, nameLength: 200 };
+const opposite = { and: 'or', or: 'and' } as const;
+
 /** SQL for a value that gets the unknown tag. */
 export const unknownSql = `'?'`;
 
@@ -64,30 +68,38 @@ export function narrow<Column extends { readonly tagger: Tagger }>(
   columnOf: (field: Field) => Column | null,
 ): Narrowing<Column> {
   let isWhole = true;
+  const used = { comparisons: 0, values: 0 };
+  const isAffordable = (comparison: Comparison): boolean => {
+    const { names } = comparison;
+    const values = used.values + (comparison.kind === 'in' ? comparison.values.length : 1);
+    if (names.length > most.names || names.join('.').length > most.nameLength || values > most.values)
+      return false;
+    used.values = values;
+    return ++used.comparisons <= most.comparisons;
+  };
   const testOf = (condition: Condition, isNegated: boolean): FieldTest<Column> | null => {
     if (condition.kind === 'not') return testOf(condition.part, !isNegated);
     if ('parts' in condition) {
       const parts = condition.parts.map((part) => testOf(part, isNegated));
-      return combine((condition.kind === 'and') === isNegated ? 'or' : 'and', parts);
+      // A negation turns `and` into `or`, and `or` into `and` (De Morgan's laws).
+      return combine(isNegated ? opposite[condition.kind] : condition.kind, parts);
     }
     const comparison = condition.kind === 'tenant' ? tenantComparison(condition.tenant) : condition;
-    const field = comparison.kind === 'other-group' ? null : fieldOf(collection, comparison);
+    const field =
+      comparison.kind !== 'other-group' && isAffordable(comparison) ? fieldOf(collection, comparison) : null;
     const column = field && columnOf(field);
     if (field === null || column === null || comparison.kind === 'other-group') {
       isWhole = false;
       return null;
     }
     const each = holdsOf(comparison, field, column.tagger);
-    // Any number of rows may have a text that the field does not know, but few have numbers that are nearly equal.
-    isWhole &&= each.every((holds) => holds !== isSomeText && !(isNegated && isUndecided(holds)));
+    isWhole &&= !each.includes(isSomeText);
     const tags = union(each.map(({ surely, perhaps }) => (isNegated ? surely : perhaps)));
     return { kind: 'tags', column, tags: isNegated ? complement(tags) : tags };
   };
   const test = testOf(parseFilter(filter), false);
   return { test, isWhole };
 }
-
-const isUndecided = ({ surely, perhaps }: Holds): boolean => surely.length === 0 && perhaps.length > 0;
 
 /** Joins the tests of one column, such as the two ends of a range, so that a scan reads the column once. */
 function combine<Column>(

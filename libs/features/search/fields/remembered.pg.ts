@@ -1,11 +1,11 @@
 /**
  * The fields that a gateway remembers of one collection on one node. Nodes do not share them, because two nodes may
- * have the same vector with different metadata. The reader of the log (codes/memory.pg.ts) calls `follow` and
+ * have the same vector with different metadata. The reader of the log (codes/memory.pg.ts) calls `reread` and
  * `loadPage`, one after the other. So a value never replaces a newer one.
  *
- * Invariant: if the position of the codes sees the last write of a row, each record of its key has the tag of the row's
- * value, or the unknown tag. Any other row has an entry or a mark that the position does not see, and searches rank it.
- * This holds while `hasAllMarksSql` does. A column that is only partly loaded is therefore right, but of little use.
+ * Invariant of a loaded field: if the position of the codes sees the last write of a row, each record of its key has
+ * the tag of the row's value, or the unknown tag. Any other row has an entry or a mark that the position does not see,
+ * and searches rank it. This holds while `hasAllMarksSql` does.
  */
 import type { Node } from '#core/nodes/index.pg.ts';
 import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
@@ -26,16 +26,20 @@ import {
   type Position,
 } from '../codes/log.pg.ts';
 import type { CodeStore } from '../codes/store.ts';
-import { Column, type ColumnBudget } from './column.ts';
+import { TagColumn, type ColumnBudget } from './column.ts';
 import { narrow, unknownSql, type Field, type FieldTest } from './narrowing.ts';
 import { unknownTag } from './values.ts';
 
 /** A field is loaded when the searches without it have taken as long as its load will. */
 const loadMsPerRow = 0.002;
-/** Writes with the triggers off leave no mark. So a field is read again after this time, or dropped if it is unused. */
-const reloadAfterMs = 300_000;
-/** One statement reads at most so many rows. If more were written since the last one, the fields are dropped. */
-const rowsAtOnce = 10_000;
+/** A field that mostly holds arrays, or that does not fit, is tried again after so many times the usual cost. */
+const costOfRetry = 20;
+/** Writes with the triggers off leave no mark. So a field that is in use is read again, and an old one is dropped. */
+const ageMs = { reloaded: 300_000, dropped: 600_000 };
+/** The most that one statement reads. If more rows were written since the last one, the fields are dropped. */
+const atOnce = { rows: 10_000, values: 40_000, bytes: 2 ** 26 };
+const rowsAtOnce = (fields: readonly Remembered[]): number =>
+  Math.min(atOnce.rows, Math.floor(atOnce.values / fields.length));
 /** A longer value is unknown. */
 const valueBytesMax = 1000;
 /** If more rows than these have an unknown value, a search cannot expect that most of its candidates pass. */
@@ -45,7 +49,7 @@ const statementMs = 30_000;
 
 /** How a search uses the fields. */
 export interface ByFields {
-  readonly test: FieldTest<Column>;
+  readonly test: FieldTest<TagColumn>;
   /** Few rows pass the test, but not the filter. */
   readonly isWhole: boolean;
   readonly names: readonly string[];
@@ -63,20 +67,23 @@ export interface FieldUse {
 
 interface Remembered {
   readonly field: Field;
-  readonly column: Column;
+  readonly column: TagColumn;
   usedAtMs: number;
   /** The last complete load. */
   loaded: { readonly atMs: number; readonly unknownRows: number } | null;
   /** The load that runs. It has read the rows up to the key `after`. */
-  loading: { after: string | null; unknownRows: number } | null;
+  loading: { readonly after: string | null; readonly rows: number; readonly unknownRows: number } | null;
 }
+
+const fromStart: Remembered['loading'] = { after: null, rows: 0, unknownRows: 0 };
 
 export interface FieldsOptions {
   readonly table: CollectionTable;
   readonly codebook: Pick<Codebook, 'number' | 'id'>;
   readonly store: CodeStore;
   readonly budget: ColumnBudget;
-  readonly onLoaded: () => void;
+  /** Called when the load of a field begins. */
+  readonly onLoad: () => void;
 }
 
 export class RememberedFields implements Disposable {
@@ -97,9 +104,7 @@ export class RememberedFields implements Disposable {
 
   /** The fields that serve searches. */
   get names(): string[] {
-    return this.#live().flatMap(({ field, loaded, column }) =>
-      loaded && column.bytes > 0 ? field.name : [],
-    );
+    return this.#live().flatMap(({ field, loaded }) => (loaded === null ? [] : field.name));
   }
 
   get bytes(): number {
@@ -110,22 +115,20 @@ export class RememberedFields implements Disposable {
     return this.#due.size > 0 || this.#live().some(({ loading }) => loading !== null);
   }
 
-  /** For a search with this filter, in a collection of about so many rows. */
-  use(collection: Filtered, filter: unknown, rows: number): FieldUse {
+  /** For a search with this filter. */
+  use(collection: Filtered, filter: unknown): FieldUse {
     this.#table = collection.table;
-    const nowMs = monotonicMs();
+    this.#live();
     const lacking = new Map<string, Field>();
     const used = new Set<Remembered>();
     const { test, isWhole } = narrow(collection, filter, (field) => {
       const known = this.#fields.get(field.sql);
-      if (known === undefined || known.column.isDisposed) lacking.set(field.sql, field);
-      if (known?.loaded == null || known.column.isDisposed) return null;
-      known.usedAtMs = nowMs;
-      known.column.noteUse();
-      if (nowMs - known.loaded.atMs > reloadAfterMs) known.loading ??= { after: null, unknownRows: 0 };
-      // A field whose values are all arrays has no tags.
-      if (known.column.bytes === 0) return null;
+      if (known === undefined) lacking.set(field.sql, field);
+      if (known?.loaded == null) return null;
       used.add(known);
+      known.usedAtMs = monotonicMs();
+      known.column.noteUse();
+      if (known.usedAtMs - known.loaded.atMs > ageMs.reloaded) known.loading ??= fromStart;
       return known.column;
     });
     return {
@@ -137,57 +140,58 @@ export class RememberedFields implements Disposable {
         sharePassing: () => this.#options.store.sharePassing(test),
       },
       end: (ms) => {
-        for (const field of lacking.values()) this.#spend(field, ms / lacking.size, rows * loadMsPerRow);
+        for (const field of lacking.values()) this.#spend(field, ms / lacking.size);
       },
     };
   }
 
-  #spend(field: Field, ms: number, loadMs: number): void {
+  get #loadMs(): number {
+    return this.#options.store.records * loadMsPerRow;
+  }
+
+  #spend(field: Field, ms: number): void {
     const spentMs = (this.#spentMs.get(field.sql) ?? 0) + ms;
     this.#spentMs.delete(field.sql);
-    if (spentMs < loadMs) this.#spentMs.set(field.sql, spentMs);
+    if (spentMs < this.#loadMs) this.#spentMs.set(field.sql, spentMs);
     else if (this.#due.size < fieldsMax.remembered) this.#due.set(field.sql, field);
     if (this.#spentMs.size > fieldsMax.wanted) this.#spentMs.delete(this.#spentMs.keys().next().value!);
   }
 
-  /** Forgets the fields that have lost their column, or that no search needs any more. Returns the others. */
+  #giveUp({ field, column }: Remembered): void {
+    column[Symbol.dispose]();
+    this.#spentMs.set(field.sql, -costOfRetry * this.#loadMs);
+  }
+
+  /** Forgets the fields that are too old, or that have lost their column. Returns the others. */
   #live(): Remembered[] {
-    for (const [sql, { column, usedAtMs }] of this.#fields) {
-      if (monotonicMs() - usedAtMs > reloadAfterMs) column[Symbol.dispose]();
+    for (const [sql, { column, loaded }] of this.#fields) {
+      if (loaded !== null && monotonicMs() - loaded.atMs > ageMs.dropped) column[Symbol.dispose]();
       if (column.isDisposed) this.#fields.delete(sql);
     }
     return [...this.#fields.values()];
   }
 
   /**
-   * Reads the rows again that were written since `before`. Call this when the store has the entries of a newer position,
-   * and before searches use that position.
+   * Reads the rows again that were written since `before`. Call this when the store has the entries of a newer
+   * position, and before searches use that position.
    */
-  async follow(node: Node, before: Position): Promise<void> {
+  async reread(node: Node, before: Position): Promise<void> {
     const fields = this.#live();
     if (fields.length === 0) return;
     const table = this.#table;
+    const limit = rowsAtOnce(fields);
     const read = await this.#read(node, fields, before, (bind) => {
       const unseen = unseenSql(this.#options.codebook, before, bind);
-      return `(select distinct key collate "default" from (select key from ${unseen} e limit ${rowsAtOnce}) e) e,
+      return `(select distinct key collate "default" from (select key from ${unseen} e limit ${limit}) e) e,
         lateral (select * from ${tableSql(table)} t where ${hasIdSql(table, 't', 'e.key')} offset 0) t`;
     });
-    if (read?.unseen === rowsAtOnce) this.#dropAll();
+    if (read?.unseen === limit) this.#dropAll();
   }
 
   /** Reads further rows of the fields that are being loaded. `position` is that of the codes. */
   async loadPage(node: Node, position: Position): Promise<void> {
-    const { store, budget, onLoaded } = this.#options;
-    const live = this.#live();
-    if (live.length === 0) this.#stamp = null;
-    const unused = live.toSorted((a, b) => b.usedAtMs - a.usedAtMs);
-    for (const field of this.#due.values()) {
-      if (this.#fields.has(field.sql) || store.isDisposed) continue;
-      if (this.#live().length >= fieldsMax.remembered) unused.pop()?.column[Symbol.dispose]();
-      const loading = { after: null, unknownRows: 0 };
-      const column = new Column(budget, store);
-      this.#fields.set(field.sql, { field, column, usedAtMs: monotonicMs(), loaded: null, loading });
-    }
+    if (this.#live().length === 0) this.#stamp = null;
+    for (const field of this.#due.values()) if (!this.#fields.has(field.sql)) this.#add(field);
     this.#due.clear();
 
     // Fields that have begun together are read together.
@@ -195,21 +199,34 @@ export class RememberedFields implements Disposable {
     const after = all[0]?.loading!.after;
     if (after === undefined) return;
     const fields = all.filter(({ loading }) => loading!.after === after);
+    if (after === null) fields.forEach(() => this.#options.onLoad());
     const table = this.#table;
     const keys = keyColumnsSql(table, 't.');
+    const limit = rowsAtOnce(fields);
     const read = await this.#read(node, fields, position, (bind) => {
       const isNext = after === null ? 'true' : `(${keys}) > (${keyPartsSql(table, `${bind(after)}::text`)})`;
-      return `(select * from ${tableSql(table)} t where ${isNext} order by ${keys} limit ${rowsAtOnce}) t`;
+      return `(select * from ${tableSql(table)} t where ${isNext} order by ${keys} limit ${limit}) t`;
     });
     if (read === null) return;
     for (const [at, remembered] of fields.entries()) {
+      const rows = remembered.loading!.rows + read.rows;
       const unknownRows = remembered.loading!.unknownRows + read.unknownRows[at]!;
-      remembered.usedAtMs = remembered.loaded === null ? monotonicMs() : remembered.usedAtMs;
-      remembered.loading = read.rows === rowsAtOnce ? { after: read.lastKey, unknownRows } : null;
-      if (remembered.loading !== null || remembered.column.isDisposed) continue;
+      remembered.loading = read.rows === limit ? { after: read.lastKey, rows, unknownRows } : null;
+      if (remembered.loading !== null) continue;
       remembered.loaded = { atMs: monotonicMs(), unknownRows };
-      onLoaded();
+      if (2 * unknownRows > rows) this.#giveUp(remembered);
     }
+  }
+
+  #add(field: Field): void {
+    const { store, budget } = this.#options;
+    const live = this.#live();
+    if (live.length >= fieldsMax.remembered)
+      live.toSorted((a, b) => a.usedAtMs - b.usedAtMs)[0]!.column[Symbol.dispose]();
+    const column = new TagColumn(budget, store);
+    const remembered = { field, column, usedAtMs: monotonicMs(), loaded: null, loading: fromStart };
+    if (column.isDisposed) this.#giveUp(remembered);
+    else this.#fields.set(field.sql, remembered);
   }
 
   /**
@@ -223,13 +240,16 @@ export class RememberedFields implements Disposable {
     const stamp = this.#stamp === null ? stampSql(codebook) : `${bind(this.#stamp)}::text`;
     const valueSql = (_: unknown, at: number): string =>
       `textsend(case when octet_length(v${at}) > ${valueBytesMax} then ${unknownSql} else coalesce(v${at}, '') end)`;
+    const rowSql = ['textsend(key)', ...fields.map(valueSql), `''`].join(` || '\\x00'::bytea || `);
+    const unseen = unseenSql(codebook, since, bind);
+    const fits = `coalesce(octet_length(rows), 0) <= ${atOnce.bytes}`;
     const text = `with edition as (select relation from pgquorum.index_edition where number = ${codebook.number})
-      select ${isValidSql(since, bind)} and ${hasAllMarksSql(codebook, since, stamp, bind)} as "isValid",
-        ${stamp} as stamp,
-        (select count(*)::int from (select from ${unseenSql(codebook, since, bind)} e limit ${rowsAtOnce}) e) as unseen,
-        string_agg(${['textsend(key)', ...fields.map(valueSql), `''`].join(` || '\\x00'::bytea || `)}, '') as rows
-      from (select ${idSql(this.#table, 't')} as key, ${fields.map(({ field }, at) => `${field.sql} as v${at}`).join()}
-        from ${rowsSql(bind)} offset 0) t`;
+      select ${isValidSql(since, bind)} and ${hasAllMarksSql(codebook, since, stamp, bind)} and ${fits} as "isValid",
+        ${stamp} as stamp, case when ${fits} then rows end as rows,
+        (select count(*)::int from (select from ${unseen} e limit ${rowsAtOnce(fields)}) e) as unseen
+      from (select string_agg(${rowSql}, '') as rows from (
+        select ${idSql(this.#table, 't')} as key, ${fields.map(({ field }, at) => `${field.sql} as v${at}`).join()}
+        from ${rowsSql(bind)} offset 0) t) t`;
     type Read = { isValid: boolean; stamp: string; unseen: number; rows: Buffer | null };
     using unfinished = new DisposableStack();
     unfinished.defer(() => this.#dropAll());

@@ -13,14 +13,14 @@ const firstTextTag = 8;
 const firstNumberTag = 0x7f_ff_fe;
 /** No value has this tag, or a higher one. */
 const endTag = 0xff_ff_ff_ff;
+/** For the record of a row that is gone. It is in no set of tags. */
+export const noRowTag = endTag;
 
 /** A field tells at most so many short texts from all others. Only negations need that, and only of frequent texts. */
 const knownTexts = { count: 1024, length: 64 };
 
 /** A set of tags, as ascending pairs of a first tag and of the tag after the last. */
 export type Tags = readonly number[];
-
-export const allTags: Tags = [0, endTag];
 
 export function union(sets: readonly Tags[]): Tags {
   const ranges: [number, number][] = [];

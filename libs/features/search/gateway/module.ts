@@ -98,5 +98,5 @@ function watchMemory(memory: SearchMemory, registry: Registry): void {
     labelNames: ['collection'],
     registers,
   });
-  memory.onFieldLoaded = (collection) => loads.inc({ collection });
+  memory.onFieldLoad = (collection) => loads.inc({ collection });
 }

@@ -171,7 +171,7 @@ export function planFilteredCodes(
   return candidatesMax === 0 && listsKeys === null ? all : { kind: 'codes', share, candidatesMax, listsKeys };
 }
 
-/** If a search by fields needs so many more candidates than it should, the test has not decided its filter after all. */
+/** If a search by fields needs so many candidates, the test has not decided its filter after all. */
 const byFieldsMax = { perRanked: 10, more: 2000 };
 
 /** For a filter that the remembered fields decide. It needs no sample. */
