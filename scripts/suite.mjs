@@ -42,6 +42,7 @@ const drawing = [...chaos, ...pathsOf('regress/suite')];
 /** These files take two and a half to eight minutes. They start first, so that all workers end together. */
 const long = pathsOf(
   'console/operations',
+  'gateway/stale-reads',
   'guarantees/chaos-without-features',
   'guarantees/resizing',
   'leases/takeovers',
