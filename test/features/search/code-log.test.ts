@@ -63,6 +63,29 @@ test('a gateway leaves an edition that gets no more entries', async () => {
   await expectFound('renewed', 'new1');
 });
 
+test('deleting marks finds their rows by key, and leaves no mark of a deleted row', async () => {
+  await create('marked', 3000);
+  await cluster.query(
+    0,
+    `update marked set metadata = '{}' where id like 'k10%'; delete from marked where id like 'k10_'; analyze marked`,
+  );
+  await using client = await cluster.session(0);
+  const counts = async () => {
+    await client.query('select pg_stat_force_next_flush()');
+    const { rows } = await client.query<{ scans: number; marks: number }>(
+      `select pg_stat_get_numscans('marked'::regclass)::int as scans,
+         (select count(*)::int from pgquorum.index_log_${edition.number} where code is null) as marks`,
+    );
+    return rows[0]!;
+  };
+  const edition = (await listIndexed(client)).find(({ name }) => name === 'marked')!.editions[0]!;
+  const before = await counts();
+  await recount(client, (await readCollection(client, 'marked'))!.table, edition);
+  const after = await counts();
+  expect(after.scans - before.scans).toBeLessThan(10);
+  expect([before.marks, after.marks]).toEqual([111, 101]);
+});
+
 // A gateway remembers the field `n`. The field `list` is an array, so it keeps the keys of a repeated filter instead.
 describe.each(['n', 'list'])('with what a gateway remembers of the field %s, a row is found', (field) => {
   const name = `by_${field}`;

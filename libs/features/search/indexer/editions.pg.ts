@@ -230,10 +230,10 @@ export async function sweep(
                (select ${digestSql(vectors, 'e.key', preparedSql(vectors, vector))} ${ofRow}))) returning d.*
          ), marked as (
            insert into ${log} (xid, number, key) overriding system value select g.xid, g.number, g.key
-           from gone g join json_to_recordset($1) s (number bigint, is_copy boolean) using (number) where s.is_copy)
+           from gone g where g.number = any($2::bigint[]))
          update pgquorum.index_edition set removed = removed + g.count, entries = entries - g.count
          from (select count(*) from gone) g where number = ${number}`,
-        [JSON.stringify(rows)],
+        [JSON.stringify(rows), rows.flatMap((row) => (row.is_copy ? row.number : []))],
       ),
     );
   }
@@ -249,8 +249,9 @@ const keptMarks = 1000;
  */
 async function deleteMarks(client: pg.Client, table: CollectionTable, { number }: State): Promise<void> {
   const log = logTable(number);
-  const hasRow = `select true from ${quoteTable(tableNameOf(table))} t
-    where ${hasIdSql(table, 't', 'e.key collate "default"')}`;
+  // Outside of a subquery, the collation would override that of the table's key, and its index could not be used.
+  const hasRow = `select true from (select e.key collate "default") k, ${quoteTable(tableNameOf(table))} t
+    where ${hasIdSql(table, 't', 'k.key')}`;
   await client.query(
     `with last as (
        select xid from ${log} where code is null and xid < pg_snapshot_xmin(pg_current_snapshot())
