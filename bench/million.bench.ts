@@ -13,7 +13,8 @@
  * - `join`: a fourth node joins, and leaves again.
  * - `backup`: a backup into a folder. `restore` also drops the collection, and restores it.
  *
- * Sizes: BENCH_ROWS (1,000,000) and BENCH_SEARCHES (500). Allow 60 GB in TMPDIR.
+ * Sizes: BENCH_ROWS (1,000,000), BENCH_NODES (3, which is the most) and BENCH_SEARCHES (500).
+ * Allow 60 GB in TMPDIR.
  */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -52,7 +53,7 @@ const progressEvery = { rows: 125_000, ms: 30_000 };
 const corpus = await loadBlendedCorpus();
 await using stack = new AsyncDisposableStack();
 const servers = stack.use(await startBenchServers(4, { min_wal_size: '1GB', max_wal_size: '1GB' }));
-const nodes = servers.nodes.slice(0, 3);
+const nodes = servers.nodes.slice(0, Math.min(3, size('NODES', 3)));
 const spare = servers.nodes[3]!;
 const settings = {
   PGQUORUM_NODES: JSON.stringify(addresses(nodes)),
