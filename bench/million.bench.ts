@@ -111,7 +111,9 @@ function showMemory(name: string, { pid }: GatewayProcess): void {
 }
 
 async function loadTo(goal: number): Promise<void> {
-  title(`loading up to ${whole(goal)} ${corpus.about} on three nodes, at quorum`);
+  title(
+    `loading up to ${whole(goal)} ${corpus.about} on ${nodes.length === 1 ? 'one node' : `${nodes.length} nodes`}, at quorum`,
+  );
   const added = goal - docs.rows.count;
   const began = performance.now();
   while (docs.rows.count < goal) {
