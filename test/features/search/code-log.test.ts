@@ -126,7 +126,7 @@ describe.each(['n', 'list'])('with what a gateway remembers of the field %s, a r
       .length;
   }
 
-  test('that is inserted, or that an update lets pass, also one that began before the gateway has read it', async () => {
+  test('that is inserted, or that an update lets pass, also one that began before the reading', async () => {
     await using slow = await cluster.session(0);
     await slow.query(`begin; ${letPass('k900')}`);
     await untilKept(60);
@@ -170,7 +170,8 @@ describe.each(['n', 'list'])('with what a gateway remembers of the field %s, a r
   test('after its mark was deleted, and then the older marks that second entries have become', async () => {
     await cluster.query(
       0,
-      `create temporary table aside on commit drop as table ${name}; delete from ${name}; insert into ${name} table aside`,
+      `create temporary table aside on commit drop as table ${name};
+       delete from ${name}; insert into ${name} table aside`,
     );
     await untilKept(67);
     await cluster.query(0, `update ${name} set metadata = metadata; ${letPass('k908')}`);

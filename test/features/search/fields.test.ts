@@ -303,7 +303,8 @@ describe('in an attached table', () => {
          ${Object.entries(columns)
            .map(([name, { type }]) => `${name} ${type}`)
            .join()});
-       insert into typed select n, ${randomVectorSql(8, 'n')}, '{}', 'a', ${stored.join()} from generate_series(1, 520) n`,
+       insert into typed select n, ${randomVectorSql(8, 'n')}, '{}', 'a', ${stored.join()}
+       from generate_series(1, 520) n`,
     );
     const { collections } = attached.client();
     await attached.finished((await collections.attach('typed', { table: 'public.typed' })).job.id);

@@ -195,6 +195,7 @@ function scansWat(layout: Layout): string {
   const lines = Math.min(3, Math.ceil((size - 16) / cacheLineBytes) + 1);
   const touch = (line: number): string =>
     `(i32.load offset=${Math.min(cacheLineBytes * line, size - 4)} (local.get $at))`;
+  const touched = `(block (result i32) ${sumOf(lines, 'i32.add', touch)})`;
   const rough = roughTestWat(layout);
   const listCandidate = `${rough.test}
     (br_if $skip (i32.eqz (i32.and (i32.load offset=${field.sources} (local.get $at)) (local.get $sources))))
@@ -210,7 +211,7 @@ function scansWat(layout: Layout): string {
     (local.get $limit) (local.get $out))`;
   return `
     (func $touchListed (param $list i32) (param $end i32) (result i32) (local $at i32) (local $sum i32)
-      ${eachListedWat(`(local.set $sum (i32.add (local.get $sum) (block (result i32) ${sumOf(lines, 'i32.add', touch)})))`)}
+      ${eachListedWat(`(local.set $sum (i32.add (local.get $sum) ${touched}))`)}
       (local.get $sum))
     (func $choose (param $query i32) (param $at i32) (param $count i32) ${choice} (param $to i32) (result i32)
       ${rough.before}

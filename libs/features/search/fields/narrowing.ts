@@ -6,6 +6,7 @@
  * negation those for which it does not surely hold, and a condition that tags cannot decide passes everything.
  */
 import { isRawNumber } from '#core/platform/requests/lossless-json.ts';
+import { columnsFrom } from '#core/postgres/columns.pg.ts';
 import { quoteName, quoteText } from '#core/postgres/identifier.ts';
 import {
   isMetadata,
@@ -191,8 +192,8 @@ function jsonSql(column: string, names: readonly string[]): string {
 
 /** With a nondeterministic collation, different texts can be equal. */
 const textSql = (column: string): string =>
-  `case when (select bool_and(c.collisdeterministic) from pg_attribute a join pg_collation c on c.oid = a.attcollation
-      where a.attrelid = (select relation from edition) and a.attname = ${quoteText(column)}) is false
+  `case when (select (a."collation" ->> 'deterministic')::boolean from ${columnsFrom('collation')} a
+      where a.relation = (select relation from edition) and a.name = ${quoteText(column)}) is false
     then ${unknownSql} else '"' || t.${quoteName(column)}::text end`;
 
 // Comparisons
