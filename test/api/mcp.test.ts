@@ -27,6 +27,8 @@ let cluster: Cluster;
 
 beforeAll(async () => {
   cluster = await startCluster({ count: 1, started: 'nodes' });
+  // A put of a document takes a lease, which needs the replicator.
+  await cluster.replicator.start();
   for (const mode of ['off', 'read', 'write'] as const) {
     // The gateway admits only one request at a time. A tool that needed a second admission would block itself.
     const env = {
