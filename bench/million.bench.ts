@@ -111,9 +111,8 @@ function showMemory(name: string, { pid }: GatewayProcess): void {
 }
 
 async function loadTo(goal: number): Promise<void> {
-  title(
-    `loading up to ${whole(goal)} ${corpus.about} on ${nodes.length === 1 ? 'one node' : `${nodes.length} nodes`}, at quorum`,
-  );
+  const where = nodes.length === 1 ? 'one node' : `${nodes.length} nodes`;
+  title(`loading up to ${whole(goal)} ${corpus.about} on ${where}, at quorum`);
   const added = goal - docs.rows.count;
   const began = performance.now();
   while (docs.rows.count < goal) {
