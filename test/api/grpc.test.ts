@@ -4,6 +4,7 @@ import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { eventually } from '#testing/wait.ts';
 import { protoFileOf, protoPackage } from '#api/catalog.ts';
 import { services } from '#testing/operations.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
@@ -269,6 +270,19 @@ test('a deadline and a cancellation end a write that waits', async () => {
   }
   expect(await call('pgquorum.v1.Vectors/Get', { collection: 'docs', ids: ['locked'] })).toMatchObject({
     results: [{ id: 'locked', embedding: null }],
+  });
+});
+
+test('calls that outlast their deadlines give back their slots', async () => {
+  const healthWithin = (deadlineMs: number) => call('pgquorum.v1.Cluster/GetHealth', {}, { deadlineMs });
+  const calls = await Promise.allSettled(Array.from({ length: 40 }, (_, at) => healthWithin(1 + 3 * at)));
+  expect(calls.map(({ status }) => status)).toContain('rejected');
+  await eventually('only the request for the metrics runs', async () => {
+    const metrics = await fetch(`http://127.0.0.1:${gateway.gateway.httpPort}/metrics`, {
+      headers: { 'x-api-key': 'the-key' },
+    });
+    expect(await metrics.text()).toMatch(/^pgquorum_requests\{state="running".*\} 1$/m);
+    return true;
   });
 });
 

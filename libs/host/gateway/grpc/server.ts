@@ -8,6 +8,7 @@ import * as grpc from '@grpc/grpc-js';
 import * as loader from '@grpc/proto-loader';
 import { ReflectionService } from '@grpc/reflection';
 import { ServerGrpc, type GrpcMethodStreamingType } from '@nestjs/microservices';
+import { isObservable, ReplaySubject } from 'rxjs';
 import { HealthImplementation } from 'grpc-health-check';
 import protobuf from 'protobufjs';
 import { protoPackage } from '#api/catalog.ts';
@@ -85,7 +86,7 @@ export class GrpcServer extends ServerGrpc {
     method: { path: string },
     type: GrpcMethodStreamingType,
   ): Function {
-    const serve = super.createServiceMethod(handler, method, type);
+    const serve = super.createServiceMethod(runToEnd(handler), method, type);
     const path = method.path.slice(1);
     return (call: OpenCall, answer: unknown): unknown => {
       const { span } = RpcCall.begin(path, call, this.#parts);
@@ -102,6 +103,21 @@ export class GrpcServer extends ServerGrpc {
     await new Promise((resolve) => server.tryShutdown(resolve));
     clearTimer(timer);
   }
+}
+
+/**
+ * Nest stops listening to a handler when its caller has left. But a call releases its slot and writes its audit entry
+ * only at the handler's end. So this subscribes to the handler's result at once, and passes on a copy.
+ */
+function runToEnd(handler: Function): Function {
+  const run = async (...args: unknown[]): Promise<unknown> => {
+    const result: unknown = await handler(...args);
+    if (!isObservable(result)) return result;
+    const copy = new ReplaySubject();
+    result.subscribe(copy);
+    return copy;
+  };
+  return Object.assign(run, handler);
 }
 
 /** Loading the .proto files takes half of the start time, so all gateways in a process share the result. */
