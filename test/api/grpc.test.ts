@@ -273,10 +273,16 @@ test('a deadline and a cancellation end a write that waits', async () => {
   });
 });
 
-test('calls that outlast their deadlines give back their slots', async () => {
-  const healthWithin = (deadlineMs: number) => call('pgquorum.v1.Cluster/GetHealth', {}, { deadlineMs });
-  const calls = await Promise.allSettled(Array.from({ length: 40 }, (_, at) => healthWithin(1 + 3 * at)));
-  expect(calls.map(({ status }) => status)).toContain('rejected');
+test('a call that is cancelled while it runs gives back its slot', async () => {
+  const { default: pg } = await import('pg');
+  const blockers = gateway.nodes.map(({ url }) => new pg.Client(url));
+  try {
+    for (const blocker of blockers) await (await blocker.connect()).query('begin; lock table docs');
+    const counting = call('pgquorum.v1.Vectors/Count', { collection: 'docs' }, { cancelAfterMs: 500 });
+    await expect(counting).rejects.toMatchObject({ code: grpc.status.CANCELLED });
+  } finally {
+    await Promise.all(blockers.map((blocker) => blocker.end()));
+  }
   await eventually('only the request for the metrics runs', async () => {
     const metrics = await fetch(`http://127.0.0.1:${gateway.gateway.httpPort}/metrics`, {
       headers: { 'x-api-key': 'the-key' },
