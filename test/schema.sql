@@ -188,14 +188,16 @@ CREATE FUNCTION pgquorum.are_codes_faster(plan pgquorum.search_plan, condition t
     LANGUAGE plpgsql STABLE
     AS $$
 declare
-  -- Reading and sorting one code takes about as long as comparing so many bytes of vectors.
+  -- Reading and sorting one code takes about as long as comparing so many bytes of vectors from TOAST.
   bytes_per_code constant integer := 1000;
+  -- A shorter vector lies in its row, where comparing it is faster than any code.
+  toasted_bytes constant integer := 2000;
   bytes constant double precision := plan.dimension
     * case plan.type when 'public.vector' then 4 when 'public.halfvec' then 2 else 0.125 end;
   sampled constant integer := greatest(1, least(1000, plan.entries));
   is_faster boolean;
 begin
-  if bytes <= bytes_per_code then return false; end if;
+  if bytes <= toasted_bytes then return false; end if;
   execute format('select exists (select from %s t tablesample system (%s) repeatable (0) where %s offset %s)',
     plan.rows, 100.0 * sampled / greatest(1, plan.entries), condition, floor(sampled * bytes_per_code / bytes))
     into is_faster;
