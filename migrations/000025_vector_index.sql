@@ -287,7 +287,7 @@ comment on function pgquorum.rank_rows(pgquorum.search_plan, text, integer, text
 create function pgquorum.search_codes(
   plan pgquorum.search_plan, target text, k integer, passing text, recall double precision,
   out ids text[], out distances double precision[]
-) language plpgsql stable set work_mem = '64MB' as $$
+) language plpgsql stable set work_mem = '64MB' set enable_seqscan = on as $$
 declare
   by_key constant text := format(
     'select t.* from (select distinct unnest($1) as key) e, lateral (%s and %s offset 0) t', passing, plan.has_key);
@@ -340,6 +340,7 @@ declare
   is_faster boolean;
 begin
   if bytes <= toasted_bytes then return false; end if;
+  if condition is null then return true; end if;
   execute format('select exists (select from %s t tablesample system (%s) repeatable (0) where %s offset %s)',
     plan.rows, 100.0 * sampled / greatest(1, plan.entries), condition, floor(sampled * bytes_per_code / bytes))
     into is_faster;
@@ -348,7 +349,7 @@ end
 $$;
 comment on function pgquorum.are_codes_faster(pgquorum.search_plan, text) is
   'Whether so many rows pass a condition, by a sample, that reading the codes of all rows is faster than comparing the'
-  ' vectors of these.';
+  ' vectors of these. If the condition is null, all rows pass.';
 
 create function pgquorum.search_index(
   plan pgquorum.search_plan, target text, k integer, passing text, effort double precision,
@@ -403,8 +404,9 @@ begin
     raise exception 'near must not be a zero vector, because the metric of collection % is cosine', collection
       using errcode = '22023';
   end if;
-  if uses_index and is_filtered and plan.edition is not null then
-    uses_index := pgquorum.are_codes_faster(plan, condition);
+  if uses_index and plan.edition is not null then
+    uses_index := not current_setting('enable_seqscan')::boolean
+      or pgquorum.are_codes_faster(plan, case when is_filtered then condition end);
   elsif uses_index and is_filtered then
     -- If few rows pass, comparing them all is faster than looking for them in an index of pgvector.
     execute format('select exists (%s offset 1000)', passing) into uses_index;

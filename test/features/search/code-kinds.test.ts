@@ -2,7 +2,14 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { CollectionRequest } from '../../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
-import { buildIndex, expectExact, indexOn, notFoundSql, searchUntilInMemory } from './vector-index.ts';
+import {
+  buildIndex,
+  expectExact,
+  indexOn,
+  notFoundSql,
+  searchCodesSql,
+  searchUntilInMemory,
+} from './vector-index.ts';
 
 let cluster: Cluster;
 beforeAll(async () => {
@@ -65,7 +72,7 @@ test.each(kinds)('%s are indexed and found', async (_, definition, element, quan
       expect(distancesOf(matches)).toEqual(exact);
       expect(explain![0]!.candidates).toBeLessThan(200);
     }
-    const sql = `select s.* from ${name} t, pgquorum.search('${name}', embedding, 3, null, 0.9999) s
+    const sql = `select s.* from ${name} t, ${searchCodesSql(name, 'embedding', 3, '0.9999')} s
       where t.id = '${n}'`;
     expect(distancesOf(await cluster.query<{ distance: number }>(0, sql))).toEqual(exact);
   }
@@ -89,7 +96,7 @@ test.each(['cosine', 'l2', 'inner-product'] as const)(
       for (const id of metric === 'cosine' ? ['604'] : ['601', '602', '603', '604', '605', '606', '607']) {
         const { length } = (await api.vectors.search(name, { id, exact: true })).matches;
         expect((await api.vectors.search(name, { id })).matches).toHaveLength(length);
-        const sql = `select from ${name} t, pgquorum.search('${name}', embedding) where t.id = '${id}'`;
+        const sql = `select from ${name} t, ${searchCodesSql(name, 'embedding')} where t.id = '${id}'`;
         expect(await cluster.query(0, sql)).toHaveLength(length);
       }
     }

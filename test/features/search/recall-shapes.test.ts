@@ -8,7 +8,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
 import { Prng } from '../../simulation/prng.ts';
-import { buildIndex, searchUntilInMemory, untilInCells } from './vector-index.ts';
+import { buildIndex, searchCodesSql, searchUntilInMemory, untilInCells } from './vector-index.ts';
 
 type Vector = readonly number[];
 const k = 10;
@@ -142,7 +142,7 @@ async function create(
     return { recall, stoppedEarly: compared.filter((count) => count < rows).length };
   }
 
-  const searchSql = `select distance from pgquorum.search('${name}', $1, recall => $2)`;
+  const searchSql = `select distance from ${searchCodesSql(name, '$1', 10, '$2')}`;
   return {
     inGateway,
     inSql: (questions: Questions, asked: number) =>

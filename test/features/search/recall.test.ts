@@ -65,13 +65,17 @@ afterAll(() => cluster?.[Symbol.asyncDispose]());
     const condition = more.filter && `metadata @> '${JSON.stringify(more.filter)}'`;
     const hits = { gateway: 0, sql: 0 };
     const candidates: number[] = [];
+    await using session = await cluster.session(0);
+    // These vectors are short, so pgquorum.search would compare them all.
+    await session.query('set enable_seqscan = off');
     for (const embedding of questions) {
-      const inSql = (recall?: number) =>
-        cluster.query<{ id: string }>(
-          0,
+      const inSql = async (recall?: number) => {
+        const found = await session.query<{ id: string }>(
           `select id from pgquorum.search('${name}', $1, filter => $2 ${recall ? `, recall => ${recall}` : ''})`,
           [JSON.stringify(embedding), condition],
         );
+        return found.rows;
+      };
       const best = new Set((await inSql(1)).map(({ id }) => id));
       const { matches, explain } = await cluster
         .client()

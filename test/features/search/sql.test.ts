@@ -3,10 +3,11 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
-import { buildIndex, insertSql } from './vector-index.ts';
+import { buildIndex, insertSql, searchCodesSql } from './vector-index.ts';
 
 const near = '[0.1,0.2,0.3,0.1,-0.2,0.3,0,0.1]';
-/** With a filter, codes are faster only for long vectors. */
+const byCodes = (k?: number): string => searchCodesSql('docs', `'${near}'`, k);
+/** Codes are faster only for long vectors. */
 const wide = {
   dimension: 520,
   near: JSON.stringify(Array.from({ length: 520 }, (_, at) => Math.sin(at) / 3)),
@@ -95,15 +96,23 @@ test.each([
   expect(await expectExact(user, 'wide', filter, `pgquorum.index_log_${wideEdition}`)).toBe(readsCodes);
 });
 
-test('with a filter and short vectors, it reads the table once, like a plain order by', async () => {
-  await using user = await cluster.session(0);
-  await user.query('begin');
-  const scansSql = `select pg_stat_get_xact_numscans('docs'::regclass)::int as scans`;
-  const before = (await user.query<{ scans: number }>(scansSql)).rows[0]!.scans;
-  await user.query(`select from pgquorum.search('docs', '${near}', filter => $1)`, [
-    `metadata -> 'n' > '1990'`,
-  ]);
-  expect((await user.query(scansSql)).rows).toEqual([{ scans: before + 1 }]);
+test.each([null, `metadata -> 'n' > '1990'`])(
+  'with short vectors and the filter %j, it reads the table once, like a plain order by',
+  async (filter) => {
+    await using user = await cluster.session(0);
+    await user.query('begin');
+    const scansSql = `select pg_stat_get_xact_numscans('docs'::regclass)::int as scans`;
+    const before = (await user.query<{ scans: number }>(scansSql)).rows[0]!.scans;
+    await user.query(`select from pgquorum.search('docs', '${near}', filter => $1)`, [filter]);
+    expect((await user.query(scansSql)).rows).toEqual([{ scans: before + 1 }]);
+  },
+);
+
+test('it reads the codes of short vectors only if enable_seqscan is off', async () => {
+  await using user = await reader();
+  expect(await expectExact(user, 'docs', null, `pgquorum.index_log_${edition}`)).toBe(false);
+  await user.query('set enable_seqscan = off');
+  expect(await expectExact(user, 'docs', null, `pgquorum.index_log_${edition}`)).toBe(true);
 });
 
 test('it compares rows with parallel workers, like a plain order by', async () => {
@@ -147,7 +156,12 @@ test.each([
 
 test('a role without the right to read the vectors learns nothing, not even from which query fails', async () => {
   const view = `pgquorum.index_nearest_${edition}`;
-  for (const from of [`pgquorum.search('docs', '${near}')`, view, `${view} where key = 'no such key'`]) {
+  for (const from of [
+    `pgquorum.search('docs', '${near}')`,
+    byCodes(),
+    view,
+    `${view} where key = 'no such key'`,
+  ]) {
     await using user = await reader(`grant select (id) on docs to ${role}`);
     await expect(user.query(`select from ${from}`)).rejects.toThrow('permission denied for table docs');
   }
@@ -157,7 +171,11 @@ test('the view of the codes has no key that a policy hides', async () => {
   await using user = await reader();
   const visible = await user.query('select id from docs order by id collate "C"');
   expect(visible.rows).toHaveLength(1500);
-  for (const from of [`pgquorum.index_nearest_${edition}`, `pgquorum.search('docs', '${near}', 5000)`])
+  for (const from of [
+    `pgquorum.index_nearest_${edition}`,
+    `pgquorum.search('docs', '${near}', 5000)`,
+    byCodes(5000),
+  ])
     expect((await user.query(`select id from ${from} e (id) order by id collate "C"`)).rows).toEqual(
       visible.rows,
     );
@@ -186,7 +204,7 @@ test('the view has no estimate for the hidden vector that a key had before', asy
 test('a search goes on if its edition is dropped meanwhile', async () => {
   await using indexer = await cluster.session(0);
   await indexer.query(`begin; drop view pgquorum.index_nearest_${edition}`);
-  const found = cluster.query(0, `select from pgquorum.search('docs', '${near}')`);
+  const found = cluster.query(0, `select from ${byCodes()}`);
   const waitsSql = `select from pg_stat_activity where datname = current_database() and wait_event = 'relation'`;
   await eventually('the search waits', async () => (await cluster.query(0, waitsSql)).length > 0);
   await indexer.query('commit');

@@ -134,7 +134,14 @@ export const insertSql = (table: string, prefix: string, count: number, dimensio
   `insert into ${table} select '${prefix}' || n, ${randomVectorSql(dimension, 'n')}, jsonb_build_object('n', n)
    from generate_series(1, ${count}) n`;
 
+/**
+ * SQL: a call of pgquorum.search that reads the codes even if the vectors are short. The setting that asks for this is
+ * changed in an argument, so that one statement is enough.
+ */
+export const searchCodesSql = (collection: string, near: string, k = 10, recall = '0.99'): string =>
+  `pgquorum.search('${collection}', ${near}, ${k}, nullif(set_config('enable_seqscan', 'off', true), 'off'), ${recall})`;
+
 /** SQL for those of `rows` that a search for their own vector does not find. Rows and search share one snapshot. */
 export const notFoundSql = (collection: string, rows: string): string =>
   `select t.id from (${rows}) t
-   where t.id not in (select s.id from pgquorum.search('${collection}', t.embedding, 10) s)`;
+   where t.id not in (select s.id from ${searchCodesSql(collection, 't.embedding')} s)`;
