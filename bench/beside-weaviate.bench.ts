@@ -220,7 +220,7 @@ async function tuneOurs(): Promise<Measured[]> {
   return measured;
 }
 
-/** Of the strategies that reach the recall, the fastest. If none does, the one that finds the most. */
+/** Returns the fastest strategy that reaches the recall. If none does, returns the one that finds the most. */
 async function tuneRival({ kind, strategies }: SearchCase, ourRecall: number): Promise<Effort> {
   const wanted = Math.max(highRecall, ourRecall - recallTolerance);
   const tried: Measured[] = [];

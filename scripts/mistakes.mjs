@@ -84,7 +84,7 @@ export const mistakes = [
     guarantee: 'Read your writes',
     name: 'kept-keys-at-a-later-position',
     file: `${features}/search/queries/code-search.pg.ts`,
-    text: "among !== null && 'position' in among ? among : scan",
+    text: "among === null || among.kind === 'fields' ? scan : among",
     replacement: 'scan',
     testFile: 'test/features/search/code-log.test.ts',
     test: 'that is inserted, or that an update lets pass, also one that began before the reading',

@@ -27,7 +27,7 @@ export type Threshold = { readonly atLeast: number } | { readonly atMost: number
 export interface Targets {
   /** Guards against a regression: the benchmark fails if it is missed. It leaves room for noise. */
   readonly limit?: Threshold | undefined;
-  /** What we aim for. It may be missed, and is then shown as missed. */
+  /** We aim for this value. If the benchmark misses it, it says so and still passes. */
   readonly goal?: Threshold | undefined;
 }
 

@@ -109,7 +109,7 @@ const efDefault = -1;
 const flatCutoffDefault = 40_000;
 const uuidPrefix = '00000000-0000-4000-8000-';
 
-/** What Weaviate cannot change after the load. */
+/** Weaviate cannot change these settings after the load. */
 export interface WeaviateSettings {
   readonly program: string;
   readonly shards: number;

@@ -14,7 +14,7 @@ class Scene {
   readonly stalled = new Set<string>();
   /** Node -> how far its clock is ahead. */
   readonly aheadMs = new Map<string, number>();
-  /** What n1 withholds. */
+  /** The changes that n1 withholds. */
   withheld: Withheld[] = [];
   readonly #applied = new Map<string, Applied>();
   #gateway = this.#newGateway();
@@ -77,7 +77,7 @@ class Scene {
     this.#gateway.answered(name, answer, 1000 * this.second, names);
   }
 
-  /** What the router would learn: the nodes to prefer, and the age of the answer of each node that is up. */
+  /** Returns the nodes that the router would prefer, and the age of the answer of each node that is up. */
   judged(collection = 'docs'): { best: string[]; seconds: number[] } {
     const nowMs = 1000 * this.second;
     const up = names.filter((name) => !this.down.has(name));

@@ -41,7 +41,7 @@ export interface ShardReplicas {
   readonly replicas: readonly string[];
 }
 
-/** What the gateway knows of the nodes apart from their progress. */
+/** The gateway tells `Freshness` through this which nodes are up, and which exchange changes. */
 export interface NodeView {
   isUp(name: string): boolean;
   /** The node number under which `origin` sends its writes to `target`. Undefined if it sends none. */

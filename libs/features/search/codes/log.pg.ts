@@ -25,6 +25,9 @@ import type { QueryVector } from './query-vector.ts';
 import type { ScanGoal } from './scanner.ts';
 import type { Candidates } from './store.ts';
 
+/** The time limit of a statement that reads codes or fields in the background. */
+export const statementMs = 30_000;
+
 export interface Position {
   readonly snapshot: string;
   /** A snapshot means something only as long as the node shows the same incarnation. */

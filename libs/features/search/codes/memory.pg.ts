@@ -29,6 +29,7 @@ import {
   readPage,
   type LogHead,
   type Range,
+  statementMs,
 } from './log.pg.ts';
 import { CodeStore, type Source } from './store.ts';
 
@@ -36,7 +37,6 @@ import { CodeStore, type Source } from './store.ts';
 const idleMs = { always: 600_000, ifNeeded: 30_000 };
 /** The time between two reads of a log: if a search has met newer entries, and otherwise. */
 const readEveryMs = { ifBehind: 50, otherwise: 5000 };
-const statementMs = 30_000;
 const afterFailures = { firstMs: 1000, maxMs: 60_000 };
 const afterOverflows = { firstMs: 5000, maxMs: 600_000 };
 /** A log is read again when the node has deleted this share of the entries that the gateway has. */
@@ -166,6 +166,7 @@ export class SearchMemory implements Disposable {
       store,
       budget: this.#columns!,
       onLoad,
+      logger: this.#logger,
     });
     return log.fields.use(collection, filter);
   }

@@ -74,14 +74,20 @@ function hashOf(bytes: Uint8Array, start: number, end: number): number {
   return (hash ^ (hash >>> 15)) >>> 0;
 }
 
+/** The position of the next zero byte. For short texts, a loop is faster than `indexOf`. */
+export function endOfText(packed: Buffer, start: number): number {
+  let end = start;
+  while (packed[end]! > 0) end += 1;
+  return end;
+}
+
 /** Returns the hashes of these keys, each of which ends with a zero byte. */
 export async function hashesOf(keys: Buffer): Promise<Uint32Array> {
   const hashes: number[] = [];
   const slice = new TimeSlice(sliceMs);
   for (let start = 0; start < keys.length;) {
     if (hashes.length % 1024 === 0 && slice.isOver) await slice.next();
-    let end = start;
-    while (keys[end]! > 0) end += 1;
+    const end = endOfText(keys, start);
     hashes.push(hashOf(keys, start, end));
     start = end + 1;
   }

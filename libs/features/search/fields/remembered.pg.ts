@@ -9,6 +9,7 @@
  */
 import type { Node } from '#core/nodes/index.pg.ts';
 import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { tableSql } from '#core/rows/filters/sample.ts';
@@ -22,10 +23,11 @@ import {
   isValidSql,
   readInOrder,
   stampSql,
+  statementMs,
   unseenSql,
   type Position,
 } from '../codes/log.pg.ts';
-import type { CodeStore } from '../codes/store.ts';
+import { endOfText, type CodeStore } from '../codes/store.ts';
 import { TagColumn, type ColumnBudget } from './column.ts';
 import { narrow, unknownSql, type Field, type FieldTest } from './narrowing.ts';
 import { unknownTag } from './values.ts';
@@ -45,10 +47,10 @@ const valueBytesMax = 1000;
 /** If more rows than these have an unknown value, a search cannot expect that most of its candidates pass. */
 const unknownRowsMax = 500;
 const fieldsMax = { remembered: 64, wanted: 256 };
-const statementMs = 30_000;
 
 /** How a search uses the fields. */
 export interface ByFields {
+  readonly kind: 'fields';
   readonly test: FieldTest<TagColumn>;
   /** Few rows pass the test, but not the filter. */
   readonly isWhole: boolean;
@@ -68,11 +70,17 @@ export interface FieldUse {
 interface Remembered {
   readonly field: Field;
   readonly column: TagColumn;
-  usedAtMs: number;
   /** The last complete load. */
   loaded: { readonly atMs: number; readonly unknownRows: number } | null;
   /** The load that runs. It has read the rows up to the key `after`. */
   loading: { readonly after: string | null; readonly rows: number; readonly unknownRows: number } | null;
+}
+
+interface RowsSql {
+  /** Items of a `from` clause, one of which has the name `t`. */
+  readonly rows: string;
+  /** A condition that is false if a limit has left out rows that the fields must know. */
+  readonly hasAll?: string;
 }
 
 const fromStart: Remembered['loading'] = { after: null, rows: 0, unknownRows: 0 };
@@ -84,6 +92,7 @@ export interface FieldsOptions {
   readonly budget: ColumnBudget;
   /** Called when the load of a field begins. */
   readonly onLoad: () => void;
+  readonly logger: Logger;
 }
 
 export class RememberedFields implements Disposable {
@@ -118,7 +127,7 @@ export class RememberedFields implements Disposable {
   /** For a search with this filter. */
   use(collection: Filtered, filter: unknown): FieldUse {
     this.#table = collection.table;
-    this.#live();
+    this.#prune();
     const lacking = new Map<string, Field>();
     const used = new Set<Remembered>();
     const { test, isWhole } = narrow(collection, filter, (field) => {
@@ -126,13 +135,13 @@ export class RememberedFields implements Disposable {
       if (known === undefined) lacking.set(field.sql, field);
       if (known?.loaded == null) return null;
       used.add(known);
-      known.usedAtMs = monotonicMs();
       known.column.noteUse();
-      if (known.usedAtMs - known.loaded.atMs > ageMs.reloaded) known.loading ??= fromStart;
+      if (monotonicMs() - known.loaded.atMs > ageMs.reloaded) known.loading ??= fromStart;
       return known.column;
     });
     return {
       byFields: test && {
+        kind: 'fields',
         test,
         isWhole: isWhole && used.values().every(({ loaded }) => loaded!.unknownRows <= unknownRowsMax),
         names: [...used].map(({ field }) => field.name),
@@ -162,12 +171,20 @@ export class RememberedFields implements Disposable {
     this.#spentMs.set(field.sql, -costOfRetry * this.#loadMs);
   }
 
-  /** Forgets the fields that are too old, or that have lost their column. Returns the others. */
-  #live(): Remembered[] {
-    for (const [sql, { column, loaded }] of this.#fields) {
+  /** Forgets the fields that are too old, or that have lost their column. */
+  #prune(): void {
+    for (const [sql, remembered] of this.#fields) {
+      const { column, loaded } = remembered;
       if (loaded !== null && monotonicMs() - loaded.atMs > ageMs.dropped) column[Symbol.dispose]();
-      if (column.isDisposed) this.#fields.delete(sql);
+      if (!column.isDisposed) continue;
+      // Without a penalty, fields that do not fit together would take each other's memory again and again.
+      if (loaded === null) this.#giveUp(remembered);
+      this.#fields.delete(sql);
     }
+  }
+
+  #live(): Remembered[] {
+    this.#prune();
     return [...this.#fields.values()];
   }
 
@@ -180,12 +197,14 @@ export class RememberedFields implements Disposable {
     if (fields.length === 0) return;
     const table = this.#table;
     const limit = rowsAtOnce(fields);
-    const read = await this.#read(node, fields, before, (bind) => {
-      const unseen = unseenSql(this.#options.codebook, before, bind);
-      return `(select distinct key collate "default" from (select key from ${unseen} e limit ${limit}) e) e,
-        lateral (select * from ${tableSql(table)} t where ${hasIdSql(table, 't', 'e.key')} offset 0) t`;
+    await this.#read(node, fields, before, (bind) => {
+      const written = `(select key from ${unseenSql(this.#options.codebook, before, bind)} e limit ${limit}) e`;
+      return {
+        rows: `(select distinct key collate "default" from ${written}) e,
+          lateral (select * from ${tableSql(table)} t where ${hasIdSql(table, 't', 'e.key')} offset 0) t`,
+        hasAll: `(select count(*) < ${limit} from ${written})`,
+      };
     });
-    if (read?.unseen === limit) this.#dropAll();
   }
 
   /** Reads further rows of the fields that are being loaded. `position` is that of the codes. */
@@ -205,7 +224,9 @@ export class RememberedFields implements Disposable {
     const limit = rowsAtOnce(fields);
     const read = await this.#read(node, fields, position, (bind) => {
       const isNext = after === null ? 'true' : `(${keys}) > (${keyPartsSql(table, `${bind(after)}::text`)})`;
-      return `(select * from ${tableSql(table)} t where ${isNext} order by ${keys} limit ${limit}) t`;
+      return {
+        rows: `(select * from ${tableSql(table)} t where ${isNext} order by ${keys} limit ${limit}) t`,
+      };
     });
     if (read === null) return;
     for (const [at, remembered] of fields.entries()) {
@@ -220,11 +241,14 @@ export class RememberedFields implements Disposable {
 
   #add(field: Field): void {
     const { store, budget } = this.#options;
-    const live = this.#live();
-    if (live.length >= fieldsMax.remembered)
-      live.toSorted((a, b) => a.usedAtMs - b.usedAtMs)[0]!.column[Symbol.dispose]();
+    const own = new Set(this.#live().map(({ column }) => column));
+    if (own.size >= fieldsMax.remembered)
+      budget.columns
+        .values()
+        .find((column) => own.has(column))!
+        [Symbol.dispose]();
     const column = new TagColumn(budget, store);
-    const remembered = { field, column, usedAtMs: monotonicMs(), loaded: null, loading: fromStart };
+    const remembered = { field, column, loaded: null, loading: fromStart };
     if (column.isDisposed) this.#giveUp(remembered);
     else this.#fields.set(field.sql, remembered);
   }
@@ -233,34 +257,40 @@ export class RememberedFields implements Disposable {
    * Gives the records of the rows `t` their tags. If that fails, or the invariant does not hold any more, all fields
    * are dropped. Searches then go on without them, and have them loaded again.
    */
-  async #read(node: Node, fields: readonly Remembered[], since: Position, rowsSql: (bind: Bind) => string) {
-    const { codebook } = this.#options;
+  async #read(node: Node, fields: readonly Remembered[], since: Position, sqlOf: (bind: Bind) => RowsSql) {
+    const { codebook, logger } = this.#options;
     const values: unknown[] = [];
     const bind: Bind = (value) => `$${values.push(value)}`;
     const stamp = this.#stamp === null ? stampSql(codebook) : `${bind(this.#stamp)}::text`;
     const valueSql = (_: unknown, at: number): string =>
       `textsend(case when octet_length(v${at}) > ${valueBytesMax} then ${unknownSql} else coalesce(v${at}, '') end)`;
     const rowSql = ['textsend(key)', ...fields.map(valueSql), `''`].join(` || '\\x00'::bytea || `);
-    const unseen = unseenSql(codebook, since, bind);
+    const { rows, hasAll = 'true' } = sqlOf(bind);
     const fits = `coalesce(octet_length(rows), 0) <= ${atOnce.bytes}`;
     const text = `with edition as (select relation from pgquorum.index_edition where number = ${codebook.number})
-      select ${isValidSql(since, bind)} and ${hasAllMarksSql(codebook, since, stamp, bind)} and ${fits} as "isValid",
-        ${stamp} as stamp, case when ${fits} then rows end as rows,
-        (select count(*)::int from (select from ${unseen} e limit ${rowsAtOnce(fields)}) e) as unseen
+      select ${isValidSql(since, bind)} and ${hasAllMarksSql(codebook, since, stamp, bind)} and ${hasAll} as "isValid",
+        ${stamp} as stamp, ${fits} as fits, case when ${fits} then rows end as rows
       from (select string_agg(${rowSql}, '') as rows from (
         select ${idSql(this.#table, 't')} as key, ${fields.map(({ field }, at) => `${field.sql} as v${at}`).join()}
-        from ${rowsSql(bind)} offset 0) t) t`;
-    type Read = { isValid: boolean; stamp: string; unseen: number; rows: Buffer | null };
+        from ${rows} offset 0) t) t`;
+    type Read = { isValid: boolean; stamp: string; fits: boolean; rows: Buffer | null };
     using unfinished = new DisposableStack();
     unfinished.defer(() => this.#dropAll());
     const read = await node.run(deadlineIn(statementMs), (client) =>
       readInOrder<Read>(client, { text, values }),
     );
-    if (!read.isValid) return null;
+    if (!read.fits) {
+      logger.warn(
+        { node: node.name, collection: this.#table.collection },
+        'keys and values are too long to remember the fields of filters; Postgres tests these filters',
+      );
+      for (const remembered of fields) this.#giveUp(remembered);
+    }
+    if (!read.isValid || !read.fits) return null;
     this.#stamp = read.stamp;
     const tagged = await this.#tag(fields, read.rows ?? Buffer.alloc(0));
     unfinished.move();
-    return { ...tagged, unseen: read.unseen };
+    return tagged;
   }
 
   /** Each row is its key and its values, each followed by a zero byte. */
@@ -274,10 +304,10 @@ export class RememberedFields implements Disposable {
     let key = { start: 0, end: 0 };
     for (let start = 0; start < packed.length; rows += 1) {
       if (rows % 256 === 0 && slice.isOver) await slice.next();
-      key = { start, end: endOf(packed, start) };
+      key = { start, end: endOfText(packed, start) };
       start = key.end + 1;
       for (const [at, { column }] of fields.entries()) {
-        const end = endOf(packed, start);
+        const end = endOfText(packed, start);
         tags[at] = column.tagger.tagOf(packed.toString('utf8', start, end));
         if (tags[at] === unknownTag) unknownRows[at]! += 1;
         start = end + 1;
@@ -296,10 +326,4 @@ export class RememberedFields implements Disposable {
     this.#dropAll();
     this.#due.clear();
   }
-}
-
-function endOf(packed: Buffer, start: number): number {
-  let end = start;
-  while (packed[end]! > 0) end += 1;
-  return end;
 }

@@ -70,9 +70,11 @@ export interface CodeSearchOptions extends Pick<Wanted, 'shards'> {
 type Verdict = 'current' | 'behind' | 'far behind' | 'invalid' | 'retired';
 
 /** The rows that may pass the filter: by the remembered fields, by a kept list, or by one that was just read. */
-type Among = ByFields | KeyList | Pick<KeyList, 'hashes' | 'position'>;
-/** What the gateway has kept does not know the rows that were updated since. */
-const isKept = (among: Among | null): among is ByFields | KeyList => among !== null && 'stamp' in among;
+type Among = ByFields | Listed<'kept list'> | Listed<'new list'>;
+type Listed<Kind> = { readonly kind: Kind } & KeyList;
+/** Fields and kept lists come from earlier searches, so they do not know the rows that were updated since. */
+const isKept = (among: Among | null): among is ByFields | Listed<'kept list'> =>
+  among !== null && among.kind !== 'new list';
 const amongListed = { share: 1, candidatesMax: Infinity };
 
 interface Scan extends Candidates {
@@ -117,7 +119,7 @@ export class CodeSearch {
     const { plan, filter, memory } = this.#options;
     if (plan.byFields !== undefined) return this.#rounds(plan.byFields, plan);
     if (filter?.list) {
-      const found = await this.#rounds(filter.list, amongListed);
+      const found = await this.#rounds({ kind: 'kept list', ...filter.list }, amongListed);
       if (found !== 'given up') return found;
       memory.lists?.forget(filter.name);
     }
@@ -145,9 +147,9 @@ export class CodeSearch {
     this.#ms += listed.ms;
     const { keys, stamp } = listed.rows[0]!;
     if (keys === null) return null;
-    const hashes = await hashesOf(keys);
-    if (filter !== null) memory.lists?.keep(filter.name, { hashes, position, stamp, rows });
-    return { hashes, position };
+    const list = { hashes: await hashesOf(keys), position, stamp, rows };
+    if (filter !== null) memory.lists?.keep(filter.name, list);
+    return { kind: 'new list', ...list };
   }
 
   async #rounds(
@@ -223,7 +225,7 @@ export class CodeSearch {
         loaded.source,
         asked,
         goal,
-        among && ('test' in among ? among.test : among.hashes),
+        among && (among.kind === 'fields' ? among.test : among.hashes),
       );
       if (found !== null) {
         this.#compared = (this.#compared ?? 0) + found.compared!;
@@ -231,7 +233,7 @@ export class CodeSearch {
       }
       if (log.loaded !== loaded) return this.#scan(goal, among);
     }
-    if (among !== null && 'test' in among) return null;
+    if (among?.kind === 'fields') return null;
     this.#usesMemory = false;
     const beganMs = monotonicMs();
     // A second scan of the log would cost much more than some further entries.
@@ -253,7 +255,7 @@ export class CodeSearch {
     const { collection, shards, log, memory, node, send } = this.#options;
     const { codebook } = log;
     const { loaded } = scan;
-    const { position } = among !== null && 'position' in among ? among : scan;
+    const { position } = among === null || among.kind === 'fields' ? scan : among;
     const kept = isKept(among) ? among : null;
     const sql = (bind: Bind) => {
       const unseen = unseenSql(codebook, position, bind);
