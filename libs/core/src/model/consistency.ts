@@ -11,6 +11,12 @@ import { levels, type Consistency } from '../platform/config/choices.ts';
 
 export type ReplicaLists = readonly (readonly string[])[];
 
+/**
+ * The one rule for who counts. A node that has the rows of every collection without a replication factor counts for
+ * their levels, unless it is still copying them. A node that is leaving counts until it is gone.
+ */
+export const counts = ({ isJoining }: { readonly isJoining: boolean }): boolean => !isJoining;
+
 const majorityOf = (set: readonly string[]): number => Math.floor(set.length / 2) + 1;
 
 /** Whether these nodes are enough for the level. */

@@ -3,6 +3,7 @@
  * nodes are closed without a restart. Work that was running on a removed node continues on another node.
  */
 import { tableChanged } from '../tables/changed-table.ts';
+import { counts } from '../model/consistency.ts';
 import type { FoundNode } from '../model/node-numbers.ts';
 import { programVersions, tooOld } from '../platform/config/versions.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -183,9 +184,9 @@ export class Nodes implements RoutedNodes<Node> {
     return this.#all.filter((node) => node.isUp && !node.isAside);
   }
 
-  /** The nodes that count for a consistency level. A node that is leaving still counts. */
+  /** The nodes that count for a consistency level. */
   get counted(): readonly Node[] {
-    return this.all.filter((node) => !node.isJoining);
+    return this.all.filter(counts);
   }
 
   /** The nodes that are neither joining nor leaving. */

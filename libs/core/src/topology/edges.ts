@@ -9,6 +9,7 @@
  * proposer opens edges ahead of the command that needs them, so that the new peers miss no change and need no resync.
  * The leader closes edges that are no longer needed, after their changes are applied (nodes/edges/edges.ts).
  */
+import { counts } from '../model/consistency.ts';
 import type { EdgeKind } from '../model/names.ts';
 import { sameJson } from '../model/same-json.ts';
 import { everAssigned } from '../model/shards/entry.ts';
@@ -83,7 +84,9 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
 
 /** The nodes that count for a commit to a collection that every node holds. */
 export const countedNodes = (topology: Topology) =>
-  presentNodes(topology).filter(({ role, joining }) => role !== 'witness' && joining !== 'copying');
+  presentNodes(topology).filter(
+    ({ role, joining }) => role !== 'witness' && counts({ isJoining: joining === 'copying' }),
+  );
 
 /**
  * The replicas of all shards that may have been written on this node, and the future replicas of the shards that are

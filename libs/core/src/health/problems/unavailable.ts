@@ -3,7 +3,7 @@
  * the same rules that a gateway uses to refuse a request (quorum/writes/quorum-replicator.ts, model/shards/cover.ts).
  * Pure.
  */
-import { isMet } from '../../model/consistency.ts';
+import { counts, isMet } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { PlacedFacts } from '../status/report.ts';
 import { failingEdges } from '../status/status.ts';
@@ -99,7 +99,8 @@ function outagesOf(evidence: Evidence): Outage[] {
   const changed = new Set(
     nodes.flatMap(({ details }) => details?.changedTables ?? []).map((table) => table.collection),
   );
-  const everyNode = [nodes.filter(({ facts }) => facts?.joining !== true).map(({ name }) => name)];
+  const counted = nodes.filter(({ facts }) => counts({ isJoining: facts?.joining === true }));
+  const everyNode = [counted.map(({ name }) => name)];
   const copies = nodes.flatMap((node) =>
     (node.placed ?? []).map((placement): Copy => ({ ...placement, node })),
   );

@@ -31,9 +31,11 @@ export type ExpectedTopology =
 
 type Sharded = Iterable<{ readonly shard: ShardNumber }>;
 
-/** Without a shard map every node holds every shard, except nodes that are still joining. */
+/** The replicas of a collection without a shard map, and of a request that names no shard. */
+export const everyNode = (nodes: RoutedNodes): ReplicaLists => [nodes.counted.map(({ name }) => name)];
+
 export function replicaLists({ map }: CollectionRow, shard: ShardNumber, nodes: RoutedNodes): ReplicaLists {
-  if (map === undefined) return [nodes.all.filter((node) => !node.isJoining).map(({ name }) => name)];
+  if (map === undefined) return everyNode(nodes);
   const entry = map.find((candidate) => candidate.shard === shard);
   if (entry === undefined) return [[]];
   return entry.next === null ? [entry.replicas] : [entry.replicas, entry.next];

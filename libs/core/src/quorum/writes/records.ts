@@ -14,6 +14,7 @@ import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { isOver, type Deadline } from '../../postgres/deadline.ts';
+import { everyNode } from '../replica/expected-topology.ts';
 import type { Replicas } from '../replica/port.ts';
 import { enough } from '../routing/router.ts';
 import { askAboutRequest } from './idempotency.ts';
@@ -24,8 +25,6 @@ export interface RecordLevel {
   /** The replicas of the shards that the request names. Default: it names none, so all nodes count. */
   readonly sets?: ReplicaLists;
 }
-
-const everyNode = (nodes: RoutedNodes): ReplicaLists => [nodes.counted.map(({ name }) => name)];
 
 export const isMajorityUp = (nodes: RoutedNodes): boolean =>
   isMet('quorum', everyNode(nodes), new Set(nodes.all.flatMap(({ name, isUp }) => (isUp ? [name] : []))));
