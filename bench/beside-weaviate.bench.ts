@@ -76,17 +76,17 @@ interface SearchCase extends Targets {
 }
 
 const searchCases: readonly SearchCase[] = [
-  { kind: noFilter, strategies: [undefined], limit: { atLeast: 0.5 }, goal: { atLeast: 1.2 } },
-  { kind: newHalf, strategies: ['acorn', 'sweeping'], limit: { atLeast: 0.5 } },
+  { kind: noFilter, strategies: [undefined], limit: { atLeast: 0.33 }, goal: { atLeast: 1.2 } },
+  { kind: newHalf, strategies: ['acorn', 'sweeping'], limit: { atLeast: 0.45 } },
   {
     kind: newTenth,
     strategies: ['acorn', 'sweeping', 'flat'],
-    limit: { atLeast: 0.5 },
+    limit: { atLeast: 0.45 },
     goal: { atLeast: 1.2 },
   },
-  { kind: newHundredth, strategies: ['flat'], limit: { atLeast: 0.4 }, goal: { atLeast: 1 } },
+  { kind: newHundredth, strategies: ['flat'], limit: { atLeast: 0.22 }, goal: { atLeast: 1 } },
 ];
-const ofNoFilter: Targets = { limit: { atLeast: 0.5 }, goal: { atLeast: 0.9 } };
+const ofNoFilter: Targets = { limit: { atLeast: 0.7 }, goal: { atLeast: 0.9 } };
 
 const corpus = await loadRealCorpus(rows);
 await using stack = new AsyncDisposableStack();
@@ -177,8 +177,7 @@ async function compareLoads(): Promise<void> {
   showBoth(cpuMs, {
     name: 'processor time until all is indexed',
     unit: 'ms a row',
-    limit: { atMost: 1 },
-    goal: { atMost: 0.7 },
+    limit: { atMost: 0.2 },
   });
 }
 

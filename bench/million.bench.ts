@@ -152,7 +152,7 @@ async function measureSearches(): Promise<void> {
   await docs.whileReplacing(async () => {
     await compareWithQuarter();
     await docs.compareFilters(
-      newFilters.map((kind) => ({ kind, limit: { atMost: 2 }, goal: { atMost: 1.2 } })),
+      newFilters.map((kind) => ({ kind, limit: { atMost: 1.6 }, goal: { atMost: 1.2 } })),
     );
   });
   showMemory('highest resident memory of the gateway', gateway);

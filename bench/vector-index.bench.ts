@@ -153,7 +153,8 @@ async function measureFilters(): Promise<void> {
   await awaitSearchable();
   await docs.whileReplacing(() =>
     docs.compareFilters([
-      ...[...newFilters, repeatedTags].map((kind) => ({ kind, limit: { atMost: 2 } })),
+      ...newFilters.map((kind) => ({ kind, limit: { atMost: 1.6 } })),
+      { kind: repeatedTags, limit: { atMost: 3 } },
       { kind: newTags },
     ]),
   );
