@@ -47,6 +47,7 @@ create table pgquorum.node (
   identity_problem text collate "C",
   pg_upgrade jsonb,
   joining_since timestamptz,
+  learners jsonb not null default '{}',
   floors jsonb not null default '{}',
   members_index bigint not null default 0,
   edges_index bigint not null default -1,
@@ -76,6 +77,8 @@ comment on column pgquorum.node.identity_problem is
   'Why a replicator cannot tell whether this is the database that the other nodes remember.';
 comment on column pgquorum.node.joining_since is
   'Set while the node copies the rows of the other nodes: it has no vector indexes yet, and gateways do not ask it.';
+comment on column pgquorum.node.learners is
+  'The name of each learner to the time when this node learned of its role. It changes together with pgquorum.member.';
 comment on column pgquorum.node.members_index is 'The last decision about nodes that is applied to pgquorum.member.';
 comment on column pgquorum.node.edges_index is 'The last decision about edges that is applied to pgquorum.source.';
 comment on column pgquorum.node.floors is
@@ -121,6 +124,11 @@ comment on column pgquorum.member.lost_at is
   ' transactions were committed under this number.';
 comment on column pgquorum.member.change is
   'leaving: the node is being removed. lost: an operator has declared that it will not come back.';
+
+create view pgquorum.learner as
+  select m.number, m.name, (n.learners ->> m.name)::timestamptz as since
+  from pgquorum.member m join pgquorum.node n on n.learners ? m.name;
+comment on view pgquorum.learner is 'The numbers of the learners: nodes that serve reads, and for which nothing waits.';
 
 -- Not an advisory lock: every role that may connect could take it.
 create table pgquorum.member_lock (
@@ -246,13 +254,14 @@ revoke execute on function pgquorum.unconfirmed_number(smallint, smallint, text,
 create sequence pgquorum.number_cache as bigint minvalue 0 start 0 cache 1;
 comment on sequence pgquorum.number_cache is
   'The low 16 bits are the number for writes. The bits above are the low 47 bits of the server start for which it is'
-  ' valid, in microseconds since 1970. 0 = empty: use pgquorum.identity.';
+  ' valid, in microseconds since 1970. 0 = empty: use pgquorum.identity. 1 = this node is a learner.';
 
-create function pgquorum.number_cache_value(number smallint, started timestamptz) returns bigint
+create function pgquorum.number_cache_value(here pgquorum.node, started timestamptz) returns bigint
   language sql immutable set search_path = pg_catalog, pg_temp
-  return (((date_part('epoch', started) * 1000000)::bigint & 140737488355327) << 16) | number;
-comment on function pgquorum.number_cache_value(smallint, timestamptz) is
-  'What pgquorum.number_cache holds for this number and this start of the server.';
+  return case when (here).learners ? (here).name then 1
+    else (((date_part('epoch', started) * 1000000)::bigint & 140737488355327) << 16) | (here).number end;
+comment on function pgquorum.number_cache_value(pgquorum.node, timestamptz) is
+  'What pgquorum.number_cache holds for this node and this start of the server.';
 
 create function pgquorum.fill_number_cache() returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -265,8 +274,8 @@ begin
   -- While the node changes its number, the new number is known, and so is where the unconfirmed writes began.
   if here.started is distinct from pg_postmaster_start_time() and here.former is null then return false; end if;
   if pg_sequence_last_value('pgquorum.number_cache')
-    is distinct from pgquorum.number_cache_value(here.number, pg_postmaster_start_time()) then
-    perform setval('pgquorum.number_cache', pgquorum.number_cache_value(here.number, pg_postmaster_start_time()));
+    is distinct from pgquorum.number_cache_value(here, pg_postmaster_start_time()) then
+    perform setval('pgquorum.number_cache', pgquorum.number_cache_value(here, pg_postmaster_start_time()));
   end if;
   return true;
 end
@@ -277,14 +286,15 @@ comment on function pgquorum.fill_number_cache() is
 create function pgquorum.empty_number_cache() returns trigger
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
-  perform setval('pgquorum.number_cache', 0);
+  perform setval('pgquorum.number_cache', (new.learners ? new.name)::integer);
   return null;
 end
 $$;
 comment on function pgquorum.empty_number_cache() is
-  'Runs when the node gets another number or is prepared for pg_upgrade, or its start is no longer confirmed.';
-create trigger node_number_cache after update of number, started, pg_upgrade on pgquorum.node
-  for each row when (new.number <> old.number or new.started is null or new.pg_upgrade is not null)
+  'Runs when the node gets another number or role, is prepared for pg_upgrade, or its start is no longer confirmed.';
+create trigger node_number_cache after update of number, started, pg_upgrade, learners on pgquorum.node
+  for each row when (new.number <> old.number or new.started is null or new.pg_upgrade is not null
+    or (new.learners ? new.name) <> (old.learners ? old.name))
   execute function pgquorum.empty_number_cache();
 
 -- The cache is read first: a transaction with an older snapshot still sees the former number in pgquorum.node.

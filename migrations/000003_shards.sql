@@ -156,15 +156,16 @@ create function pgquorum.check_members(of_collection text, names text[]) returns
 begin
   perform from pgquorum.member_lock for share;
   if exists (select from pgquorum.shard_map m where m.collection = of_collection) or names <> (
-    select array_agg(distinct m.name collate "C" order by m.name collate "C") from pgquorum.member m where not m.retired
+    select array_agg(distinct m.name collate "C" order by m.name collate "C") from pgquorum.member m, pgquorum.node n
+    where not m.retired and not n.learners ? m.name
   ) then
     raise exception 'the nodes that hold the collection differ from those in the request' using errcode = 'PQ020';
   end if;
 end
 $$;
 comment on function pgquorum.check_members(text, text[]) is
-  'Raises an error unless every member holds the collection, and these are the members in byte order (null = any).'
-  ' This stays so until the end of the transaction.';
+  'Raises an error unless every member holds the collection, and these are the members that are no learners, in byte'
+  ' order (null = any). This stays so until the end of the transaction.';
 
 -- A node that is still copying a shard refuses too: it may not know yet what was written to a key. The replicas that
 -- hold the shard accept the write.

@@ -12,6 +12,23 @@ end
 $$;
 comment on function pgquorum.refuse_read_only(text) is 'The definition of the collection has readOnly.';
 
+-- The sequence also stops a transaction whose snapshot is older than the demotion.
+create function pgquorum.refuse_on_learner() returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  here pgquorum.node;
+begin
+  select n.* into here from pgquorum.node n;
+  if here.learners ? here.name or pg_sequence_last_value('pgquorum.number_cache') = 1 then
+    raise exception 'node % is a learner and only serves reads: write on node %', here.name, (
+      select string_agg(distinct m.name, ' or ') from pgquorum.member m
+      where not m.retired and m.name <> here.name and not here.learners ? m.name
+    ) using errcode = '25006', hint = 'The SQL port and the API of any gateway send writes to such a node.';
+  end if;
+end
+$$;
+comment on function pgquorum.refuse_on_learner() is 'Raises an error if this node is a learner.';
+
 create function pgquorum.refuse_renamed(collection text, own text, written text) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin

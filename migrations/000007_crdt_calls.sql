@@ -89,6 +89,7 @@ begin
   -- First the row, then its version: users' statements and replicators lock them in the same order.
   execute format('select %s from %s k where %s for no key update', target.key_sql, target.rows, target.matches)
     into canonical using target.texts;
+  perform pgquorum.refuse_on_learner();
   perform pgquorum.refuse_read_only(c.name) from pgquorum.collection c
     where c.name = crdt_execute.collection and c.definition ? 'readOnly';
   if canonical is null then

@@ -22,12 +22,15 @@ create table pgquorum.source (
   since bigint not null default 0,
   kind text collate "C" not null default 'full',
   read_kind text collate "C" not null default 'full',
+  schema_reached bigint not null default 0,
   constraint source_pkey primary key (origin, log),
   constraint source_state check (state in ('creating', 'ready', 'resync'))
 );
 comment on table pgquorum.source is
   'The change logs that this node reads, one for each of its peers. With Kafka also its own WAL (log = capture), which'
   ' it sends to its topic.';
+comment on column pgquorum.source.schema_reached is
+  'On a learner: the last schema change of another node at which this log has arrived, with all rows before it.';
 comment on column pgquorum.source.log_id is
   'Identifies the slot or topic, together with slot and publication: another one may have the same name.';
 comment on column pgquorum.source.synced is
@@ -46,6 +49,12 @@ comment on column pgquorum.source.kind is
 comment on column pgquorum.source.read_kind is
   'The kind with which the log is read now. The edge reconciles it with the decided kind.';
 comment on column pgquorum.source.problem is 'Why nothing is applied from this log now. Null when there is no problem.';
+
+create view pgquorum.full_source as
+  select s.origin, s.log, s.state, s.schema_reached from pgquorum.source s
+  where s.log <> 'capture' and s.origin not in (select l.number from pgquorum.learner l);
+comment on view pgquorum.full_source is
+  'The logs of the peers that take writes. Whoever waits for all logs reads this view, because a learner may be away.';
 
 create table pgquorum.progress (
   origin smallint not null,

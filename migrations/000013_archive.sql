@@ -79,7 +79,7 @@ begin
       select s.origin, null::text collate "C", case when s.state = 'resync' then 'resync' end,
         (select g.commit_time from pgquorum.progress g where g.origin = s.origin and g.log = s.log
           and s.state = 'ready')
-      from pgquorum.source s where s.log <> 'capture'
+      from pgquorum.full_source s
       union all
       select p.origin, p.collection, 'parked', p.at - interval '1 ms' from parked p
       union all

@@ -65,9 +65,12 @@ begin
       format('Each node has its own numbers, here with increment %s, start %s, minimum %s and maximum %s. Leave them as'
         ' they are. If your tool compares schemas, declare these values, or use a serial column.',
         before -> 'seqincrement', before -> 'seqstart', before -> 'seqmin', before -> 'seqmax'));
-  elsif exists (select from pgquorum.topology_node n where n.state = 'removed' and n.role <> 'witness') then
+  elsif exists (select from pgquorum.topology_node n where n.state = 'removed' and n.role <> 'witness')
+    or exists (select from pgquorum.topology_part p
+      where p.kind = 'nodes' and p.value @> '{"role": "learner", "wasDemoted": true}')
+  then
     perform pgquorum.refuse_schema_change(
-      format('a node that was removed may have drawn any numbers from %s', changed),
+      format('a node that was removed or demoted may have drawn any numbers from %s', changed),
       'Create another sequence that starts above the numbers in use, or call setval under pgquorum migrate.');
   end if;
   perform pgquorum.require_quiesced(format('it gives each node other numbers of %s', changed));

@@ -52,6 +52,25 @@ end
 $$;
 comment on function pgquorum.delete_copies(pgquorum.schema_change, boolean) is 'See pgquorum.schema_change.copies.';
 
+create function pgquorum.copy_tables_again(change pgquorum.schema_change) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set row_security = off as $$
+declare
+  one pgquorum.collection;
+begin
+  for one in select c.* from pgquorum.collection c
+    where c.relation in (select to_regclass(f) from jsonb_object_keys(change.fingerprint) f)
+  loop
+    execute format('delete from %s; delete from pgquorum.%I', one.relation::regclass, 'version_' || one.name);
+    delete from pgquorum.horizon h where h.collection = one.name;
+    insert into pgquorum.pause as p (collection, origin, missed, code, reason)
+      select one.name, s.origin, true, 'position_lost', format('its old rows did not fit schema change %s', change.number)
+      from pgquorum.full_source s on conflict (collection, origin, missed) do update set times = p.times + 1;
+  end loop;
+end
+$$;
+comment on function pgquorum.copy_tables_again(pgquorum.schema_change) is
+  'On a learner: empties the tables of a schema change, and has their rows copied from the full nodes.';
+
 create function pgquorum.run_schema_change(given jsonb, statement text) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
@@ -83,6 +102,17 @@ begin
       perform pgquorum.delete_copies(change, false);
     end;
   end if;
+  if statement is not null and change.tag in ('ALTER TABLE', 'CREATE INDEX')
+    and exists (select from pgquorum.node n where n.learners ? n.name)
+  then
+    -- A learner that resyncs lacks the writes that made the rows fit, such as those before "set not null".
+    begin
+      perform pgquorum.run_as_migration_role(change, statement);
+      statement := null;
+    exception when integrity_constraint_violation or data_exception then
+      perform pgquorum.copy_tables_again(change);
+    end;
+  end if;
   if statement is not null then perform pgquorum.run_as_migration_role(change, statement); end if;
   if change.index is not null then perform pgquorum.queue_index_build(change); end if;
   perform pgquorum.restore_triggers(change, to_regclass(f)) from jsonb_object_keys(change.fingerprint) f;
@@ -107,5 +137,5 @@ $$;
 comment on function pgquorum.run_schema_change(jsonb, text) is
   'Runs the statement of another node''s schema change as the migration role. Returns false if it has run here before.';
 
-revoke execute on function pgquorum.run_as_migration_role, pgquorum.delete_copies, pgquorum.run_schema_change
-  from public;
+revoke execute on function pgquorum.run_as_migration_role, pgquorum.delete_copies, pgquorum.copy_tables_again,
+  pgquorum.run_schema_change from public;

@@ -198,6 +198,7 @@ declare
   is_faster boolean;
 begin
   if bytes <= toasted_bytes then return false; end if;
+  if condition is null then return true; end if;
   execute format('select exists (select from %s t tablesample system (%s) repeatable (0) where %s offset %s)',
     plan.rows, 100.0 * sampled / greatest(1, plan.entries), condition, floor(sampled * bytes_per_code / bytes))
     into is_faster;
@@ -209,7 +210,7 @@ $$;
 -- Name: FUNCTION are_codes_faster(plan pgquorum.search_plan, condition text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.are_codes_faster(plan pgquorum.search_plan, condition text) IS 'Whether so many rows pass a condition, by a sample, that reading the codes of all rows is faster than comparing the vectors of these.';
+COMMENT ON FUNCTION pgquorum.are_codes_faster(plan pgquorum.search_plan, condition text) IS 'Whether so many rows pass a condition, by a sample, that reading the codes of all rows is faster than comparing the vectors of these. If the condition is null, all rows pass.';
 
 --
 -- Name: as_create_table(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1065,7 +1066,8 @@ CREATE FUNCTION pgquorum.check_members(of_collection text, names text[]) RETURNS
 begin
   perform from pgquorum.member_lock for share;
   if exists (select from pgquorum.shard_map m where m.collection = of_collection) or names <> (
-    select array_agg(distinct m.name collate "C" order by m.name collate "C") from pgquorum.member m where not m.retired
+    select array_agg(distinct m.name collate "C" order by m.name collate "C") from pgquorum.member m, pgquorum.node n
+    where not m.retired and not n.learners ? m.name
   ) then
     raise exception 'the nodes that hold the collection differ from those in the request' using errcode = 'PQ020';
   end if;
@@ -1076,7 +1078,7 @@ $$;
 -- Name: FUNCTION check_members(of_collection text, names text[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.check_members(of_collection text, names text[]) IS 'Raises an error unless every member holds the collection, and these are the members in byte order (null = any). This stays so until the end of the transaction.';
+COMMENT ON FUNCTION pgquorum.check_members(of_collection text, names text[]) IS 'Raises an error unless every member holds the collection, and these are the members that are no learners, in byte order (null = any). This stays so until the end of the transaction.';
 
 --
 -- Name: check_port_commit(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1711,6 +1713,36 @@ $$;
 COMMENT ON FUNCTION pgquorum.conflict_event() IS 'Emits an event for each new conflict record, and each state that it reaches.';
 
 --
+-- Name: copy_tables_again(pgquorum.schema_change); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.copy_tables_again(change pgquorum.schema_change) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET row_security TO 'off'
+    AS $$
+declare
+  one pgquorum.collection;
+begin
+  for one in select c.* from pgquorum.collection c
+    where c.relation in (select to_regclass(f) from jsonb_object_keys(change.fingerprint) f)
+  loop
+    execute format('delete from %s; delete from pgquorum.%I', one.relation::regclass, 'version_' || one.name);
+    delete from pgquorum.horizon h where h.collection = one.name;
+    insert into pgquorum.pause as p (collection, origin, missed, code, reason)
+      select one.name, s.origin, true, 'position_lost', format('its old rows did not fit schema change %s', change.number)
+      from pgquorum.full_source s on conflict (collection, origin, missed) do update set times = p.times + 1;
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION copy_tables_again(change pgquorum.schema_change); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.copy_tables_again(change pgquorum.schema_change) IS 'On a learner: empties the tables of a schema change, and has their rows copied from the full nodes.';
+
+--
 -- Name: correct_sequence(pg_sequence, jsonb, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2189,6 +2221,7 @@ begin
   -- First the row, then its version: users' statements and replicators lock them in the same order.
   execute format('select %s from %s k where %s for no key update', target.key_sql, target.rows, target.matches)
     into canonical using target.texts;
+  perform pgquorum.refuse_on_learner();
   perform pgquorum.refuse_read_only(c.name) from pgquorum.collection c
     where c.name = crdt_execute.collection and c.definition ? 'readOnly';
   if canonical is null then
@@ -2841,7 +2874,7 @@ CREATE FUNCTION pgquorum.empty_number_cache() RETURNS trigger
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
-  perform setval('pgquorum.number_cache', 0);
+  perform setval('pgquorum.number_cache', (new.learners ? new.name)::integer);
   return null;
 end
 $$;
@@ -2850,7 +2883,7 @@ $$;
 -- Name: FUNCTION empty_number_cache(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.empty_number_cache() IS 'Runs when the node gets another number or is prepared for pg_upgrade, or its start is no longer confirmed.';
+COMMENT ON FUNCTION pgquorum.empty_number_cache() IS 'Runs when the node gets another number or role, is prepared for pg_upgrade, or its start is no longer confirmed.';
 
 --
 -- Name: end_permit(uuid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3086,8 +3119,8 @@ begin
   -- While the node changes its number, the new number is known, and so is where the unconfirmed writes began.
   if here.started is distinct from pg_postmaster_start_time() and here.former is null then return false; end if;
   if pg_sequence_last_value('pgquorum.number_cache')
-    is distinct from pgquorum.number_cache_value(here.number, pg_postmaster_start_time()) then
-    perform setval('pgquorum.number_cache', pgquorum.number_cache_value(here.number, pg_postmaster_start_time()));
+    is distinct from pgquorum.number_cache_value(here, pg_postmaster_start_time()) then
+    perform setval('pgquorum.number_cache', pgquorum.number_cache_value(here, pg_postmaster_start_time()));
   end if;
   return true;
 end
@@ -4720,19 +4753,140 @@ CREATE FUNCTION pgquorum.now_hlc() RETURNS bigint
 COMMENT ON FUNCTION pgquorum.now_hlc() IS 'The time of the server as an hlc: the milliseconds since 1970, followed by 16 bits for their fraction.';
 
 --
--- Name: number_cache_value(smallint, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: node; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.number_cache_value(number smallint, started timestamp with time zone) RETURNS bigint
+CREATE TABLE pgquorum.node (
+    only_row boolean DEFAULT true NOT NULL,
+    cluster text NOT NULL COLLATE pg_catalog."C",
+    name text NOT NULL COLLATE pg_catalog."C",
+    zone text NOT NULL COLLATE pg_catalog."C",
+    log text NOT NULL COLLATE pg_catalog."C",
+    number smallint NOT NULL,
+    spare smallint,
+    former smallint,
+    former_spare smallint,
+    continues boolean DEFAULT false NOT NULL,
+    system_identifier text NOT NULL COLLATE pg_catalog."C",
+    timeline text NOT NULL COLLATE pg_catalog."C",
+    started timestamp with time zone,
+    identity_problem text COLLATE pg_catalog."C",
+    pg_upgrade jsonb,
+    joining_since timestamp with time zone,
+    learners jsonb DEFAULT '{}'::jsonb NOT NULL,
+    floors jsonb DEFAULT '{}'::jsonb NOT NULL,
+    members_index bigint DEFAULT 0 NOT NULL,
+    edges_index bigint DEFAULT '-1'::integer NOT NULL,
+    initialized_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    CONSTRAINT node_log CHECK ((log = ANY (ARRAY['wal'::text, 'kafka'::text]))),
+    CONSTRAINT node_number CHECK (((number > 0) AND ((spare IS NULL) OR ((spare > 0) AND (number <> spare))))),
+    CONSTRAINT node_only_row CHECK (only_row)
+);
+
+--
+-- Name: TABLE node; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.node IS 'This node, in one row.';
+
+--
+-- Name: COLUMN node.log; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.log IS 'The change log that new edges into this node read.';
+
+--
+-- Name: COLUMN node.number; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.number IS 'The origin of the writes that are made here.';
+
+--
+-- Name: COLUMN node.spare; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.spare IS 'The number that the node takes next, when it finds that it was restored, cloned or promoted. Null until it has one.';
+
+--
+-- Name: COLUMN node.former; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.former IS 'The number that the node had before. Set while the writes that it made under that number are checked.';
+
+--
+-- Name: COLUMN node.former_spare; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.former_spare IS 'The spare number that went with former. A promoted server has made its unconfirmed writes under it.';
+
+--
+-- Name: COLUMN node.continues; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.continues IS 'Set together with former if the node was promoted and has lost nothing. It then needs no resync.';
+
+--
+-- Name: COLUMN node.started; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.started IS 'The last confirmed start of the server. A replicator confirms a start when it has checked that this is the database that the other nodes remember.';
+
+--
+-- Name: COLUMN node.identity_problem; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.identity_problem IS 'Why a replicator cannot tell whether this is the database that the other nodes remember.';
+
+--
+-- Name: COLUMN node.pg_upgrade; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.pg_upgrade IS 'Set while the node is prepared for pg_upgrade. It refuses writes. Has what is needed to create its slots again.';
+
+--
+-- Name: COLUMN node.joining_since; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.joining_since IS 'Set while the node copies the rows of the other nodes: it has no vector indexes yet, and gateways do not ask it.';
+
+--
+-- Name: COLUMN node.learners; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.learners IS 'The name of each learner to the time when this node learned of its role. It changes together with pgquorum.member.';
+
+--
+-- Name: COLUMN node.floors; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.floors IS 'Collection name to the highest purge horizon of its shards, an hlc. New writes get a later time.';
+
+--
+-- Name: COLUMN node.members_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.members_index IS 'The last decision about nodes that is applied to pgquorum.member.';
+
+--
+-- Name: COLUMN node.edges_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.edges_index IS 'The last decision about edges that is applied to pgquorum.source.';
+
+--
+-- Name: number_cache_value(pgquorum.node, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.number_cache_value(here pgquorum.node, started timestamp with time zone) RETURNS bigint
     LANGUAGE sql IMMUTABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    RETURN (((((date_part('epoch'::text, started) * (1000000)::double precision))::bigint & '140737488355327'::bigint) << 16) | (number)::bigint);
+    RETURN CASE WHEN ((here).learners ? (here).name) THEN (1)::bigint ELSE (((((date_part('epoch'::text, started) * (1000000)::double precision))::bigint & '140737488355327'::bigint) << 16) | ((here).number)::bigint) END;
 
 --
--- Name: FUNCTION number_cache_value(number smallint, started timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION number_cache_value(here pgquorum.node, started timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.number_cache_value(number smallint, started timestamp with time zone) IS 'What pgquorum.number_cache holds for this number and this start of the server.';
+COMMENT ON FUNCTION pgquorum.number_cache_value(here pgquorum.node, started timestamp with time zone) IS 'What pgquorum.number_cache holds for this node and this start of the server.';
 
 --
 -- Name: open_range(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5353,7 +5507,7 @@ begin
       select s.origin, null::text collate "C", case when s.state = 'resync' then 'resync' end,
         (select g.commit_time from pgquorum.progress g where g.origin = s.origin and g.log = s.log
           and s.state = 'ready')
-      from pgquorum.source s where s.log <> 'capture'
+      from pgquorum.full_source s
       union all
       select p.origin, p.collection, 'parked', p.at - interval '1 ms' from parked p
       union all
@@ -5799,6 +5953,33 @@ $$;
 COMMENT ON FUNCTION pgquorum.refuse_old_writer(of_collection text, of_shard integer) IS 'Raises the error for a write over a row of a later writer. Such a write would win against that writer.';
 
 --
+-- Name: refuse_on_learner(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.refuse_on_learner() RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  here pgquorum.node;
+begin
+  select n.* into here from pgquorum.node n;
+  if here.learners ? here.name or pg_sequence_last_value('pgquorum.number_cache') = 1 then
+    raise exception 'node % is a learner and only serves reads: write on node %', here.name, (
+      select string_agg(distinct m.name, ' or ') from pgquorum.member m
+      where not m.retired and m.name <> here.name and not here.learners ? m.name
+    ) using errcode = '25006', hint = 'The SQL port and the API of any gateway send writes to such a node.';
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION refuse_on_learner(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.refuse_on_learner() IS 'Raises an error if this node is a learner.';
+
+--
 -- Name: refuse_other_writer(text, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -6013,9 +6194,12 @@ begin
       format('Each node has its own numbers, here with increment %s, start %s, minimum %s and maximum %s. Leave them as'
         ' they are. If your tool compares schemas, declare these values, or use a serial column.',
         before -> 'seqincrement', before -> 'seqstart', before -> 'seqmin', before -> 'seqmax'));
-  elsif exists (select from pgquorum.topology_node n where n.state = 'removed' and n.role <> 'witness') then
+  elsif exists (select from pgquorum.topology_node n where n.state = 'removed' and n.role <> 'witness')
+    or exists (select from pgquorum.topology_part p
+      where p.kind = 'nodes' and p.value @> '{"role": "learner", "wasDemoted": true}')
+  then
     perform pgquorum.refuse_schema_change(
-      format('a node that was removed may have drawn any numbers from %s', changed),
+      format('a node that was removed or demoted may have drawn any numbers from %s', changed),
       'Create another sequence that starts above the numbers in use, or call setval under pgquorum migrate.');
   end if;
   perform pgquorum.require_quiesced(format('it gives each node other numbers of %s', changed));
@@ -6519,6 +6703,17 @@ begin
       perform pgquorum.delete_copies(change, false);
     end;
   end if;
+  if statement is not null and change.tag in ('ALTER TABLE', 'CREATE INDEX')
+    and exists (select from pgquorum.node n where n.learners ? n.name)
+  then
+    -- A learner that resyncs lacks the writes that made the rows fit, such as those before "set not null".
+    begin
+      perform pgquorum.run_as_migration_role(change, statement);
+      statement := null;
+    exception when integrity_constraint_violation or data_exception then
+      perform pgquorum.copy_tables_again(change);
+    end;
+  end if;
   if statement is not null then perform pgquorum.run_as_migration_role(change, statement); end if;
   if change.index is not null then perform pgquorum.queue_index_build(change); end if;
   perform pgquorum.restore_triggers(change, to_regclass(f)) from jsonb_object_keys(change.fingerprint) f;
@@ -6612,8 +6807,9 @@ begin
     raise exception 'near must not be a zero vector, because the metric of collection % is cosine', collection
       using errcode = '22023';
   end if;
-  if uses_index and is_filtered and plan.edition is not null then
-    uses_index := pgquorum.are_codes_faster(plan, condition);
+  if uses_index and plan.edition is not null then
+    uses_index := not current_setting('enable_seqscan')::boolean
+      or pgquorum.are_codes_faster(plan, case when is_filtered then condition end);
   elsif uses_index and is_filtered then
     -- If few rows pass, comparing them all is faster than looking for them in an index of pgvector.
     execute format('select exists (%s offset 1000)', passing) into uses_index;
@@ -6645,6 +6841,7 @@ COMMENT ON FUNCTION pgquorum.search(collection text, near anycompatible, k integ
 CREATE FUNCTION pgquorum.search_codes(plan pgquorum.search_plan, target text, k integer, passing text, recall double precision, OUT ids text[], OUT distances double precision[]) RETURNS record
     LANGUAGE plpgsql STABLE
     SET work_mem TO '64MB'
+    SET enable_seqscan TO 'on'
     AS $_$
 declare
   by_key constant text := format(
@@ -9385,6 +9582,171 @@ CREATE TABLE pgquorum.former_table (
 COMMENT ON TABLE pgquorum.former_table IS 'Tables and version tables that a schema change has dropped, or whose key it has changed. Capture reads their changes from the WAL afterwards.';
 
 --
+-- Name: member; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.member (
+    number smallint NOT NULL,
+    name text NOT NULL COLLATE pg_catalog."C",
+    zone text NOT NULL COLLATE pg_catalog."C",
+    spare boolean DEFAULT false NOT NULL,
+    retired boolean DEFAULT false NOT NULL,
+    change text COLLATE pg_catalog."C",
+    lost_at timestamp with time zone,
+    CONSTRAINT member_change CHECK ((change = ANY (ARRAY['leaving'::text, 'lost'::text])))
+);
+
+--
+-- Name: TABLE member; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.member IS 'The numbers of the nodes in the topology, for statements that join or lock them. A number is never used twice.';
+
+--
+-- Name: COLUMN member.spare; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.member.spare IS 'The node does not use this number yet.';
+
+--
+-- Name: COLUMN member.retired; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.member.retired IS 'The node does not use this number any more.';
+
+--
+-- Name: COLUMN member.change; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.member.change IS 'leaving: the node is being removed. lost: an operator has declared that it will not come back.';
+
+--
+-- Name: COLUMN member.lost_at; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.member.lost_at IS 'Set when the node was removed, or has lost commits that other nodes have. Since then, no database knows which transactions were committed under this number.';
+
+--
+-- Name: learner; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.learner AS
+ SELECT m.number,
+    m.name,
+    ((n.learners ->> m.name))::timestamp with time zone AS since
+   FROM (pgquorum.member m
+     JOIN pgquorum.node n ON ((n.learners ? m.name)));
+
+--
+-- Name: VIEW learner; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.learner IS 'The numbers of the learners: nodes that serve reads, and for which nothing waits.';
+
+--
+-- Name: source; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.source (
+    origin smallint NOT NULL,
+    log text NOT NULL COLLATE pg_catalog."C",
+    state text NOT NULL COLLATE pg_catalog."C",
+    slot text COLLATE pg_catalog."C",
+    publication oid,
+    log_id text NOT NULL COLLATE pg_catalog."C",
+    synced bigint DEFAULT 0 NOT NULL,
+    gap text DEFAULT ''::text NOT NULL COLLATE pg_catalog."C",
+    problem text COLLATE pg_catalog."C",
+    problem_since timestamp with time zone,
+    seen_at timestamp with time zone,
+    awaited bigint,
+    since bigint DEFAULT 0 NOT NULL,
+    kind text DEFAULT 'full'::text NOT NULL COLLATE pg_catalog."C",
+    read_kind text DEFAULT 'full'::text NOT NULL COLLATE pg_catalog."C",
+    schema_reached bigint DEFAULT 0 NOT NULL,
+    CONSTRAINT source_state CHECK ((state = ANY (ARRAY['creating'::text, 'ready'::text, 'resync'::text])))
+);
+
+--
+-- Name: TABLE source; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.source IS 'The change logs that this node reads, one for each of its peers. With Kafka also its own WAL (log = capture), which it sends to its topic.';
+
+--
+-- Name: COLUMN source.log_id; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.log_id IS 'Identifies the slot or topic, together with slot and publication: another one may have the same name.';
+
+--
+-- Name: COLUMN source.synced; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.synced IS 'Counts how often reading began at a new position. A process that reports a lost position passes this count, so that a newer position is not discarded.';
+
+--
+-- Name: COLUMN source.gap; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.gap IS 'With Kafka, names the latest gap of the topic by a position in the WAL of the origin. Empty if there was none. The feed puts it into every message, and a reader begins a resync if the message has another gap than this column.';
+
+--
+-- Name: COLUMN source.problem; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.problem IS 'Why nothing is applied from this log now. Null when there is no problem.';
+
+--
+-- Name: COLUMN source.awaited; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.awaited IS 'After a failover without a resync: a position in the WAL of the origin. The standby may lack changes before it that this node had acknowledged. Reads at QUORUM and ALL do not count the node until it has applied them again.';
+
+--
+-- Name: COLUMN source.since; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.since IS 'The decision that has opened the edge.';
+
+--
+-- Name: COLUMN source.kind; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.kind IS 'The kind that the topology has decided. full: the edge brings all changes. thin: it leaves out those of sharded collections.';
+
+--
+-- Name: COLUMN source.read_kind; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.read_kind IS 'The kind with which the log is read now. The edge reconciles it with the decided kind.';
+
+--
+-- Name: COLUMN source.schema_reached; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.schema_reached IS 'On a learner: the last schema change of another node at which this log has arrived, with all rows before it.';
+
+--
+-- Name: full_source; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.full_source AS
+ SELECT origin,
+    log,
+    state,
+    schema_reached
+   FROM pgquorum.source s
+  WHERE ((log <> 'capture'::text) AND (NOT (origin IN ( SELECT l.number
+           FROM pgquorum.learner l))));
+
+--
+-- Name: VIEW full_source; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.full_source IS 'The logs of the peers that take writes. Whoever waits for all logs reads this view, because a learner may be away.';
+
+--
 -- Name: gap; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -9513,120 +9875,6 @@ COMMENT ON COLUMN pgquorum.horizon.hlc IS 'Later than every tombstone that was d
 COMMENT ON COLUMN pgquorum.horizon.epoch IS 'The highest epoch of a purged tombstone that had a writer generation, or 0. New keys get at least this epoch.';
 
 --
--- Name: node; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.node (
-    only_row boolean DEFAULT true NOT NULL,
-    cluster text NOT NULL COLLATE pg_catalog."C",
-    name text NOT NULL COLLATE pg_catalog."C",
-    zone text NOT NULL COLLATE pg_catalog."C",
-    log text NOT NULL COLLATE pg_catalog."C",
-    number smallint NOT NULL,
-    spare smallint,
-    former smallint,
-    former_spare smallint,
-    continues boolean DEFAULT false NOT NULL,
-    system_identifier text NOT NULL COLLATE pg_catalog."C",
-    timeline text NOT NULL COLLATE pg_catalog."C",
-    started timestamp with time zone,
-    identity_problem text COLLATE pg_catalog."C",
-    pg_upgrade jsonb,
-    joining_since timestamp with time zone,
-    floors jsonb DEFAULT '{}'::jsonb NOT NULL,
-    members_index bigint DEFAULT 0 NOT NULL,
-    edges_index bigint DEFAULT '-1'::integer NOT NULL,
-    initialized_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    CONSTRAINT node_log CHECK ((log = ANY (ARRAY['wal'::text, 'kafka'::text]))),
-    CONSTRAINT node_number CHECK (((number > 0) AND ((spare IS NULL) OR ((spare > 0) AND (number <> spare))))),
-    CONSTRAINT node_only_row CHECK (only_row)
-);
-
---
--- Name: TABLE node; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.node IS 'This node, in one row.';
-
---
--- Name: COLUMN node.log; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.log IS 'The change log that new edges into this node read.';
-
---
--- Name: COLUMN node.number; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.number IS 'The origin of the writes that are made here.';
-
---
--- Name: COLUMN node.spare; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.spare IS 'The number that the node takes next, when it finds that it was restored, cloned or promoted. Null until it has one.';
-
---
--- Name: COLUMN node.former; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.former IS 'The number that the node had before. Set while the writes that it made under that number are checked.';
-
---
--- Name: COLUMN node.former_spare; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.former_spare IS 'The spare number that went with former. A promoted server has made its unconfirmed writes under it.';
-
---
--- Name: COLUMN node.continues; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.continues IS 'Set together with former if the node was promoted and has lost nothing. It then needs no resync.';
-
---
--- Name: COLUMN node.started; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.started IS 'The last confirmed start of the server. A replicator confirms a start when it has checked that this is the database that the other nodes remember.';
-
---
--- Name: COLUMN node.identity_problem; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.identity_problem IS 'Why a replicator cannot tell whether this is the database that the other nodes remember.';
-
---
--- Name: COLUMN node.pg_upgrade; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.pg_upgrade IS 'Set while the node is prepared for pg_upgrade. It refuses writes. Has what is needed to create its slots again.';
-
---
--- Name: COLUMN node.joining_since; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.joining_since IS 'Set while the node copies the rows of the other nodes: it has no vector indexes yet, and gateways do not ask it.';
-
---
--- Name: COLUMN node.floors; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.floors IS 'Collection name to the highest purge horizon of its shards, an hlc. New writes get a later time.';
-
---
--- Name: COLUMN node.members_index; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.members_index IS 'The last decision about nodes that is applied to pgquorum.member.';
-
---
--- Name: COLUMN node.edges_index; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.node.edges_index IS 'The last decision about edges that is applied to pgquorum.source.';
-
---
 -- Name: number_cache; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
@@ -9641,7 +9889,7 @@ CREATE SEQUENCE pgquorum.number_cache
 -- Name: SEQUENCE number_cache; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON SEQUENCE pgquorum.number_cache IS 'The low 16 bits are the number for writes. The bits above are the low 47 bits of the server start for which it is valid, in microseconds since 1970. 0 = empty: use pgquorum.identity.';
+COMMENT ON SEQUENCE pgquorum.number_cache IS 'The low 16 bits are the number for writes. The bits above are the low 47 bits of the server start for which it is valid, in microseconds since 1970. 0 = empty: use pgquorum.identity. 1 = this node is a learner.';
 
 --
 -- Name: identity; Type: VIEW; Schema: pgquorum; Owner: -
@@ -10064,51 +10312,6 @@ CREATE TABLE pgquorum.lost_write (
 --
 
 COMMENT ON TABLE pgquorum.lost_write IS 'In leased collections: writes of a row by the origin with these counters have lost against another writer. Kept as long as requests, so that a repeated request does not report such a write as done. Not replicated.';
-
---
--- Name: member; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.member (
-    number smallint NOT NULL,
-    name text NOT NULL COLLATE pg_catalog."C",
-    zone text NOT NULL COLLATE pg_catalog."C",
-    spare boolean DEFAULT false NOT NULL,
-    retired boolean DEFAULT false NOT NULL,
-    change text COLLATE pg_catalog."C",
-    lost_at timestamp with time zone,
-    CONSTRAINT member_change CHECK ((change = ANY (ARRAY['leaving'::text, 'lost'::text])))
-);
-
---
--- Name: TABLE member; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.member IS 'The numbers of the nodes in the topology, for statements that join or lock them. A number is never used twice.';
-
---
--- Name: COLUMN member.spare; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.member.spare IS 'The node does not use this number yet.';
-
---
--- Name: COLUMN member.retired; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.member.retired IS 'The node does not use this number any more.';
-
---
--- Name: COLUMN member.change; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.member.change IS 'leaving: the node is being removed. lost: an operator has declared that it will not come back.';
-
---
--- Name: COLUMN member.lost_at; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.member.lost_at IS 'Set when the node was removed, or has lost commits that other nodes have. Since then, no database knows which transactions were committed under this number.';
 
 --
 -- Name: member_lock; Type: TABLE; Schema: pgquorum; Owner: -
@@ -11191,83 +11394,6 @@ CREATE TABLE pgquorum.signing_key (
 --
 
 COMMENT ON TABLE pgquorum.signing_key IS 'The secrets that sign schema changes. Nodes copy them from each other, and never send them through a change log.';
-
---
--- Name: source; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.source (
-    origin smallint NOT NULL,
-    log text NOT NULL COLLATE pg_catalog."C",
-    state text NOT NULL COLLATE pg_catalog."C",
-    slot text COLLATE pg_catalog."C",
-    publication oid,
-    log_id text NOT NULL COLLATE pg_catalog."C",
-    synced bigint DEFAULT 0 NOT NULL,
-    gap text DEFAULT ''::text NOT NULL COLLATE pg_catalog."C",
-    problem text COLLATE pg_catalog."C",
-    problem_since timestamp with time zone,
-    seen_at timestamp with time zone,
-    awaited bigint,
-    since bigint DEFAULT 0 NOT NULL,
-    kind text DEFAULT 'full'::text NOT NULL COLLATE pg_catalog."C",
-    read_kind text DEFAULT 'full'::text NOT NULL COLLATE pg_catalog."C",
-    CONSTRAINT source_state CHECK ((state = ANY (ARRAY['creating'::text, 'ready'::text, 'resync'::text])))
-);
-
---
--- Name: TABLE source; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.source IS 'The change logs that this node reads, one for each of its peers. With Kafka also its own WAL (log = capture), which it sends to its topic.';
-
---
--- Name: COLUMN source.log_id; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.source.log_id IS 'Identifies the slot or topic, together with slot and publication: another one may have the same name.';
-
---
--- Name: COLUMN source.synced; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.source.synced IS 'Counts how often reading began at a new position. A process that reports a lost position passes this count, so that a newer position is not discarded.';
-
---
--- Name: COLUMN source.gap; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.source.gap IS 'With Kafka, names the latest gap of the topic by a position in the WAL of the origin. Empty if there was none. The feed puts it into every message, and a reader begins a resync if the message has another gap than this column.';
-
---
--- Name: COLUMN source.problem; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.source.problem IS 'Why nothing is applied from this log now. Null when there is no problem.';
-
---
--- Name: COLUMN source.awaited; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.source.awaited IS 'After a failover without a resync: a position in the WAL of the origin. The standby may lack changes before it that this node had acknowledged. Reads at QUORUM and ALL do not count the node until it has applied them again.';
-
---
--- Name: COLUMN source.since; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.source.since IS 'The decision that has opened the edge.';
-
---
--- Name: COLUMN source.kind; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.source.kind IS 'The kind that the topology has decided. full: the edge brings all changes. thin: it leaves out those of sharded collections.';
-
---
--- Name: COLUMN source.read_kind; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.source.read_kind IS 'The kind with which the log is read now. The edge reconciles it with the decided kind.';
 
 --
 -- Name: table_topic_report; Type: TABLE; Schema: pgquorum; Owner: -
@@ -13098,7 +13224,7 @@ CREATE TRIGGER member_lock BEFORE INSERT OR DELETE OR UPDATE ON pgquorum.member 
 -- Name: node node_number_cache; Type: TRIGGER; Schema: pgquorum; Owner: -
 --
 
-CREATE TRIGGER node_number_cache AFTER UPDATE OF number, started, pg_upgrade ON pgquorum.node FOR EACH ROW WHEN (((new.number <> old.number) OR (new.started IS NULL) OR (new.pg_upgrade IS NOT NULL))) EXECUTE FUNCTION pgquorum.empty_number_cache();
+CREATE TRIGGER node_number_cache AFTER UPDATE OF number, started, pg_upgrade, learners ON pgquorum.node FOR EACH ROW WHEN (((new.number <> old.number) OR (new.started IS NULL) OR (new.pg_upgrade IS NOT NULL) OR ((new.learners ? new.name) <> (old.learners ? old.name)))) EXECUTE FUNCTION pgquorum.empty_number_cache();
 
 --
 -- Name: pause pause_changed; Type: TRIGGER; Schema: pgquorum; Owner: -

@@ -71,6 +71,8 @@ begin
     = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
     __me := __number_cache & 65535;
   else
+    -- On a learner, the cache never has a number.
+    perform pgquorum.refuse_on_learner();
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
@@ -481,6 +483,8 @@ begin
     = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
     __me := __number_cache & 65535;
   else
+    -- On a learner, the cache never has a number.
+    perform pgquorum.refuse_on_learner();
     select n.number into strict __me from pgquorum.identity n;
     __unconfirmed := pgquorum.server_start_us();
   end if;
@@ -1121,6 +1125,8 @@ begin
     = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
     __me := __number_cache & 65535;
   else
+    -- On a learner, the cache never has a number.
+    perform pgquorum.refuse_on_learner();
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
@@ -1410,6 +1416,8 @@ begin
     = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
     __me := __number_cache & 65535;
   else
+    -- On a learner, the cache never has a number.
+    perform pgquorum.refuse_on_learner();
     select n.number into strict __me from pgquorum.identity n;
   end if;
 

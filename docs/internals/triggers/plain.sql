@@ -71,6 +71,8 @@ begin
     = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
     __me := __number_cache & 65535;
   else
+    -- On a learner, the cache never has a number.
+    perform pgquorum.refuse_on_learner();
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
@@ -479,6 +481,8 @@ begin
     = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
     __me := __number_cache & 65535;
   else
+    -- On a learner, the cache never has a number.
+    perform pgquorum.refuse_on_learner();
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
@@ -851,6 +855,8 @@ begin
     = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
     __me := __number_cache & 65535;
   else
+    -- On a learner, the cache never has a number.
+    perform pgquorum.refuse_on_learner();
     select n.number into strict __me from pgquorum.identity n;
   end if;
 
@@ -1138,6 +1144,8 @@ begin
     = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
     __me := __number_cache & 65535;
   else
+    -- On a learner, the cache never has a number.
+    perform pgquorum.refuse_on_learner();
     select n.number into strict __me from pgquorum.identity n;
   end if;
 

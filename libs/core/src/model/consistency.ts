@@ -2,8 +2,8 @@
  * Decides whether a write or a read has enough replicas. A shard has one set of replicas. While that set changes, the
  * shard has two sets, the old one and the new one, and a quorum needs a majority of each.
  *
- * Two successive sets differ by one node (a move, or a node that joins, leaves or is lost;
- * membership/leaving/remove-work.pg.ts). So a majority of the old set always overlaps with a majority of the new set.
+ * Two successive sets differ by one node (a move, or a node that joins, leaves, is lost, or changes its role;
+ * see membership/). So a majority of the old set always overlaps with a majority of the new set.
  * Every node that counts towards a quorum has checked, in its own transaction, that it knows the same replica sets as
  * the caller (quorum/replica/expected-topology.ts). Pure.
  */
@@ -12,10 +12,11 @@ import { levels, type Consistency } from '../platform/config/choices.ts';
 export type ReplicaLists = readonly (readonly string[])[];
 
 /**
- * The one rule for who counts. A node that has the rows of every collection without a replication factor counts for
- * their levels, unless it is still copying them. A node that is leaving counts until it is gone.
+ * The one rule for who counts for the levels of a collection without a replication factor. A learner never counts. A
+ * node that joins counts when it has copied the rows, and one that leaves counts until it is gone.
  */
-export const counts = ({ isJoining }: { readonly isJoining: boolean }): boolean => !isJoining;
+export const counts = (node: { readonly isLearner: boolean; readonly isJoining: boolean }): boolean =>
+  !node.isLearner && !node.isJoining;
 
 const majorityOf = (set: readonly string[]): number => Math.floor(set.length / 2) + 1;
 

@@ -339,6 +339,8 @@ function readNodeAndTime(trigger: Trigger): string {
       = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
       __me := __number_cache & 65535;
     else
+      -- On a learner, the cache never has a number.
+      perform pgquorum.refuse_on_learner();
       select n.number into strict __me from pgquorum.identity n;
       ${onlyIf(tracksColumns(trigger), readUnconfirmed)}
     end if;

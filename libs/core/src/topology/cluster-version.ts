@@ -51,6 +51,8 @@ export const commandVersions: Readonly<Record<AnyCommand['kind'], number>> = {
   'note-vote': 1,
   'activate-node': 1,
   'describe-node': 1,
+  'promote-node': 1,
+  'demote-node': 1,
   'draw-number': 1,
   'renumber-node': 1,
   'begin-removal': 1,

@@ -17,11 +17,14 @@ import { checkNoAlias, checkUnaliased } from './aliases.ts';
 import { twoNodes } from './lease-names.ts';
 import { refuseBusy } from './node-commands.ts';
 import {
-  type Topology,
-  type DecidedCollection,
   collectionNamed,
-  presentNodes,
+  fullNodes,
+  isLearner,
   nodeNamed,
+  presentNodes,
+  withoutLearners,
+  type DecidedCollection,
+  type Topology,
 } from './topology.ts';
 
 export type CollectionChange =
@@ -80,7 +83,7 @@ export function changedCollection(topology: Topology, command: CollectionCommand
     'definition' in command &&
     command.definition.writes === 'leased' &&
     before.live?.definition.writes !== 'leased';
-  if (becomesLeased && presentNodes(topology).length === 2) throw twoNodes();
+  if (becomesLeased && withoutLearners(topology, presentNodes(topology)).length === 2) throw twoNodes();
   if (command.kind === 'create-collection') return created(topology, next, command);
   const { live } = before;
   if (live === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
@@ -117,7 +120,7 @@ function mapAfter(
   { definition, replicas = [] }: Extract<CollectionChange, { kind: 'change-collection' }>,
 ): ShardMap {
   const { map } = collection.live!;
-  const nodes = presentNodes(topology).filter(({ role }) => role !== 'witness');
+  const nodes = fullNodes(topology);
   const names = nodes.map(({ name }) => name);
   if (map.length > 0 || definition.replicationFactor === undefined) return map;
   refuseBusy(nodes);
@@ -163,7 +166,7 @@ function created(
       'not_ready',
       `node ${leaving.name} is being removed: create collections afterwards`,
     );
-  refuseLeaving(topology, replicas.flat());
+  refuseUnfit(topology, replicas.flat());
   const map = firstMap({ ...next, epoch }, replicas);
   const live = {
     table,
@@ -186,7 +189,7 @@ export function changedShard(topology: Topology, command: ShardCommand, index: n
       `another process changed shard ${command.shard} of ${command.collection} at the same time`,
     );
   const held = assignedTo(before);
-  refuseLeaving(
+  refuseUnfit(
     topology,
     assignedTo(wanted).filter((name) => !held.includes(name)),
   );
@@ -237,8 +240,14 @@ export function entryOf(
   return entry;
 }
 
-/** A node that is being removed gets no more shards, because its removal has already checked that it holds none. */
-function refuseLeaving(topology: Topology, names: readonly string[]): void {
+/**
+ * A learner gets no shards. Nor does a node that is being removed, because its removal has already checked that it holds
+ * none.
+ */
+function refuseUnfit(topology: Topology, names: readonly string[]): void {
+  const learner = [...new Set(names)].find((name) => isLearner(topology, name));
+  if (learner !== undefined)
+    throw new PgquorumError('stale_shard_map', `node ${learner} is a learner, and holds no shards`);
   for (const { name, change } of topology.nodes.values())
     if (change !== null && names.includes(name) && nodeNamed(topology, name)?.change !== null)
       throw new PgquorumError('membership_busy', `node ${name} is being removed`);

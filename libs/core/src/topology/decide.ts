@@ -31,6 +31,7 @@ import {
 import { withSets } from './replica-sets.ts';
 import {
   collectionNamed,
+  fullNodeNamed,
   nodeNamed,
   withEntry,
   type DecidedCollection,
@@ -203,7 +204,7 @@ function withNodes(topology: Topology, changed: readonly TopologyNode[], index: 
   for (const node of changed) nodes.set(String(node.member), { ...node, index });
   const next: Topology = { ...topology, nodes };
   return changed
-    .filter(({ name }) => nodeNamed(next, name) === undefined)
+    .filter(({ name }) => fullNodeNamed(next, name) === undefined)
     .flatMap(({ name }) => withoutFormer(next, name))
     .reduce(withCollection, next);
 }

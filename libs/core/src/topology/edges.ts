@@ -85,7 +85,8 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
 /** The nodes that count for a commit to a collection that every node holds. */
 export const countedNodes = (topology: Topology) =>
   presentNodes(topology).filter(
-    ({ role, joining }) => role !== 'witness' && counts({ isJoining: joining === 'copying' }),
+    ({ role, joining }) =>
+      role !== 'witness' && counts({ isLearner: role === 'learner', isJoining: joining === 'copying' }),
   );
 
 /**

@@ -7,8 +7,10 @@
 import { PgquorumError, unreachable } from '../platform/errors/error.ts';
 import { assignedTo } from '../model/shards/entry.ts';
 import {
+  fullNodes,
   isLost,
   lastNodeChange,
+  livenessOf,
   nextNumber,
   nodeNamed,
   presentNodes,
@@ -18,6 +20,7 @@ import {
   type TopologyNode,
   type WithoutShards,
 } from './topology.ts';
+import { lastSchemaNode, schemaChangesOf } from './schema-changes.ts';
 
 export type NodeCommand =
   /** The command is refused if `cancel-join` was decided for its `attempt`. */
@@ -31,12 +34,11 @@ export type NodeCommand =
   | { readonly kind: 'note-vote'; readonly name: string; readonly votes: boolean; readonly after: number }
   /** The node has finished joining. */
   | { readonly kind: 'activate-node'; readonly name: string }
-  | {
-      readonly kind: 'describe-node';
-      readonly name: string;
-      readonly zone?: string;
-      readonly role?: 'voter' | 'learner';
-    }
+  | { readonly kind: 'describe-node'; readonly name: string; readonly zone: string }
+  /** A learner becomes a full node. Refused unless the full nodes are still those with which it was `compared`. */
+  | { readonly kind: 'promote-node'; readonly name: string; readonly compared: readonly string[] }
+  /** Ends a removal, like `remove-node`. But the node stays, as a learner. */
+  | { readonly kind: 'demote-node'; readonly name: string; readonly job: string }
   /** Reserves a node number for a node that cannot use its spare one. Unused lower numbers are never given out. */
   | { readonly kind: 'draw-number'; readonly name: string; readonly number: number }
   /** The node writes under this node number now, and gets a new spare number if it needs one. */
@@ -94,7 +96,11 @@ export function changedNodes(topology: Topology, command: NodeCommand): Topology
         throw new PgquorumError('version_mismatch', 'the nodes have changed meanwhile');
       return [{ ...node, votes: command.votes }];
     case 'describe-node':
-      return [described(topology, node, command)];
+      return [{ ...node, zone: command.zone }];
+    case 'promote-node':
+      return node.role === 'voter' ? [] : [promoted(topology, node, command)];
+    case 'demote-node':
+      return node.role === 'learner' && node.change === null ? [] : [demoted(topology, node, command)];
     case 'draw-number':
       if (command.number < nextNumber(topology))
         throw new PgquorumError('not_ready', `number ${command.number} was given to another node: try again`);
@@ -118,7 +124,7 @@ export function changedNodes(topology: Topology, command: NodeCommand): Topology
       // All other nodes may have been lost since the removal began.
       if (presentNodes(topology).every((other) => other === node || other.role === 'witness'))
         throw new PgquorumError('last_node', `node ${name}`);
-      return [{ ...node, removed: true }];
+      return [{ ...node, removed: true }, ...successorOfLast(topology, node)];
     default:
       return unreachable(command);
   }
@@ -181,18 +187,49 @@ export function refuseBusy(nodes: readonly TopologyNode[]): void {
   }
 }
 
-function described(
-  topology: Topology,
-  node: TopologyNode,
-  { zone, role }: Of<'describe-node'>,
-): TopologyNode {
-  if (role !== undefined && node.role === 'witness')
-    throw new PgquorumError('invalid_request', `${node.name} is a witness: it has no data, and always votes`);
-  const isOtherVoter = (other: TopologyNode): boolean =>
-    other !== node && other.role === 'voter' && other.change === null;
-  if (role === 'learner' && !presentNodes(topology).some(isOtherVoter))
-    throw new PgquorumError('last_node', `node ${node.name} is the only node that votes`);
-  return { ...node, zone: zone ?? node.zone, role: role ?? node.role };
+/**
+ * The comparison has given the learner every write that was acknowledged before it. A later write is on a majority of
+ * the compared nodes, which overlaps with each majority of these and the learner.
+ */
+function promoted(topology: Topology, node: TopologyNode, { compared }: Of<'promote-node'>): TopologyNode {
+  if (node.role === 'witness') throw isWitness(node);
+  refuseBusy(presentNodes(topology));
+  if (fullNodes(topology).some(({ name }) => !compared.includes(name)))
+    throw new PgquorumError('not_ready', 'another learner was promoted meanwhile');
+  return { ...node, role: 'voter' };
+}
+
+function demoted(topology: Topology, node: TopologyNode, { job }: Of<'demote-node'>): TopologyNode {
+  checkRemovedBy(node, job);
+  refuseBeforeLost(topology);
+  if (fullNodes(topology).length === 1) throw lastFullNode(node);
+  if (lastSchemaNode(schemaChangesOf(topology)) === node.name)
+    throw new PgquorumError('not_ready', `node ${node.name} is still the schema node`);
+  const { withoutShards, ...rest } = node;
+  return {
+    ...rest,
+    ...(withoutShards === 'asked' && { withoutShards }),
+    role: 'learner',
+    wasDemoted: true,
+    change: null,
+  };
+}
+
+export const isWitness = ({ name }: TopologyNode): PgquorumError =>
+  new PgquorumError('invalid_request', `${name} is a witness: it has no data, and always votes`);
+
+export const lastFullNode = ({ name }: TopologyNode): PgquorumError =>
+  new PgquorumError('last_node', `node ${name} is the only node that takes writes`);
+
+/** If the last full node is lost, the oldest learner that is up takes its place. Otherwise no node could ever take a write. */
+function successorOfLast(topology: Topology, removed: TopologyNode): TopologyNode[] {
+  if (fullNodes(topology).some((node) => node !== removed)) return [];
+  const rank = (node: TopologyNode): number =>
+    2 * Number(node.joining !== null) + Number(livenessOf(topology, node) !== 'up');
+  const [learner] = presentNodes(topology)
+    .filter(({ role, change }) => role === 'learner' && change === null)
+    .toSorted((a, b) => rank(a) - rank(b));
+  return learner === undefined ? [] : [{ ...learner, role: 'voter' }];
 }
 
 function renumbered(topology: Topology, node: TopologyNode, command: Of<'renumber-node'>): TopologyNode {
@@ -215,6 +252,7 @@ function checkRemovable(topology: Topology, node: TopologyNode, lost: boolean): 
   if (others.every(({ role, change }) => role === 'witness' || change === 'lost'))
     throw new PgquorumError('last_node', `node ${node.name}`);
   if (lost) return;
+  if (!others.some(({ role, change }) => role === 'voter' && change !== 'lost')) throw lastFullNode(node);
   if (node.change === null) refuseBusy(others);
   for (const [collection, map] of shardMaps(topology))
     if (map.some((entry) => assignedTo(entry).includes(node.name)))
@@ -251,9 +289,11 @@ export function describeNodeCommand(command: NodeCommand): string {
     case 'activate-node':
       return `node ${name} has joined`;
     case 'describe-node':
-      return command.role === undefined
-        ? `node ${name} is in zone ${command.zone}`
-        : `make node ${name} a ${command.role}`;
+      return `node ${name} is in zone ${command.zone}`;
+    case 'promote-node':
+      return `make node ${name} a voter`;
+    case 'demote-node':
+      return `make node ${name} a learner`;
     case 'draw-number':
       return `reserve number ${command.number} for node ${name}`;
     case 'renumber-node':

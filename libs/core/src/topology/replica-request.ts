@@ -39,6 +39,8 @@ export interface RemoveArguments {
    */
   readonly despite: string | null;
   readonly topics: 'keep' | 'delete';
+  /** The node is demoted: it hands over its data like a node that leaves, but then stays as a learner. */
+  readonly staysAs?: 'learner';
   /** Who asked for the removal, for the history. */
   readonly by?: string | undefined;
 }
@@ -89,6 +91,16 @@ export const removeReplicaJob = defineJob<RemoveReplicaJob>({
   unit: 'steps',
   rollsBack: true,
 });
+
+export interface PromoteJob {
+  readonly arguments: { readonly node: string; readonly by?: string | undefined };
+  readonly unit: 'keys';
+  /** The numbers of the nodes from which the learner copies. */
+  readonly checkpoint: { readonly origins: readonly number[] };
+  /** The nodes from which it has copied. */
+  readonly result: { readonly node: string; readonly from: readonly string[] };
+}
+export const promoteJob = defineJob<PromoteJob>({ kind: 'promote', unit: 'keys' });
 
 const nodesMax = 100;
 

@@ -9,19 +9,16 @@ import { arrangeSets, lenderOf, type ReplicaSet } from '../model/placement/sets.
 import { sameJson } from '../model/same-json.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import type { PlacementSettings } from './shard-placement.ts';
-import { presentNodes, type NodeTopology, type Topology, type TopologyNode } from './topology.ts';
+import { fullNodes, presentNodes, type NodeTopology, type Topology, type TopologyNode } from './topology.ts';
 
 /**
  * The nodes that are in the sets, the oldest first. The nodes in `joined` count even if their activation is not decided
  * yet.
  */
 export const shardTakers = (topology: NodeTopology, joined: readonly string[] = []): TopologyNode[] =>
-  presentNodes(topology).filter(
-    ({ name, role, joining, change, withoutShards }) =>
-      role !== 'witness' &&
-      change === null &&
-      withoutShards === undefined &&
-      (joining === null || joined.includes(name)),
+  fullNodes(topology).filter(
+    ({ name, joining, change, withoutShards }) =>
+      change === null && withoutShards === undefined && (joining === null || joined.includes(name)),
   );
 
 /** For a factor that no collection has yet, returns the sets that the first such collection would get. */

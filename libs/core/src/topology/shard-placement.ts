@@ -19,6 +19,8 @@ const keptMax = 100_000;
 export interface PlacedNode {
   readonly name: string;
   readonly number: NodeNumber;
+  /** A learner is a replica of no shard. */
+  readonly isLearner?: boolean;
   readonly address: { readonly zone: string; readonly weight: number };
 }
 
@@ -48,7 +50,9 @@ export class ShardPlacement {
   place(nodes: readonly PlacedNode[]): void {
     const settings = this.#settings;
     // Nodes get their numbers in the order in which they join.
-    const joined = nodes.toSorted((a, b) => a.number - b.number);
+    const joined = nodes
+      .filter(({ isLearner }) => isLearner !== true)
+      .toSorted((a, b) => a.number - b.number);
     this.#placement = makePlacement(
       joined.map(({ name, address }) => ({ name, weight: address.weight })),
       { kind: settings.placement },

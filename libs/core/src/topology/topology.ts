@@ -23,8 +23,13 @@ export interface TopologyNode {
   readonly weight: number;
   /** It has no password (stored-address.ts). Null when a removed node does not have to be reached any more. */
   readonly url: string | null;
-  /** A `learner` holds data and never votes. A `witness` votes and holds no data. */
+  /**
+   * A `voter` is a full node: it takes writes and counts for levels, even if seven others have the votes. A `learner`
+   * only serves reads. A `witness` votes and holds no data.
+   */
   readonly role: 'voter' | 'learner' | 'witness';
+  /** It has taken writes before it became a learner, and so may have drawn numbers from sequences. */
+  readonly wasDemoted?: true;
   /**
    * Whether the node counts towards the majority that must store or confirm a lease. The leader keeps this in line with
    * the voters of the Raft group, and changes one node at a time (voters.ts).
@@ -215,6 +220,21 @@ export const witnessesOf = (topology: NodeTopology): TopologyNode[] =>
 
 export const nodeNamed = (topology: NodeTopology, name: string): TopologyNode | undefined =>
   presentNodes(topology).find((node) => node.name === name);
+
+/** The nodes that take writes, oldest first. They may still be joining. */
+export const fullNodes = (topology: NodeTopology): TopologyNode[] =>
+  presentNodes(topology).filter(({ role }) => role === 'voter');
+
+export const fullNodeNamed = (topology: NodeTopology, name: string): TopologyNode | undefined =>
+  fullNodes(topology).find((node) => node.name === name);
+
+export const isLearner = (topology: NodeTopology, name: string): boolean =>
+  nodeNamed(topology, name)?.role === 'learner';
+
+export const withoutLearners = <N extends { readonly name: string }>(
+  topology: NodeTopology,
+  nodes: readonly N[],
+): N[] => nodes.filter(({ name }) => !isLearner(topology, name));
 
 /** The nodes with data that ever had this name, oldest first. Only the last one may still be present. */
 export const nodesEverNamed = ({ nodes }: NodeTopology, name: string): TopologyNode[] =>

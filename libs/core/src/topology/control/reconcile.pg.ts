@@ -94,11 +94,14 @@ export async function adoptMembers(client: pg.Client, topology: Topology, self: 
     // (identity.pg.ts).
     const isSure = own.number === self.number;
     const rows = nodes.filter(({ name }) => isSure || name !== self.name).flatMap(memberRows);
+    const learners = nodes.flatMap(({ name, role, removed }) => (role === 'learner' && !removed ? name : []));
     await client.query(putMembersSql, [JSON.stringify(rows)]);
     await client.query(
       `update pgquorum.node set members_index = $1, zone = $2,
-        spare = case when number = $3 and former is null then $4::smallint else spare end`,
-      [index, self.zone, self.number, self.spare],
+        spare = case when number = $3 and former is null then $4::smallint else spare end,
+        learners = (select coalesce(jsonb_object_agg(l.name, coalesce(learners -> l.name, to_jsonb(now()))), '{}')
+          from unnest($5::text[]) l (name))`,
+      [index, self.zone, self.number, self.spare, learners],
     );
   });
 }

@@ -53,7 +53,10 @@ export async function retireNumbers(
     numbers,
   );
   await client.query('delete from pgquorum.remembered where name = $1', [name]);
-  if (lost && (await joins(client))) await copyAnew(client, name);
+  // A removal does not wait for a learner that is away, so the learner may lack the last writes of the node.
+  const isLearner =
+    (await client.query('select from pgquorum.node n where n.learners ? n.name')).rowCount === 1;
+  if (isLearner || (lost && (await joins(client)))) await copyAnew(client, name);
   const number = retired.rows.find(({ spare }) => !spare)?.number;
   if (number !== undefined)
     await emitEvent(client, 'replica-status', { replica: number, status: 'removed', lost });
@@ -68,17 +71,17 @@ const joins = async (client: pg.Client): Promise<boolean> =>
   0;
 
 /**
- * Runs in a transaction on a joining node, and makes it copy again. The writes of the lost node now exist only on the
- * remaining nodes. Such a write may have reached those nodes after the joining node had copied its key.
+ * Runs in a transaction on a joining node or a learner, and makes it copy again. The writes of the removed node now
+ * exist only on the remaining nodes. Such a write may have reached those nodes after this one had copied its key.
  */
-export async function copyAnew(client: pg.Client, lost: string): Promise<void> {
+export async function copyAnew(client: pg.Client, removed: string): Promise<void> {
   const { rows } = await client.query<{ origin: number; log: string }>(
-    `select origin, log from pgquorum.source where log <> 'capture' order by origin`,
+    'select origin, log from pgquorum.full_source order by origin',
   );
   for (const source of rows)
     await beginResyncWithin(client, {
       ...source,
-      reason: `${lost} was declared lost while this node was joining`,
+      reason: `${removed} was removed, and this node may lack its last writes`,
       phase: 'copying',
       synced: null,
       again: true,

@@ -422,11 +422,12 @@ export class TopologyStore implements AsyncDisposable {
     return reached.filter((member) => !this.#refusals.some(([name]) => name === member.name));
   }
 
-  /** Like `#reach`, and also asks the nodes that only the topology knows. */
+  /** Like `#reach`, and also asks the voters and witnesses that only the topology knows. */
   async #reachAll(): Promise<ReachedMember[]> {
     const reached = await this.#reach();
     const others = presentNodes(this.#known).filter(
-      ({ name, change }) => change !== 'lost' && !this.#nodes.has(name) && !this.#failures.has(name),
+      ({ name, role, change }) =>
+        role !== 'learner' && change !== 'lost' && !this.#nodes.has(name) && !this.#failures.has(name),
     );
     for (const node of others) this.#nodes.set(node.name, this.#connections.addressOf(node));
     return others.length === 0 ? reached : this.#reach();
