@@ -87,7 +87,7 @@ class ServedNode {
     const atMs = monotonicMs();
     if (written !== null && atMs - written.atMs < rewriteMs && !hasChanged(found, written.found)) return;
     const node = this.#nodes.byName(this.#name);
-    if (node?.takesWrites !== true) return;
+    if (node?.isUp !== true || node.unwritable !== null) return;
     const values = [JSON.stringify(Object.fromEntries(found))];
     this.#written = await node
       .useStatus((client) => client.query({ name: 'clock view', text: writeSql, values }))

@@ -155,6 +155,8 @@ export class Node implements RoutedNode, StatusSession {
   #joining: boolean | null;
   #leaving = false;
   #unwritable: Unwritable | null = null;
+  /** `Nodes` sets this from the newest topology, so it is known even while the node is down. */
+  isLearner = false;
   #changed: readonly ChangedTable[] = [];
   #closed = false;
   #lateUntilMs = 0;
@@ -320,7 +322,7 @@ export class Node implements RoutedNode, StatusSession {
   }
 
   get takesWrites(): boolean {
-    return this.isUp && this.#unwritable === null;
+    return this.isUp && this.#unwritable === null && !this.isLearner;
   }
 
   /**

@@ -13,6 +13,7 @@ import type { ClusterNode, WaitingNode } from '../postgres/cluster-node.ts';
 import { within, type Deadline } from '../postgres/deadline.ts';
 import {
   edgeBetween,
+  isLearner,
   isRemoved,
   isRemovedNumber,
   newestOf,
@@ -72,7 +73,7 @@ export class Nodes implements RoutedNodes<Node> {
   readonly freshness = new Freshness({
     isUp: (name) => this.#isUp(name),
     senderNumber: (origin, target) =>
-      this.byName(origin)?.isJoining === true || edgeBetween(this.#topology, origin, target) === undefined
+      this.byName(origin)?.isJoining === true || !this.#sendsWrites(origin, target)
         ? undefined
         : (this.#answers.get(origin) ?? this.byName(origin))?.number,
   });
@@ -85,7 +86,7 @@ export class Nodes implements RoutedNodes<Node> {
   /** The topology that last changed `all` or `witnesses`. An older topology from a probe must not undo that change. */
   #followed: NodeTopology;
   #topology: NodeTopology;
-  readonly #catchingUp = new CatchingUp((a, b) => edgeBetween(this.#topology, a, b) !== undefined);
+  readonly #catchingUp = new CatchingUp((target, origin) => this.#sendsWrites(origin, target));
   readonly #revisions = new Revisions();
   /** Node -> when it last came back, and the highest topology index that any node was reconciled with at that time. */
   readonly #returns = new Map<string, { readonly since: string; readonly reconciled: number }>();
@@ -105,6 +106,20 @@ export class Nodes implements RoutedNodes<Node> {
     this.#topology = this.#followed = options.topology ?? noTopology;
     this.#all = nodes.map((node) => this.#open({ joining: false, ...node }));
     this.#byName = new Map(this.#all.map((node) => [node.name, node]));
+    this.#adoptRoles();
+  }
+
+  /** Returns whether a node has changed its role. */
+  #adoptRoles(): boolean {
+    const changed = this.#all.filter((node) => node.isLearner !== isLearner(this.#topology, node.name));
+    for (const node of changed) node.isLearner = !node.isLearner;
+    return changed.length > 0;
+  }
+
+  #sendsWrites(origin: string, target: string): boolean {
+    return (
+      this.byName(origin)?.isLearner !== true && edgeBetween(this.#topology, origin, target) !== undefined
+    );
   }
 
   #open(node: KnownNode): Node {
@@ -175,13 +190,18 @@ export class Nodes implements RoutedNodes<Node> {
     for (const node of idle) node.wake();
   }
 
-  /** The current nodes. The array is replaced when nodes are added or removed. */
+  /** The current nodes. The array is replaced when nodes are added or removed, or change their role. */
   get all(): readonly Node[] {
     return this.#all;
   }
 
   get live(): readonly Node[] {
     return this.#all.filter((node) => node.isUp && !node.isAside);
+  }
+
+  /** The nodes that are no learners. */
+  get full(): readonly Node[] {
+    return this.#all.filter((node) => !node.isLearner);
   }
 
   /** The nodes that count for a consistency level. */
@@ -195,12 +215,13 @@ export class Nodes implements RoutedNodes<Node> {
   }
 
   /**
-   * Throws `table_changed` if the table of the collection was replaced or dropped on a live node. Then writes are
+   * Throws `table_changed` if the table of the collection was replaced or dropped on a live full node. Then writes are
    * refused for all keys, on whichever node they would begin, because the operator has not decided yet which node's
    * rows to keep.
    */
   checkTables(collection: string): void {
     for (const node of this.live) {
+      if (node.isLearner) continue;
       const changed = node.changedTables.find((table) => table.collection === collection);
       if (changed !== undefined) throw tableChanged(node.name, changed);
     }
@@ -215,7 +236,7 @@ export class Nodes implements RoutedNodes<Node> {
     return witnessesOf(this.#topology);
   }
 
-  /** Calls the listener whenever nodes or witnesses are added or removed. */
+  /** Calls the listener whenever nodes or witnesses are added or removed, or change their role. */
   onChange(listener: () => void): void {
     this.#listeners.add(listener);
   }
@@ -246,10 +267,12 @@ export class Nodes implements RoutedNodes<Node> {
       return this.#open({ name, number, spare, address, joining: null });
     });
     const gone = this.#all.filter(({ name }) => isRemoved(topology, name));
-    if (gone.length === 0 && fresh.length === 0 && witnesses() === before) return;
+    const hasNewRoles = this.#adoptRoles();
+    if (gone.length === 0 && fresh.length === 0 && witnesses() === before && !hasNewRoles) return;
     this.#followed = topology;
     this.#all = [...this.#all.filter((node) => !gone.includes(node)), ...fresh];
     this.#byName = new Map(this.#all.map((node) => [node.name, node]));
+    this.#adoptRoles();
     for (const node of gone) {
       this.#catchingUp.forget(node.name);
       this.#revisions.forget(node.name);
@@ -373,7 +396,9 @@ export class Nodes implements RoutedNodes<Node> {
 
   /** Returns the first of these nodes that can write, even if it is behind, so all processes choose the same node. */
   firstUp(names: readonly string[]): Node | undefined {
-    const up = names.flatMap((name) => this.byName(name) ?? []).filter((node) => node.isUp && !node.isAside);
+    const up = names
+      .flatMap((name) => this.byName(name) ?? [])
+      .filter((node) => node.isUp && !node.isAside && !node.isLearner);
     return up.find((node) => node.takesWrites) ?? up[0];
   }
 
@@ -392,6 +417,11 @@ export class Nodes implements RoutedNodes<Node> {
       node.isLate || (collection !== undefined && node.locks.stopsWrites(collection));
     const rank = (node: Node) => (node.isUp ? Number(isLate(node)) + Number(this.isBehind(node)) : 3);
     return ordered.some(isLate) ? ordered.toSorted((a, b) => rank(a) - rank(b)) : ordered;
+  }
+
+  /** Like `anyOrder`, for something that must be stored. */
+  fullOrder(): Node[] {
+    return this.anyOrder().filter((node) => !node.isLearner);
   }
 
   async close(): Promise<void> {

@@ -73,7 +73,8 @@ const steady = `${nodeStateSql},
     where l.resource = '${writerLease}'),
   'hasTransactions', exists (select from pgquorum.transaction_decision)
     or exists (select from pg_prepared_xact() x where x.gid ^@ 'pgquorum:'),
-  'whole', ${confirmedSql} and not exists (select from pgquorum.source s where s.state = 'resync')
+  'whole', ${confirmedSql} and not exists (select from pgquorum.source s
+      where s.state = 'resync' and s.origin not in (select l.number from pgquorum.learner l))
     and not exists (select from pgquorum.pause u where u.missed and u.reason ^@ ${quoteText(createdWhileAbsent)}),
   'beats', exists (select from pgquorum.pulse b
     where b.at between statement_timestamp() - interval '2 minutes' and statement_timestamp() + interval '2 minutes')`;

@@ -26,6 +26,7 @@ export interface RoutedNode {
   readonly isInDoubt: boolean;
   readonly isAside: boolean;
   readonly isJoining: boolean;
+  readonly isLearner: boolean;
   readonly isFar: boolean;
   readonly nowMs: number | null;
   readonly clock: { readonly roundTripMs: number } | null;
@@ -46,6 +47,7 @@ export interface RoutedNode {
 
 export interface RoutedNodes<N extends RoutedNode = RoutedNode> {
   readonly all: readonly N[];
+  readonly full: readonly N[];
   readonly counted: readonly N[];
   readonly hasZone: boolean;
   readonly topology: NodeTopology;
@@ -57,6 +59,7 @@ export interface RoutedNodes<N extends RoutedNode = RoutedNode> {
   nameOf(number: number): string;
   inOrder(names: readonly string[], choice?: 'primary' | 'nearest'): N[];
   anyOrder(): N[];
+  fullOrder(): N[];
   checkTables(collection: string): void;
   isNear(node: N): boolean;
   isBehind(node: N): boolean;
@@ -66,7 +69,8 @@ export interface RoutedNodes<N extends RoutedNode = RoutedNode> {
 /**
  * Returns the nodes in the order in which to ask them, without joining and leaving nodes. Nodes that can write come
  * first, then other nodes that are up, then the rest. In each group, nodes that have caught up come first. With
- * `nearest`, nodes in the zone of this process come before equally good ones.
+ * `nearest`, nodes in the zone of this process come before equally good ones. A learner in that zone is as good as a
+ * node that can write, so callers that write must not name learners.
  */
 export function inOrderOf<N extends RoutedNode>(
   nodes: RoutedNodes<N>,
@@ -74,8 +78,10 @@ export function inOrderOf<N extends RoutedNode>(
   choice: 'primary' | 'nearest',
 ): N[] {
   const asked = names.flatMap((name) => nodes.byName(name) ?? []).filter((node) => !node.isAside);
+  const isOwnLearner = (node: N): boolean =>
+    node.isLearner && node.isUp && (nodes.isNear(node) || !nodes.hasZone);
   const rankOf = (node: N): number =>
-    (node.takesWrites ? 0 : node.isUp ? 4 : 8) +
+    (node.takesWrites || isOwnLearner(node) ? 0 : node.isUp ? 4 : 8) +
     (nodes.isBehind(node) ? 2 : 0) +
     (choice === 'nearest' && !nodes.isNear(node) ? 1 : 0);
   const ranks = new Map(asked.map((node) => [node, rankOf(node)]));

@@ -87,7 +87,7 @@ export class RowChanger {
     limit = batchRows,
   ): Promise<Batch> {
     const columns = { embedding: null, metadata: false, crdt: false };
-    const scan = { collection, deadline, level, filter, columns, after, limit };
+    const scan = { collection, deadline, level, filter, columns, after, limit, feedsWrite: true };
     const { rows, next } = await this.#parts.scanner.page(scan);
     return { ids: rows.map(({ id }) => id), next };
   }

@@ -62,6 +62,8 @@ export interface Scan extends Pick<Selection, 'filter'> {
    * any of them. The values of a row may come from an outdated replica.
    */
   readonly level?: Consistency;
+  /** The rows will be written. So no learner is read, which could lack this gateway's own writes. */
+  readonly feedsWrite?: boolean;
   /** At ONE, this is called for each part of the result that comes from a stale replica. */
   readonly onStale?: (staleMs: number) => void;
 }
@@ -142,7 +144,7 @@ export class RowScanner {
     await this.#router.run(routed, {
       collection,
       deadline,
-      order: ({ shard }, state) => this.#order(shard, level, state),
+      order: ({ shard }, state) => this.#order(shard, { level, feedsWrite: scan.feedsWrite }, state),
       work: async (node, items, { collection: current }) => {
         const asked = items.map(({ shard }) => shard);
         const staleMs = level === 'one' ? this.#router.staleMs(node, current, asked) : 0;
@@ -171,9 +173,16 @@ export class RowScanner {
    * At ONE the replica on which this gateway writes comes first, unless it is stale. At QUORUM and ALL the order is
    * the same for all shards, so that fewer nodes have to scan the table.
    */
-  #order(shard: ShardNumber, level: Consistency, state: RouteState<Node>): readonly Node[] {
-    const replicas = this.#router.replicasOf(state.collection, shard);
-    if (level === 'one') return this.#router.freshFirst(replicas, shard, state);
+  #order(
+    shard: ShardNumber,
+    { level, feedsWrite }: Pick<Scan, 'level' | 'feedsWrite'>,
+    state: RouteState<Node>,
+  ): readonly Node[] {
+    const router = this.#router;
+    if (level === 'one' && feedsWrite !== true)
+      return router.freshFirst(router.readersOf(state.collection, shard), shard, state);
+    const replicas = router.replicasOf(state.collection, shard);
+    if (level === 'one') return router.freshFirst(replicas, shard, state);
     const { all } = this.#router.nodes;
     const rank = (node: Node): number => all.indexOf(node) + (node.isUp ? 0 : all.length);
     return replicas.toSorted((a, b) => rank(a) - rank(b));

@@ -7,7 +7,7 @@
  * that it has applied.
  */
 import { assignedTo } from '../model/shards/entry.ts';
-import { collectionNamed, livenessOf, nodeNamed, presentNodes, type Topology } from '../topology/index.ts';
+import { collectionNamed, fullNodes, livenessOf, nodeNamed, type Topology } from '../topology/index.ts';
 
 /** The knowledge of one node about a transaction. */
 export interface Evidence {
@@ -55,8 +55,8 @@ export interface Share {
 /** Returns the shares of the part, by the name of the node that holds them. A dropped collection has no replicas. */
 export function sharesOf(topology: Topology, { collections }: DecidedPart): Map<string, Share[]> {
   const shares = new Map<string, Share[]>();
-  for (const { name, role, change } of presentNodes(topology)) {
-    if (role === 'witness' || change === 'lost') continue;
+  for (const { name, change } of fullNodes(topology)) {
+    if (change === 'lost') continue;
     const held = collections.flatMap(({ collection, shards }): Share[] => {
       const map = collectionNamed(topology, collection).live?.map;
       if (map === undefined) return [];
@@ -97,8 +97,7 @@ export function progressOf(
   gone?: string,
 ): PartProgress {
   const node = nodeNamed(topology, part.node);
-  const isGone =
-    node === undefined || node.change === 'lost' || node.role === 'witness' || node.name === gone;
+  const isGone = node === undefined || node.change === 'lost' || node.role !== 'voter' || node.name === gone;
   const own = isGone ? 'none' : traceOn(part.node);
   if (own === 'committed') return { kind: 'committed', lacking: [], needsRedo: false };
   // The part's own node needs a redo even if the shards have moved away. Its marker then shows that nothing is prepared

@@ -15,13 +15,14 @@ import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { deadlineIn } from '../../postgres/deadline.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
-import { ShardPlacement, type PlacementSettings } from '../../topology/index.ts';
+import { ShardPlacement, withoutLearners, type PlacementSettings } from '../../topology/index.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { conflictFilter, filterConditions, type BulkDecisionArguments, type BulkDecision } from './query.ts';
 import { retryOnLock } from './record-transaction.pg.ts';
 import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 import { resolveKey } from './resolution.pg.ts';
 import { restoreVersionOn } from './restorer.pg.ts';
+import { readTopology } from '../../topology/index.pg.ts';
 
 export interface BulkDecisionJob {
   readonly arguments: BulkDecisionArguments;
@@ -70,7 +71,10 @@ export const bulkDecisionWork =
       const collection = await readCollection(open[0]!.client, wanted.filter.collection!);
       if (collection === null)
         throw new PgquorumError('collection_not_found', `collection ${wanted.filter.collection}`);
-      const placed = new ShardPlacement(nodes, placement);
+      const placed = new ShardPlacement(
+        withoutLearners(await readTopology(open[0]!.client), nodes),
+        placement,
+      );
       const primaryOf = (shard: number): string | undefined =>
         placed
           .replicasOf(collection, shard as ShardNumber)

@@ -113,7 +113,7 @@ export class ConflictStore {
   /** The nodes, in the same order for every page, so that usually the same node answers. */
   #stableOrder() {
     return this.#nodes.inOrder(
-      this.#nodes.all.map((node) => node.name),
+      this.#nodes.full.map((node) => node.name),
       'nearest',
     );
   }

@@ -133,7 +133,7 @@ export class RecordTransactions {
   }
 
   async #find(id: string, deadline: Deadline): Promise<RecordPlace | null> {
-    for (const node of this.#parts.router.nodes.anyOrder()) {
+    for (const node of this.#parts.router.nodes.fullOrder()) {
       try {
         const found = await node.run(deadline, async (client) => {
           const record = await readRecord(client, id, '');

@@ -143,8 +143,9 @@ export class Reader {
       // Nodes that refused the shard map come last: the map may name a node that has not copied the shard yet.
       order: (item, state) =>
         this.#router
-          .freshFirst(this.#router.replicasOf(state.collection, item.shard), item.shard, state)
+          .freshFirst(this.#router.readersOf(state.collection, item.shard), item.shard, state)
           .filter((node) => nodes.isNear(node) || !unknownHere.has(item))
+          .filter((node) => !node.isLearner || answered.get(item) !== 'unknown')
           .toSorted((a, b) => Number(state.refused.has(a)) - Number(state.refused.has(b))),
       partsRefused: true,
       work: async (node, asked, { collection: current, refused }) => {

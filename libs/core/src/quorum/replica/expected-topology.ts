@@ -26,7 +26,7 @@ export type ExpectedTopology =
     }
   /** The lease is held with this epoch, now and at the commit. If not, the node refuses with `fenced` (PQ040). */
   | ({ readonly kind: 'lease' } & Fence)
-  /** Every node holds the collection, and the cluster has exactly these nodes. Null: any nodes. */
+  /** Every node holds the collection, and exactly these nodes are no learners. Null: any nodes. */
   | { readonly kind: 'members'; readonly collection: string; readonly names: readonly string[] | null };
 
 type Sharded = Iterable<{ readonly shard: ShardNumber }>;
@@ -99,7 +99,7 @@ export function expectInTransaction(
 const allNodes = ({ name: collection }: CollectionRow, nodes: RoutedNodes): ExpectedTopology => ({
   kind: 'members',
   collection,
-  names: nodes.all.map(({ name }) => name).toSorted(),
+  names: nodes.full.map(({ name }) => name).toSorted(),
 });
 
 function shardsOf(

@@ -90,7 +90,7 @@ const sentRequestsMax = 16;
 export class MemoryStore {
   readonly name: string;
   readonly number: NodeNumber;
-  /** The names of all nodes, sorted. */
+  /** The names of all full nodes, sorted. Any other node is a learner. */
   readonly nodeNames: readonly string[];
   readonly log: LogEntry[] = [];
   tables: Tables = {
@@ -108,10 +108,14 @@ export class MemoryStore {
   #disk = copyOf(this.tables);
   #counter = 0;
 
-  constructor(number: number, nodeNames: readonly string[]) {
+  constructor(number: number, nodeNames: readonly string[], name = nodeNames[number - 1]!) {
     this.number = number as NodeNumber;
-    this.name = nodeNames[number - 1]!;
+    this.name = name;
     this.nodeNames = nodeNames;
+  }
+
+  get isLearner(): boolean {
+    return !this.nodeNames.includes(this.name);
   }
 
   get nowMs(): number {

@@ -152,6 +152,25 @@ export class Router<N extends RoutedNode = RoutedNode> {
   }
 
   /**
+   * The nodes that may answer a read at ONE: the replicas, and the learners if every node holds the collection. A learner
+   * comes first only for a gateway that has it in its zone, and no replica there. A gateway with a replica in its zone
+   * writes there, and would not find its own writes on the learner.
+   */
+  readersOf(collection: CollectionRow, shard: ShardNumber): N[] {
+    const { nodes } = this;
+    const replicas = this.replicasOf(collection, shard);
+    if (collection.map !== undefined || !nodes.all.some(({ isLearner }) => isLearner)) return replicas;
+    const names = nodes.all.flatMap((node) =>
+      node.isLearner && !nodes.lacks(node, collection.name) ? node.name : [],
+    );
+    const prefersLearner =
+      usualReplica(collection) === 'nearest' && !replicas.some((node) => node.isUp && nodes.isNear(node));
+    const isPreferred = (node: N): boolean => prefersLearner && nodes.isNear(node) && !nodes.isBehind(node);
+    const rank = (node: N): number => (node.isUp ? Number(!isPreferred(node)) : 2);
+    return [...replicas, ...nodes.inOrder(names, 'nearest')].sort((a, b) => rank(a) - rank(b));
+  }
+
+  /**
    * Returns these replicas of a shard, without those that are up and lag clearly more than another one that is up
    * (nodes/freshness.ts).
    */

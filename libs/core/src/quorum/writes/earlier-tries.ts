@@ -82,7 +82,7 @@ export function afterEarlierTries(
   request: RequestIdentity,
 ): RequestIdentity {
   if (context.keyed?.isRetry !== true && request.mayBeCommitted !== true) return request;
-  const times = nodes.all.map(({ nowMs }) => nowMs ?? 0);
+  const times = nodes.full.map(({ nowMs }) => nowMs ?? 0);
   const latestMs = Math.min(Math.max(...times), wallClockMs() + aheadMsMax);
   return { ...request, notBeforeMs: Math.max(latestMs, request.notBeforeMs ?? 0) };
 }
@@ -130,7 +130,7 @@ async function outlast(repeat: Attempt, found: readonly CommittedWrite[]): Promi
 
 /** The part of the difference between the fastest and the slowest clock that the round trips cannot explain. */
 function spreadOfClocks(nodes: RoutedNodes): number {
-  const ranges = nodes.all.flatMap(({ nowMs, clock }) =>
+  const ranges = nodes.full.flatMap(({ nowMs, clock }) =>
     nowMs === null || clock === null
       ? []
       : { fromMs: nowMs - clock.roundTripMs / 2, toMs: nowMs + clock.roundTripMs / 2 },

@@ -54,7 +54,7 @@ const reservedMs = 1000;
 const claimLeadMs = 1000;
 const pauseMsMax = 100;
 
-const reservedMsOf = ({ nodes }: Router): number => reservedMs + 2 * Math.max(...nodes.all.map(roundTripTo));
+const reservedMsOf = ({ nodes }: Router): number => reservedMs + 2 * Math.max(...nodes.full.map(roundTripTo));
 
 export interface Reserved<T> {
   /** Its request has the lowest timestamp that the patches may get. */
@@ -109,7 +109,7 @@ export function commitReserved<T extends KeyItem>(
     const redirects = redirectsFrom(attempt, items[0]!);
     const yieldsToClaims = items.every(({ id }) => attempt.redirects.get(id)?.isToClaim === true)
       ? []
-      : nodes.all.filter((other) => other !== node && isUsable(attempt, other)).map(({ number }) => number);
+      : nodes.full.filter((other) => other !== node && isUsable(attempt, other)).map(({ number }) => number);
     const request = { writer, untilMs, generation, leads, yieldsTo: [...redirects.keys()], yieldsToClaims };
     const granted = await Promise.all(
       laggingOf(router, attempt, node, items).map((lagging) =>

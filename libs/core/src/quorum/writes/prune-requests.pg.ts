@@ -34,7 +34,7 @@ const raiseHorizonSql = (): string => `with reached as (
     select least(${expiryNowSql()}, ${oldestParkedSql}, min(case when s.state = 'ready' then coalesce((
       select p.commit_time from pgquorum.progress p
       where p.origin = s.origin and p.log = s.log), 'epoch') else 'epoch' end)) - interval '${repeatedWithin}' as at
-    from pgquorum.source s where s.log <> 'capture'
+    from pgquorum.full_source s
   )
   select setval('pgquorum.request_horizon', m.horizon) from (
     select (extract(epoch from r.at) * 1000)::bigint << 16 as horizon from reached r

@@ -220,7 +220,7 @@ export class QuorumReplicator {
     const runRound = async (round: number): Promise<boolean> => {
       if (round > 0) await reloadSets();
       if (isOver(deadline)) return true;
-      const roundMs = logRound.ms + logRound.roundTrips * Math.max(...nodes.all.map(roundTripTo));
+      const roundMs = logRound.ms + logRound.roundTrips * Math.max(...nodes.full.map(roundTripTo));
       const roundEnd = deadlineIn(Math.min(roundMs, remainingMs(deadline)));
       await this.#waitForLog({ collection, deadline: roundEnd }, this.#waitsOnAll(level, keys), { isEnough });
       return isEnough();

@@ -124,7 +124,7 @@ export class WriteExecutor {
   ): Promise<Results> {
     const { promise, resolve } = Promise.withResolvers<void>();
     // No commit delay (commit-delay.ts) while a node with a long round trip is up: each group would take too long.
-    const answered = this.#parts.router.nodes.all.some(({ isUp, isFar }) => isUp && isFar)
+    const answered = this.#parts.router.nodes.full.some(({ isUp, isFar }) => isUp && isFar)
       ? undefined
       : promise;
     const items = parsed.flatMap((entry) => (entry.ok ? [entry.item] : []));

@@ -10,7 +10,7 @@ import { wallClockMs } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import {
-  nodeNamed,
+  fullNodeNamed,
   removeReplicaJob,
   resizeJob,
   type LiveCollection,
@@ -97,7 +97,7 @@ export class RebalanceSurvey {
     const failed = failedNodes(topology, request, wallClockMs());
     const leaving = this.#jobsOf(removeReplicaJob).map(({ node }) => node);
     return this.#reports.flatMap(({ node: { name }, answers, isJoining }) => {
-      const known = nodeNamed(topology, name);
+      const known = fullNodeNamed(topology, name);
       if (known?.change !== null || isJoining || leaving.includes(name)) return [];
       const state =
         answers && isUp(topology, name) ? 'up' : !answers && failed.includes(name) ? 'failed' : 'away';

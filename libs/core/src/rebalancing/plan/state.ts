@@ -1,6 +1,13 @@
 /** The state of rebalancing in the topology, and the events that start an automatic rebalance. Pure. */
 import type { RebalanceMode } from '../../platform/config/settings.ts';
-import { downNodes, livenessOf, presentNodes, type Command, type Topology } from '../../topology/index.ts';
+import {
+  downNodes,
+  fullNodes,
+  livenessOf,
+  presentNodes,
+  type Command,
+  type Topology,
+} from '../../topology/index.ts';
 
 export interface RebalanceSettings {
   readonly rebalance: RebalanceMode;
@@ -57,8 +64,8 @@ export function situationOf(topology: Topology, settings: RebalanceSettings, now
   // A new node counts only once it is up. A plan made before that would give it no shards, and no other plan would
   // follow.
   const before = stored(topology, 'rebalance-situation')?.nodes;
-  const nodes = presentNodes(topology)
-    .filter(({ role, joining }) => role !== 'witness' && joining === null)
+  const nodes = fullNodes(topology)
+    .filter(({ joining }) => joining === null)
     .map(({ name }) => name)
     .filter((name) => (before?.includes(name) ?? true) || isUp(topology, name));
   // A failed node counts as back only when it has caught up.

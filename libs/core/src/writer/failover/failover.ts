@@ -11,7 +11,7 @@
 import {
   countedNodes,
   lastSchemaNode,
-  nodeNamed,
+  fullNodeNamed,
   presentNodes,
   schemaChangesOf,
   type Lease,
@@ -238,7 +238,8 @@ function writersToDrain(situation: Situation): string[] {
   const { terms, cuts } = writerSettingOf(topology);
   const former = formerWriters(topology, lease);
   const earlier = Object.entries(terms).flatMap(([name, { number, handed }]) => {
-    if (name === own.name || handed === undefined || nodeNamed(topology, name)?.number !== number) return [];
+    if (name === own.name || handed === undefined || fullNodeNamed(topology, name)?.number !== number)
+      return [];
     const read = cuts.flatMap((cut) =>
       cut.number === number && cut.state !== 'awaited' ? (cut.end ?? 0) : [],
     );
@@ -251,7 +252,7 @@ function writersToDrain(situation: Situation): string[] {
 function isDrained(situation: Situation, name: string): boolean {
   const { topology, own, latest, merged } = situation;
   // The removal of a lost node ends with a comparison of all other nodes.
-  if (nodeNamed(topology, name) === undefined)
+  if (fullNodeNamed(topology, name) === undefined)
     return countedNodes(topology).every(
       (node) => (node.name === own.name ? own : latest.get(node.name))?.removes.includes(name) === false,
     );
@@ -286,7 +287,7 @@ function toDrain(situation: Situation): Step | null {
 
 function whyNotDrained({ topology, latest }: Situation, name: string): string {
   const report = latest.get(name);
-  if (nodeNamed(topology, name) === undefined)
+  if (fullNodeNamed(topology, name) === undefined)
     return `the removal of the last writer ${name} has not finished`;
   if (report == null) return `the last writer ${name} does not answer`;
   if (report.fence === null) return `the server of the last writer ${name} takes no writes`;
@@ -355,7 +356,7 @@ export const withoutFailover = ({ ceiling }: Lease, ends: Positions): Takeover =
 /** How far the node of the report has applied the log of a writer, without any exception. */
 function appliedBy({ topology }: Situation, report: PositionReport, name: string): number {
   const origin = report.origins[name];
-  const isSameLog = nodeNamed(topology, name)?.number === writerSettingOf(topology).terms[name]?.number;
+  const isSameLog = fullNodeNamed(topology, name)?.number === writerSettingOf(topology).terms[name]?.number;
   if (!isSameLog || origin?.position == null || origin.hasMissed) return 0;
   if (report.name === name && !isFinal(report)) return 0;
   return Math.min(origin.position, origin.confirmedAtMost ?? endless, origin.setAside?.position ?? endless);

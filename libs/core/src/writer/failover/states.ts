@@ -6,6 +6,7 @@
  */
 import {
   ceilingAheadMs,
+  fullNodeNamed,
   lastSchemaNode,
   livenessOf,
   nodeNamed,
@@ -106,7 +107,7 @@ export function nextState(state: WriterState, sight: Sight): WriterState {
   if (!isHolding(state)) return withoutLease(state, sight);
   const { outcome, lease, nowMs, areFollowersOpening } = sight;
   if (!holds(state, sight) || !sight.isAble || outcome?.kind === 'transferred') return standby;
-  if (nodeNamed(sight.topology, sight.node) === undefined) return standby;
+  if (fullNodeNamed(sight.topology, sight.node) === undefined) return standby;
   const holding = { epoch: state.epoch, sinceMs: state.sinceMs };
   const to = successorOf(sight);
   switch (state.kind) {

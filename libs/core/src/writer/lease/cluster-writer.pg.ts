@@ -12,7 +12,7 @@ import { writerLease, writerSetting } from '../../tables/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { PendingWork } from '../../platform/pending-work.ts';
 import { monotonicMs, pause, randomId, wallClockText } from '../../platform/runtime.ts';
-import { moveSchemaNodeWithWriter } from '../../ddl/index.pg.ts';
+import { replaceSchemaNode } from '../../ddl/index.pg.ts';
 import { forgetLateSql, reviewCuts } from '../failover/cuts.pg.ts';
 import { floorOf } from '../rules/cuts.ts';
 import { followerGroups, isHandedOver, type LeaseGroup } from '../rules/desired.ts';
@@ -275,7 +275,7 @@ export class ClusterWriter {
     )
       return;
     const work = async (signal: AbortSignal): Promise<void> => {
-      await moveSchemaNodeWithWriter(context.nodes, { from, to: context.node.name }, signal);
+      await replaceSchemaNode(context.nodes, { from, to: context.node.name }, signal);
       held.previous = undefined;
     };
     held.tasks.start({

@@ -305,6 +305,8 @@ function checkWriter(topology: Topology, to: string, field: string): void {
   const node = nodeNamed(topology, to);
   if (node === undefined) throw new PgquorumError('node_not_found', `node ${to}`);
   if (node.role === 'witness') throw invalid(`${field}: ${to} is a witness, and holds no rows`);
+  if (node.role === 'learner')
+    throw invalid(`${field}: ${to} is a learner, and takes no writes: promote it first`);
   if (node.joining !== null || node.change !== null)
     throw new PgquorumError('membership_busy', `node ${to} is joining or being removed`);
 }

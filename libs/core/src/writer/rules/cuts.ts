@@ -6,7 +6,7 @@
  * `closed` when the present writer has read that log too. Until then, the timestamps of the SQL port stay above its
  * ceiling.
  */
-import { nodeNamed, type Topology } from '../../topology/index.ts';
+import { fullNodeNamed, type Topology } from '../../topology/index.ts';
 import type { Cut, PositionReport, WriterSetting } from './terms.ts';
 
 /** Closed cuts are kept for a while, so that health does not blame the application for their conflicts. */
@@ -39,8 +39,8 @@ export function reviewerOf(
  * records of it.
  */
 export function reviewed(cut: Cut, topology: Topology, report: PositionReport | undefined): Cut {
-  const isLogGone = nodeNamed(topology, cut.node)?.number !== cut.number;
-  const isRecordGone = nodeNamed(topology, cut.successor) === undefined;
+  const isLogGone = fullNodeNamed(topology, cut.node)?.number !== cut.number;
+  const isRecordGone = fullNodeNamed(topology, cut.successor) === undefined;
   if (cut.state === 'awaited' && (isLogGone || isRecordGone))
     return { ...cut, state: 'read', isUnknown: true };
   if (cut.state === 'read' && !cut.isUnknown && (isRecordGone || report !== undefined))

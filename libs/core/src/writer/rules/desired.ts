@@ -21,7 +21,7 @@ import {
 import { writerSettingOf } from './terms.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import {
-  presentNodes,
+  fullNodes,
   type DecidedCollection,
   type Lease,
   type LiveCollection,
@@ -121,16 +121,14 @@ export const replicasOf = (
   shard: number,
 ): readonly string[] =>
   live.map[shard]?.replicas ??
-  presentNodes(topology).flatMap(({ name, role, joining, change }) =>
-    role === 'witness' || joining !== null || change === 'lost' ? [] : name,
+  fullNodes(topology).flatMap(({ name, joining, change }) =>
+    joining !== null || change === 'lost' ? [] : name,
   );
 
 const fitNodes = (topology: Topology): string[] =>
-  presentNodes(topology)
-    .toSorted((a, b) => a.member - b.member)
-    .flatMap(({ name, role, joining, change }) =>
-      role !== 'witness' && joining === null && change === null ? name : [],
-    );
+  fullNodes(topology).flatMap(({ name, joining, change }) =>
+    joining === null && change === null ? name : [],
+  );
 
 /** The nodes that may be the writer, the best one first. A free lease is for the requested node, or the last writer. */
 export function writerCandidates(topology: Topology, lease: Lease | undefined): string[] {
