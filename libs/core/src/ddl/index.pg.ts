@@ -5,7 +5,7 @@ export { serveSchemaAsks } from './changes/asks.pg.ts';
 export { isAlteredByMigrations, runAsMigration } from './changes/own-migration.pg.ts';
 export { hasScript, migrationRoleIn, whyNoSchemaChanges } from './changes/place.pg.ts';
 export { whileQuiesced, type QuiesceOptions } from './changes/quiesce.pg.ts';
-export { moveSchemaNodeWithWriter, settleSchemaNode } from './changes/schema-node.pg.ts';
+export { replaceSchemaNode, settleSchemaNode } from './changes/schema-node.pg.ts';
 export {
   readSchemaChanges,
   replicatePublic,

@@ -28,6 +28,7 @@ import {
   countedNodes,
   followedNumber,
   followedSetting,
+  isLearner,
   nodeNamed,
   schemaChangesRevision,
   schemaCutsOf,
@@ -129,7 +130,8 @@ async function reconcileOnce(
     `select ${isOwnStateNewSql} as "isNew", ${isSchemaAheadSql} as "isAhead", ${hasOldShapeSql} as "isAltered"`,
   );
   if (rows[0]!.isAltered) await renewTriggers(client, { waits: false });
-  if (rows[0]!.isAhead) {
+  // A learner's copy does not make a schema change last, so the full nodes propose it.
+  if (rows[0]!.isAhead && !isLearner(topology, node.name)) {
     const { rows: changes } = await client.query<FollowCommand['changes'][number]>(
       `select s.number::float8, s.collections, s.schemas from pgquorum.schema_change s
         where s.number > $1 and s.number <= $2 order by s.number limit ${followedMax}`,

@@ -58,7 +58,8 @@ export const confirmedSql = 'coalesce(n.started = pg_postmaster_start_time(), fa
 
 /** SQL, with `n` as the row of pgquorum.node: whether the database has all writes that it has acknowledged. */
 export const hasAcknowledgedSql = `${confirmedSql} and not exists (select from pgquorum.resync r where r.went_back)
-  and not exists (select from pgquorum.source s where s.awaited is not null)`;
+  and not exists (select from pgquorum.source s where s.awaited is not null
+    and s.origin not in (select l.number from pgquorum.learner l))`;
 
 async function confirmationOf(
   client: pg.Client,

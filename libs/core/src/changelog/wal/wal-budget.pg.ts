@@ -33,15 +33,15 @@ const unreadSql = `select r.slot_name as slot, m.name from pg_replication_slots 
  * One statement records the event and drops the slot, so that neither happens without the other, unless the server
  * crashes in between.
  */
-const releaseSql = `with slots as (select * from unnest($1::text[], $2::smallint[]) s(slot, target)),
+const releaseSql = `with slots as (select * from unnest($1::text[], $2::smallint[], $3::numeric[]) s(slot, target, budget)),
    over as (
-     select s.slot, s.target, (pg_current_wal_lsn() - r.restart_lsn)::float8 as bytes from slots s
+     select s.slot, s.target, s.budget, (pg_current_wal_lsn() - r.restart_lsn)::float8 as bytes from slots s
      join pg_replication_slots r on r.slot_name = s.slot
-     where not r.active and r.database = current_database() and pg_current_wal_lsn() - r.restart_lsn > $3::numeric
+     where not r.active and r.database = current_database() and pg_current_wal_lsn() - r.restart_lsn > s.budget
    ), emitted as (
      insert into pgquorum.event (type, body)
      select 'resync', jsonb_build_object('happened', 'released', 'from', n.number, 'to', o.target, 'slot', o.slot,
-     'bytes', o.bytes, 'budgetBytes', $3::numeric)
+     'bytes', o.bytes, 'budgetBytes', o.budget)
      from over o, pgquorum.node n
    )
    select o.target, o.slot, o.bytes, pg_drop_replication_slot(o.slot) from over o`;
@@ -50,7 +50,8 @@ export interface WalBudgetOptions {
   readonly cluster: string;
   readonly origin: ClusterNode;
   readonly nodes: readonly ClusterNode[];
-  readonly budgetBytes: number;
+  /** How much WAL the node may keep for this peer. */
+  readonly budgetOf: (peer: string) => number;
 }
 
 const connection = { application: 'pgquorum wal budget', answerWithinMs: 10_000 };
@@ -84,24 +85,26 @@ export class WalBudget {
   }
 
   async release(client: Pick<pg.ClientBase, 'query'>): Promise<Released[]> {
-    const { cluster, origin, nodes, budgetBytes } = this.#options;
+    const { cluster, origin, nodes, budgetOf } = this.#options;
     const peers = new Map(
-      nodes.filter((node) => node.number !== origin.number).map((node) => [node.name, node.number as number]),
+      nodes
+        .filter((node) => node.number !== origin.number && budgetOf(node.name) < Infinity)
+        .map((node) => [node.name, node.number as number]),
     );
     const now = monotonicMs();
     const unread = await client.query<{ slot: string; name: string }>(unreadSql, [
       slotPrefix(cluster),
       [...peers.keys()],
     ]);
-    const targets = new Map(unread.rows.map(({ slot, name }) => [slot, peers.get(name)]));
+    const targets = new Map(unread.rows.map(({ slot, name }) => [slot, name]));
     this.#unread = new Map(unread.rows.map(({ slot }) => [slot, this.#unread.get(slot) ?? now]));
     const dead = [...this.#unread].filter(([, since]) => now - since >= deadAfterMs).map(([slot]) => slot);
     if (dead.length === 0) return [];
     try {
       const { rows } = await client.query<Released>(releaseSql, [
         dead,
-        dead.map((slot) => targets.get(slot)),
-        budgetBytes,
+        dead.map((slot) => peers.get(targets.get(slot)!)),
+        dead.map((slot) => budgetOf(targets.get(slot)!)),
       ]);
       return rows.map(({ target, slot, bytes }) => ({ target, slot, bytes }));
     } catch (cause) {

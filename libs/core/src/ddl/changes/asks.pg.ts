@@ -17,6 +17,8 @@ import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { lockOwnersSql, SchemaCluster, type Waiting } from './cluster.pg.ts';
 import { quiesceForStatements } from './quiesce.pg.ts';
 import { moveSchemaNode } from './schema-node.pg.ts';
+import { withoutLearners } from '../../topology/index.ts';
+import { readTopology } from '../../topology/index.pg.ts';
 
 /** `role`: to become the schema node. The script and a label of the metrics have this name for it. */
 type Need = 'role' | 'permit';
@@ -89,9 +91,10 @@ async function serve(client: pg.Client, options: AsksOptions, stop: AbortSignal)
       client.query('update pgquorum_ddl.answer set obstacle = $1 where obstacle is distinct from $1', [text]),
   };
   const attempt = async (): Promise<void> => {
-    const peers = options.nodes.flatMap(({ name }) => (name === node.name ? [] : name));
+    const nodes = withoutLearners(await readTopology(client), options.nodes);
+    const peers = nodes.flatMap(({ name }) => (name === node.name ? [] : name));
     await waiting.onObstacle!(`the answer of node ${peers.join(' or ')} is outstanding`);
-    const addresses = options.nodes.map(({ address }) => address);
+    const addresses = nodes.map(({ address }) => address);
     await using cluster = await SchemaCluster.open(addresses, { waiting, answerWithinMs });
     if (need === 'role') await moveSchemaNode(cluster, { node: node.name }).then(() => answer(null));
     else await quiesceForStatements(cluster, node.name, () => answer(null).then(() => watching));

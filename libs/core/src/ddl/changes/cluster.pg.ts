@@ -3,10 +3,12 @@ import { TopologyStore } from '../../topology/index.pg.ts';
 import { edgesOn } from '../../nodes/index.pg.ts';
 import { edgesFor, openEdges } from '../../nodes/index.ts';
 import {
+  isLearner,
   nodeAddresses,
   nodeNamed,
   schemaChangesRevision,
   schemaChangesSetting,
+  withoutLearners,
   type SchemaChanges,
   type Topology,
 } from '../../topology/index.ts';
@@ -31,6 +33,8 @@ export interface Waiting {
 interface OpenOptions {
   readonly waiting?: Waiting;
   readonly answerWithinMs?: number;
+  /** Learners take no writes, so a migration neither closes them nor waits for them. They follow by themselves. */
+  readonly withLearners?: boolean;
 }
 
 /** SQL: the transactions that hold this lock. */
@@ -52,7 +56,7 @@ export const getsLocks = (work: Promise<unknown>): Promise<boolean> =>
   );
 
 export class SchemaCluster implements AsyncDisposable {
-  /** Sessions on the nodes with data. */
+  /** Sessions on the nodes that take part. */
   readonly sessions: Sessions<NodeAddress>;
   readonly names: readonly string[];
   readonly waiting: Waiting;
@@ -64,9 +68,10 @@ export class SchemaCluster implements AsyncDisposable {
     store: TopologyStore,
     topology: Topology,
     listed: readonly NodeAddress[],
-    { waiting = { withinMs: 30_000 }, ...connection }: OpenOptions,
+    { waiting = { withinMs: 30_000 }, withLearners = false, ...connection }: OpenOptions,
   ) {
-    const nodes = nodeAddresses(topology, listed).filter(({ name }) => nodeNamed(topology, name));
+    const all = nodeAddresses(topology, listed).filter(({ name }) => nodeNamed(topology, name));
+    const nodes = withLearners ? all : withoutLearners(topology, all);
     this.#store = store;
     this.#nodes = nodes;
     this.topology = topology;
@@ -83,6 +88,20 @@ export class SchemaCluster implements AsyncDisposable {
       await store[Symbol.asyncDispose]();
       throw cause;
     }
+  }
+
+  /** Throws unless this node can be the schema node. */
+  requireFull(name: string): void {
+    if (isLearner(this.topology, name))
+      throw refused(
+        `node ${name} is a learner and only serves reads: change the schema on node ` +
+          withoutLearners(this.topology, this.#nodes)
+            .map((node) => node.name)
+            .join(' or '),
+      );
+    if (!this.names.includes(name)) throw new PgquorumError('node_not_found', `node ${name}`);
+    if (nodeNamed(this.topology, name)?.change === 'leaving')
+      throw refused(`node ${name} is being removed or demoted: change the schema on another node`);
   }
 
   /** Reads the topology again. Throws if it has other nodes than those of the sessions. */

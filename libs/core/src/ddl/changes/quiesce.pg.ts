@@ -93,7 +93,8 @@ export async function whileQuiesced<T>(
   if (![undefined, 'all', `only:${node}`].includes(merge))
     throw invalid(`merge: must be all, or only:${node}, because the migration runs on that node`);
   for (const name of without)
-    if (!cluster.names.includes(name)) throw new PgquorumError('node_not_found', `node ${name}`);
+    if (nodeNamed(cluster.topology, name) === undefined)
+      throw new PgquorumError('node_not_found', `node ${name}`);
   await ensureSchemaNode(cluster, { node });
   const run: Run = { ...(await takingPart(cluster, node, without)), isAsked: false, merge };
   await cluster.place([run.origin, ...run.peers]);

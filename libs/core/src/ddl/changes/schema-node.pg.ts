@@ -11,6 +11,7 @@
  */
 import {
   followedNumber,
+  isLearner,
   lastSchemaNode,
   schemaChangesOf,
   schemaChangesRevision,
@@ -37,7 +38,7 @@ interface Move {
 /** The node that last was the schema node. If there is none, the oldest node. */
 export function defaultSchemaNode({ topology, names }: SchemaCluster): string {
   const last = lastSchemaNode(schemaChangesOf(topology));
-  return names.find((name) => name === last) ?? names[0]!;
+  return names.find((name) => name === last) ?? names.find((name) => !isLearner(topology, name))!;
 }
 
 /** Returns the schema node. If there is none, a node becomes it. */
@@ -48,8 +49,8 @@ export async function settleSchemaNode(nodes: readonly NodeAddress[]): Promise<s
   return node;
 }
 
-/** After a move of the writer: the new writer becomes the schema node, if the previous writer still is that. */
-export async function moveSchemaNodeWithWriter(
+/** Makes `to` the schema node, if `from` still is that: after a move of the writer, or before a demotion. */
+export async function replaceSchemaNode(
   nodes: readonly { readonly address: NodeAddress }[],
   { from, to }: Readonly<Record<'from' | 'to', string>>,
   stop: AbortSignal,
@@ -84,7 +85,7 @@ async function tryMove(cluster: SchemaCluster, { node, by, ...move }: Move): Pro
   const before = schemaChangesOf(cluster.topology);
   if (before === null && move.added === undefined)
     throw refused('schema changes are not replicated: run pgquorum schema-changes on <schema>');
-  if (!cluster.names.includes(node)) throw new PgquorumError('node_not_found', `node ${node}`);
+  cluster.requireFull(node);
   const from = cluster.names.find((name) => name === lastSchemaNode(before));
   const live = await (from === undefined
     ? cluster.sessions.onAll('one of them may have more schema changes')

@@ -2,7 +2,7 @@
 import type pg from 'pg';
 import { schemaChangesOf } from '../../topology/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode } from '../../platform/errors/error.ts';
 import { retry } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { quoteName } from '../../postgres/identifier.ts';
@@ -38,7 +38,7 @@ async function viewOf({ topology, sessions }: SchemaCluster): Promise<SchemaChan
 }
 
 export async function readSchemaChanges(nodes: readonly NodeAddress[]): Promise<SchemaChangesView> {
-  await using cluster = await SchemaCluster.open(nodes);
+  await using cluster = await SchemaCluster.open(nodes, { withLearners: true });
   return await viewOf(cluster);
 }
 
@@ -55,10 +55,10 @@ export async function replicateSchema(
   nodes: readonly NodeAddress[],
   wanted: WantedSchemaChanges,
 ): Promise<SchemaChangesView> {
-  await using cluster = await SchemaCluster.open(nodes);
+  await using cluster = await SchemaCluster.open(nodes, { withLearners: true });
   const before = schemaChangesOf(cluster.topology);
   const node = wanted.node ?? defaultSchemaNode(cluster);
-  if (!cluster.names.includes(node)) throw new PgquorumError('node_not_found', `node ${node}`);
+  cluster.requireFull(node);
   const added = [...new Set(wanted.schemas)].filter((name) => before?.schemas.includes(name) !== true);
   const schemas = [...(before?.schemas ?? []), ...added].toSorted();
   if (schemas.length === 0) throw invalid('schemas: name at least one');

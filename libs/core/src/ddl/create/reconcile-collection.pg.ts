@@ -284,7 +284,7 @@ async function create(client: pg.Client, decided: Live, context: Creating): Prom
 
 const pauseSql = `insert into pgquorum.pause as p (collection, origin, missed, code, reason)
   select $1, s.origin, true, 'position_lost', ${quoteText(createdWhileAbsent)}
-  from pgquorum.source s where s.log <> 'capture'
+  from pgquorum.full_source s
   on conflict (collection, origin, missed) do update set times = p.times + 1`;
 
 /** Runs the steps of the creation that need query results, and returns the remaining statements. */

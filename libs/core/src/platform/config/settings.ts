@@ -282,6 +282,13 @@ export const replicationSettings = {
     'What a node does when it keeps more WAL than the budget for a peer that is away: `keep` the WAL, or ' +
       '`release` it. After `release`, the peer is resynced when it returns.',
   ),
+  learnerWalBytesMax: setting(
+    'PGQUORUM_LEARNER_WAL_BYTES_MAX',
+    integer(1, 1e15),
+    2 ** 31,
+    'How much WAL a node keeps for a learner that is away. Beyond that, the learner is resynced when it returns.',
+    { unit: 'bytes' },
+  ),
   compression: setting(
     'PGQUORUM_COMPRESSION',
     z.enum(['none', 'gzip', 'zstd', 'lz4', 'snappy']),

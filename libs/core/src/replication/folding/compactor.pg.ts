@@ -93,7 +93,7 @@ const hasUnfoldedSql = 'exists (select from pgquorum.unfolded)';
  */
 const placeSql = `select n.number, ${confirmedSql} and ${hasUnfoldedSql} as listed,
     array(select m.number from pgquorum.member m where not m.spare and not m.retired and m.number <> n.number
-    order by m.number) as others
+    and not n.learners ? m.name order by m.number) as others
   from pgquorum.node n`;
 
 export interface CompactorOptions {

@@ -1,7 +1,7 @@
 /**
- * Runs on a node that was restored to an earlier state. Deletes the rows that the other nodes have deleted and purged
- * since. The tombstones are gone, so nothing else shows that these rows were deleted. The rows would stay on this node,
- * and an update of such a row would bring it back on all nodes.
+ * Runs on a node that was restored to an earlier state, or on a learner that was away. Deletes the rows that the other
+ * nodes have deleted and purged since. The tombstones are gone, so nothing else shows that these rows were deleted. The
+ * rows would stay on this node, and an update of such a row would bring it back on all nodes.
  *
  * The rule (model/versioning/purge.ts): a replica of the shard has merged everything under its purge horizon. So a key
  * was purged if the replica lacks it, and the key's clock `seen` on this node is under that horizon. `dropPurged` runs
@@ -34,6 +34,8 @@ export interface DropPurgedOptions {
   readonly client: pg.Client;
   /** Nodes whose identity is confirmed, which means that they were not restored themselves. */
   readonly peers: readonly pg.Client[];
+  /** Default: all shards of all collections. */
+  readonly only?: { readonly collection: string; readonly shards: readonly number[] };
   readonly logger: Logger;
   readonly signal: AbortSignal;
 }
@@ -48,25 +50,26 @@ const againMs = 100;
 
 /** Safe to repeat. */
 export async function dropPurged(options: DropPurgedOptions): Promise<void> {
-  const { client, peers, logger } = options;
+  const { client, peers, only, logger } = options;
   for (const { table, epoch } of await listCollections(client)) {
     const collection = table.collection;
+    if (collection !== (only?.collection ?? collection)) continue;
     const done = new Map<number, Clock>();
     for (const peer of peers)
       for (const held of await heldShards(peer, collection, epoch)) {
         const before = done.get(held.shard) ?? emptyClock;
-        if (includes(before, held.clock)) continue;
+        if (includes(before, held.clock) || only?.shards.includes(held.shard) === false) continue;
         done.set(held.shard, join(before, held.clock));
         const { keys, kept } = await dropShard(options, peer, { table, ...held });
         if (keys > 0)
           logger.info(
             { collection, shard: held.shard, keys },
-            'deleted keys that the other nodes have purged since the backup of this database',
+            'deleted keys that the other nodes have purged, and whose deletes this database has missed',
           );
         if (kept.rows > 0)
           logger.error(
             { err: kept.reason, collection, shard: held.shard, rows: kept.rows },
-            'rows that other nodes have deleted and purged have returned with the backup of this database, and ' +
+            'rows that other nodes have deleted and purged are still in this database, and ' +
               'cannot be deleted: delete them by hand',
           );
       }

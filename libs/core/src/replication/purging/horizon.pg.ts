@@ -63,13 +63,14 @@ export async function readHorizon(
   return rows[0] === undefined ? null : { clock: rows[0].clock, hlc: BigInt(rows[0].hlc) as HlcValue };
 }
 
-/** Returns the greatest counter of each retired node number that the tombstones of the shard have seen. */
+/** Returns the greatest counter that the tombstones of the shard have seen, of each retired number and each learner. */
 export async function readRetiredCounters(client: pg.ClientBase, { table, shard }: ShardOf): Promise<Clock> {
   const { rows } = await client.query<{ clock: Clock | null }>(
     `select jsonb_object_agg(s.number, s.counter) as clock from (
        select m.number, max((coalesce(v.seen, v.clock) ->> m.number::text)::bigint) as counter
        from ${versionTable(table)} v, pgquorum.member m
-       where v.shard = $1 and v.deleted and m.retired and exists (select from pgquorum.member where retired)
+       where v.shard = $1 and v.deleted and (m.retired or m.number in (select l.number from pgquorum.learner l))
+         and exists (select from pgquorum.member where retired union all select from pgquorum.learner)
        group by m.number) s
      where s.counter is not null`,
     [shard],

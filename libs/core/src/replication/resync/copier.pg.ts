@@ -49,6 +49,7 @@ import { copySetAside } from '../copy/set-aside.pg.ts';
 import { MissedCollections, ofCollection } from './missed-collections.pg.ts';
 import { rangesToCopy } from './prepare-edge.ts';
 import { hasFieldsSql } from '../../model/columns/state.ts';
+import { dropPurged } from '../purging/drop-purged.pg.ts';
 
 export interface CopierOptions {
   readonly cluster: string;
@@ -141,6 +142,11 @@ interface Pass {
 
 type CopierParts = CopierOptions & { readonly missed: MissedCollections };
 
+type Roles = Readonly<Record<'fromLearner' | 'toLearner', boolean>>;
+
+const rolesSql = `select $1 in (select l.number from pgquorum.learner l) as "fromLearner",
+  n.learners ? n.name as "toLearner" from pgquorum.node n`;
+
 /** Saves the progress of a collection. Returns false if this copy is no longer needed. */
 type SaveProgress = (step: CopyStep) => Promise<boolean>;
 
@@ -158,12 +164,17 @@ class Copier {
 
   async run(resync: Resync, signal: AbortSignal): Promise<void> {
     const { logger } = this.#options;
+    const { fromLearner, toLearner } = (await this.#control.query<Roles>(rolesSql, [this.#id.origin]))
+      .rows[0]!;
+    // A learner may have rows that the full nodes have purged. If it has writes that they lack, anti-entropy copies them.
+    if (fromLearner) return void (await finishResync(this.#control, this.#id, resync.startedAt));
 
     const wentBack = await this.#wentBack();
     if (wentBack) await this.#options.ownTopicApplied?.(signal);
     await runMissedSchemaChanges({ ...this.#options, control: this.#control, signal });
     await using copy = await this.#open(signal);
     await copyRecords(copy.client, this.#control, signal);
+    if (toLearner) await dropPurged({ client: this.#control, peers: [copy.client], logger, signal });
     if (wentBack) await this.#copySetAside(signal);
     if (!(await this.#copyAll(resync, copy, signal))) return;
     const republished = await republishFormer(this.#control, signal);

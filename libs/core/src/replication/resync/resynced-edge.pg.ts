@@ -30,9 +30,18 @@ import { prepareEdge, type EdgeEnds, type EdgeSource, type HeldShards } from './
 export interface ResyncedEdgeOptions extends EdgeOptions {
   /** Finds a position to continue from. Everything that the origin commits later arrives by the log. */
   readonly pinPosition: (source: SourceState, wait: PinOptions) => Promise<PinnedPosition>;
+  /**
+   * A learner gives up a position that is older than this, because the full nodes may have purged rows that the old
+   * changes write. If it merged two such changes, or ran a foreign key's action, that write would bring the row back.
+   */
+  readonly learnerPositionMs?: number;
   /** Called when the edge starts or loses its position, with whether it is in a resync. */
   readonly onResync?: (resyncing: boolean) => void;
 }
+
+const isOutdatedSql = `select from pgquorum.node n, pgquorum.full_source s join pgquorum.progress p using (origin, log)
+  where n.learners ? n.name and s.origin = $1 and s.log = $2
+    and p.commit_time < clock_timestamp() - $3 * interval '1 millisecond'`;
 
 /** Runs the edge like runEdge, and begins a resync if its position is lost. */
 export async function runResyncedEdge(options: ResyncedEdgeOptions, signal: AbortSignal): Promise<void> {
@@ -43,6 +52,9 @@ export async function runResyncedEdge(options: ResyncedEdgeOptions, signal: Abor
     const now = await readSourceState(control, id);
     options.onResync?.(now?.state === 'resync');
     synced = now?.synced ?? null;
+    const values = [id.origin, id.log, options.learnerPositionMs ?? null];
+    if ((await control.query(isOutdatedSql, values)).rowCount === 1)
+      throw new PgquorumError('position_lost', 'this learner was away for longer than tombstones are kept');
   };
   try {
     await runEdge({ ...options, prepare }, signal);

@@ -53,7 +53,7 @@ export const syncWork =
 /** Begins a resync on each edge into the node. An edge that is already in a resync copies everything anyway. */
 async function begin(client: pg.Client, job: JobHandle<SyncJob>): Promise<Checkpoint> {
   const { rows } = await client.query<{ origin: number; log: string }>(
-    `select origin, log from pgquorum.source where log <> 'capture' and state <> 'creating' order by origin`,
+    `select origin, log from pgquorum.full_source where state <> 'creating' order by origin`,
   );
   for (const { origin, log } of rows)
     await beginResync(client, {

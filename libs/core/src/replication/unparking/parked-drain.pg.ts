@@ -67,7 +67,7 @@ const laggingMs = 120_000;
  * counts as lag too: a clock was set back, so that time proves nothing.
  */
 const laggingSql = `exists (select from pgquorum.pause)
-  or exists (select from pgquorum.source s where s.log <> 'capture' and (s.state <> 'ready' or not exists (
+  or exists (select from pgquorum.full_source s where (s.state <> 'ready' or not exists (
     select from pgquorum.progress p where p.origin = s.origin and p.log = s.log
       and p.commit_time > clock_timestamp() - interval '${laggingMs} milliseconds'
       and p.commit_time < clock_timestamp() + interval '${laggingMs} milliseconds')))`;

@@ -5,6 +5,8 @@
  * nodes disagree for a while on which nodes are reachable, some shards are compared twice, which does no harm.
  *
  * In a sharded collection, each shard is compared by one of its replicas. The other nodes are asked only for purging.
+ *
+ * Full nodes leave out the learners, so that none of them can delay a purge. A learner compares all of its shards.
  */
 import type pg from 'pg';
 import { versionTable } from '../../tables/trigger.ts';
@@ -19,7 +21,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { AbsentCollectionError } from '../apply/target/target.pg.ts';
 import { CollectionPass } from './collection-pass.pg.ts';
-import { Purger, type PurgeBlocker, type PurgerOptions } from './purge.pg.ts';
+import { PurgeFollower, Purger, type PurgeBlocker, type PurgerOptions } from './purge.pg.ts';
 import { emptyReport, kindsText, type Report } from './report.ts';
 import { compareSmall } from './small-collections.pg.ts';
 import { allDueShards, dueShards, recordVerified, verifiedSince } from './verified.pg.ts';
@@ -27,7 +29,9 @@ import { allDueShards, dueShards, recordVerified, verifiedSince } from './verifi
 export interface AntiEntropyOptions {
   readonly cluster: string;
   readonly me: ClusterNode;
+  /** The full nodes, and `me`. */
   readonly nodes: readonly ClusterNode[];
+  readonly isLearner?: boolean;
   /** The maximum number of versions compared per second. */
   readonly rowsPerSecond: number;
   /** The minimum time between two comparisons of a shard. */
@@ -105,16 +109,17 @@ interface Place {
   readonly collection: string;
 }
 
-/** Divides the shards among `nodes`, and returns those that the node named `own` verifies. */
+/** Divides the shards among `nodes`, and returns those that this node verifies. */
 function shareOf(
   { shards, map }: Pick<Due, 'shards' | 'map'>,
   nodes: readonly { readonly name: string }[],
-  own: string,
+  { me, isLearner }: Pick<AntiEntropyOptions, 'me' | 'isLearner'>,
 ): number[] {
+  if (isLearner === true) return map === undefined ? [...shards] : [];
   const names = nodes.map(({ name }) => name);
   return shards.filter((shard) => {
     const replicas = map?.[shard]!.replicas.filter((name) => names.includes(name)) ?? names;
-    return replicas[shard % replicas.length] === own;
+    return replicas[shard % replicas.length] === me.name;
   });
 }
 
@@ -139,7 +144,7 @@ async function dueCollections(options: AntiEntropyOptions, client: pg.Client): P
     );
     const sinceMs = monotonicMs() - (options.openedMs?.get(name) ?? -Infinity);
     const checksAllNodes = sinceMs >= (options.areAllUp === true ? Infinity : othersEveryMs);
-    const possible = checksAllNodes ? shards : shareOf({ shards, map }, options.nodes, options.me.name);
+    const possible = checksAllNodes ? shards : shareOf({ shards, map }, options.nodes, options);
     return possible.length === 0 ? [] : [{ table, shards, map }];
   });
 }
@@ -155,9 +160,13 @@ async function verifySmall(
 ): Promise<{ compared: number; left: Due[] }> {
   const tables = due.flatMap(({ table, map }) => (map === undefined ? table : []));
   if (tables.length === 0) return { compared: 0, left: [...due] };
-  const { nodes, equal } = await compareSmall(options, tables, signal);
+  const { nodes, equal } = await compareSmall(
+    { ...options, ...(options.isLearner && { me: null }) },
+    tables,
+    signal,
+  );
   const complete = nodes.length === options.nodes.length;
-  const mine = (shards: readonly number[]): number[] => shareOf({ shards }, nodes, options.me.name);
+  const mine = (shards: readonly number[]): number[] => shareOf({ shards }, nodes, options);
   const done = due.filter(({ table }) => equal.has(table.collection));
   const found = done.flatMap(({ table: { collection }, shards }) =>
     mine(shards).map((shard) => ({ collection, shard, complete, differences: 0 })),
@@ -194,20 +203,32 @@ async function verifySome(
   const report = emptyReport();
   const repair = { kind: 'merge' } as const;
   await using pass = await CollectionPass.open(
-    { ...options, nodes, collection, deep: false, repair, mergeOpen: false, silentMs, signal },
+    {
+      ...options,
+      nodes,
+      collection,
+      deep: false,
+      repair,
+      mergeOpen: false,
+      silentMs,
+      mayBeAlone: nodes.length === 1,
+      signal,
+    },
     report,
   );
-  const share = shareOf({ shards: all, map: now.map }, pass.nodes, me.name);
+  const share = shareOf({ shards: all, map: now.map }, pass.nodes, options);
   const shards = await dueShards(client, { ...asked, shards: share, limit: shardsPerPass });
   const home = pass.nodes.find((node) => node.name === me.name);
   if (shards.length > 0 && home !== undefined) {
     const purging = { ...options, collection, home, nodes: pass.nodes, graceMs, logger, signal };
-    const purger = !pass.complete ? unreachable : nodes === options.nodes ? await Purger.begin(purging) : 0;
+    const begin = () =>
+      options.isLearner === true ? PurgeFollower.begin(purging, shards) : Purger.begin(purging);
+    const purger = !pass.complete ? unreachable : nodes === options.nodes ? await begin() : 0;
     const equal: number[] = [];
     for (const shard of shards)
       if (await compareShard({ ...options, pass, report, client, collection }, shard, signal))
         equal.push(shard);
-    const purged = purger instanceof Purger ? await purger.finish(equal) : purger;
+    const purged = typeof purger === 'object' && 'finish' in purger ? await purger.finish(equal) : purger;
     const waits = typeof purged === 'number' ? null : purged;
     options.onPurging?.(collection, waits);
     if (typeof purged === 'number' && purged > 0) options.onPurged?.(collection, purged);
@@ -226,12 +247,12 @@ async function nodesToAsk(
   client: pg.Client,
   { name: collection, table, map }: CollectionRow,
 ): Promise<readonly ClusterNode[]> {
-  if (map === undefined) return nodes;
+  if (map === undefined || nodes.length === 1) return nodes;
   const peers = new Set(map.flatMap(({ replicas }) => (replicas.includes(me.name) ? replicas : [])));
   // A comparison needs two nodes, even if there is one replica.
   if (peers.size < 2) peers.add(nodes.find(({ name }) => name !== me.name)!.name);
   if (peers.size === nodes.length) return nodes;
-  const share = shareOf({ shards: shardsOf(table), map }, nodes, me.name);
+  const share = shareOf({ shards: shardsOf(table), map }, nodes, { me });
   const next = await dueShards(client, { collection, intervalMs, shards: share, limit: shardsPerPass });
   const tombstones = await client.query(
     `select from ${versionTable(table)} v where v.shard = any ($1) and v.deleted limit 1`,

@@ -58,6 +58,8 @@ export interface PassOptions {
    * at once.
    */
   readonly silentMs?: number;
+  /** One node is enough. The only full node of a cluster has nobody to compare with, but must purge. */
+  readonly mayBeAlone?: boolean;
 }
 
 export interface RefusedRow extends RefusedState {
@@ -131,7 +133,7 @@ export class CollectionPass implements AsyncDisposable {
       const { repair } = options;
       if (repair.kind === 'prefer' && !nodes.some((node) => node.name === repair.node))
         throw new PgquorumError('node_unreachable', `node ${repair.node}, whose rows are preferred`);
-      if (nodes.length < 2)
+      if (nodes.length < (options.mayBeAlone === true ? 1 : 2))
         throw new PgquorumError(
           'node_unreachable',
           `only ${nodes.length} of the nodes to compare can be reached`,

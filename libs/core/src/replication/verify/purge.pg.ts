@@ -4,8 +4,8 @@
  * show that every node has applied all writes up to certain counters, and the comparison shows that none of them was
  * lost on the way.
  *
- * Nothing is purged while a member is unreachable, while a log is not caught up, or while the collection has parked
- * changes or dead letters.
+ * Nothing is purged while a full node is unreachable, while a log is not caught up, or while the collection has parked
+ * changes or dead letters. Learners take no part: each follows later, by itself (`PurgeFollower`).
  */
 import type pg from 'pg';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -29,12 +29,13 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { saveRounds, readRounds } from './verified.pg.ts';
 import type { VerifyNode } from './verify-node.pg.ts';
+import { dropPurged } from '../purging/drop-purged.pg.ts';
 
 export interface PurgerOptions {
   readonly collection: string;
   /** The node whose replicator runs this. It stores the rounds. */
   readonly home: VerifyNode;
-  /** Must be all members of the cluster. */
+  /** Must be all full nodes of the cluster, and `home`. */
   readonly nodes: readonly VerifyNode[];
   readonly graceMs: number;
   readonly logger: Logger;
@@ -89,7 +90,7 @@ export class Purger {
 
   /** Call this before the shards are compared. */
   static async begin(options: PurgerOptions): Promise<Purger | PurgeBlocker> {
-    const { nodes, collection, signal, catchUpMs = catchUpMsDefault } = options;
+    const { nodes, signal } = options;
     if (!(await areAllMembers(options)))
       return {
         waits: 'membership',
@@ -97,19 +98,7 @@ export class Purger {
       };
     const merged = await readCounters(nodes, signal);
     if ('waits' in merged) return merged;
-    const behind = await drain(logsOf(nodes), logsOf(nodes), {
-      collections: [collection],
-      withinMs: catchUpMs,
-      signal,
-    });
-    if (behind.length > 0) return reasonOf(nodes, behind);
-    for (const { client, node } of nodes) {
-      const put = await client.query('select from pgquorum.dead_letter where collection = $1 limit 1', [
-        collection,
-      ]);
-      if (put.rows.length > 0) return { waits: 'dead-letters', detail: `${node.name} has dead letters` };
-    }
-    return new Purger(options, merged.counters);
+    return (await whyNotMerged(options, nodes)) ?? new Purger(options, merged.counters);
   }
 
   /**
@@ -203,12 +192,8 @@ export class Purger {
   async #delete({ shard, clock, rounds }: Raised): Promise<number> {
     const { collection, home, nodes, logger, signal } = this.#options;
     const deleted: number[] = [];
-    for (const { client, table } of nodes) {
-      let gone = 0;
-      for (let step = rowsPerStep; step === rowsPerStep; gone += step) {
-        signal.throwIfAborted();
-        step = await deleteTombstones(client, { table, shard, clock, limit: rowsPerStep });
-      }
+    for (const node of nodes) {
+      const gone = await deleteAll(node, { shard, clock }, signal);
       deleted.push(gone);
       if (gone > 0) failpoint('purge-tombstones-deleted');
     }
@@ -224,10 +209,96 @@ export class Purger {
   }
 }
 
-/** Whether `nodes` are exactly the members of the cluster, and none of them has changed its node number. */
+type Horizon = Pick<Raised, 'shard' | 'clock' | 'epoch'>;
+
+/** The published horizons of these shards that the node has not reached. */
+const aheadSql = `select t.shard, t.clock, t.epoch::text from pgquorum.topology_horizon t
+  left join pgquorum.horizon h on h.collection = t.collection and h.shard = t.shard
+  where t.collection = $1 and t.shard = any ($2) and not pgquorum.clock_includes(coalesce(h.clock, '{}'), t.clock)`;
+
+/**
+ * Brings a learner up to the horizons that the full nodes have published. It needs the same two proofs as a purge. The
+ * learner may have missed tombstones that are gone now, so it first deletes the rows that the others have purged.
+ */
+export class PurgeFollower {
+  readonly #options: PurgerOptions;
+  readonly #horizons: readonly Horizon[];
+
+  private constructor(options: PurgerOptions, horizons: readonly Horizon[]) {
+    this.#options = options;
+    this.#horizons = horizons;
+  }
+
+  /** Call this before the shards are compared. */
+  static async begin(
+    options: PurgerOptions,
+    shards: readonly number[],
+  ): Promise<PurgeFollower | PurgeBlocker> {
+    const { collection, home, nodes } = options;
+    const { rows } = await home.client.query<Horizon>(aheadSql, [collection, shards]);
+    if (rows.length > 0) {
+      const blocker = await whyNotMerged(options, [home]);
+      if (blocker !== null) return blocker;
+      const peers = nodes.flatMap(({ client }) => (client === home.client ? [] : client));
+      const only = { collection, shards: rows.map(({ shard }) => shard) };
+      await dropPurged({ ...options, client: home.client, peers, only });
+    }
+    return new PurgeFollower(
+      options,
+      rows.map((row) => ({ ...row, epoch: BigInt(row.epoch) })),
+    );
+  }
+
+  /** `shards` must have been found equal on all nodes since `begin`. Returns the number of purged tombstones. */
+  async finish(shards: readonly number[]): Promise<number> {
+    const { home, signal } = this.#options;
+    let purged = 0;
+    for (const { shard, clock, epoch } of this.#horizons) {
+      if (!shards.includes(shard)) continue;
+      await raiseHorizon(home.client, { table: home.table, shard }, clock, epoch);
+      purged += await deleteAll(home, { shard, clock }, signal);
+    }
+    return purged;
+  }
+}
+
+/** Waits until the targets have merged all that the nodes have committed. Returns null if they have. */
+async function whyNotMerged(
+  { nodes, collection, signal, catchUpMs = catchUpMsDefault }: PurgerOptions,
+  targets: readonly VerifyNode[],
+): Promise<PurgeBlocker | null> {
+  const behind = await drain(logsOf(nodes), logsOf(targets), {
+    collections: [collection],
+    withinMs: catchUpMs,
+    signal,
+  });
+  if (behind.length > 0) return reasonOf(nodes, behind);
+  for (const { client, node } of targets) {
+    const put = await client.query('select from pgquorum.dead_letter where collection = $1 limit 1', [
+      collection,
+    ]);
+    if (put.rows.length > 0) return { waits: 'dead-letters', detail: `${node.name} has dead letters` };
+  }
+  return null;
+}
+
+async function deleteAll(
+  { client, table }: VerifyNode,
+  under: Omit<Horizon, 'epoch'>,
+  signal: AbortSignal,
+): Promise<number> {
+  let gone = 0;
+  for (let step = rowsPerStep; step === rowsPerStep; gone += step) {
+    signal.throwIfAborted();
+    step = await deleteTombstones(client, { ...under, table, limit: rowsPerStep });
+  }
+  return gone;
+}
+
+/** Whether `nodes` are exactly the full nodes of the cluster, and none of them has changed its node number. */
 async function areAllMembers({ home, nodes }: PurgerOptions): Promise<boolean> {
   const members = await home.client.query<{ number: number }>(
-    'select number from pgquorum.member where not spare and not retired',
+    'select number from pgquorum.member where not spare and not retired except select number from pgquorum.learner',
   );
   const known = new Set(nodes.map(({ node }) => node.number as number));
   if (members.rows.length !== known.size || members.rows.some((row) => !known.has(row.number))) return false;

@@ -81,9 +81,11 @@ async function readPage(source: pg.Client, after: number): Promise<SchemaChangeR
   return rows.map(({ json }) => parseSchemaChange(json));
 }
 
+/** The edge that delivers the schema changes of the node $1. A full node waits for no edge from a demoted node. */
 const edgeSql = `select s.log from pgquorum.source s join pgquorum.member m on m.number = s.origin
   where m.name = $1 and s.log <> 'capture' and not m.retired and m.change is distinct from 'lost'
-    and not (s.log = 'wal' and m.name = any ($2))`;
+    and not (s.log = 'wal' and m.name = any ($2))
+    and (select n.learners ? n.name or not n.learners ? m.name from pgquorum.node n)`;
 
 /**
  * Returns when the target has this schema change. Waits if another edge will deliver the change; otherwise runs the
@@ -101,6 +103,7 @@ export async function obtain(change: SchemaChangeRow, options: CatchUpOptions): 
   }
   if ((await readSchemaNumber(control)) < change.number - 1)
     await runMissedSchemaChanges(options, change.number - 1);
+  await awaitEarlierRows(change, options);
   const session = await openSchemaSession({ node: target.address });
   try {
     await beginSchemaTransaction(session.client);
@@ -110,6 +113,46 @@ export async function obtain(change: SchemaChangeRow, options: CatchUpOptions): 
   } finally {
     await session.close();
   }
+}
+
+/** On a learner: records that the edge has applied all rows before this schema change of another node. */
+export const noteReached = (
+  { number }: SchemaChangeRow,
+  { origin, control }: CatchUpOptions,
+): Promise<unknown> =>
+  control.query(
+    `update pgquorum.source s set schema_reached = $2 from pgquorum.node n
+      where n.learners ? n.name and s.origin = $1 and s.schema_reached < $2`,
+    [origin.number, number],
+  );
+
+/**
+ * On a learner: a node other than $1 and $2 whose log has not arrived at the schema change $3. An edge in a resync has
+ * no old rows, because it copies the present ones.
+ */
+const unreachedSql = `select t.name from pgquorum.node n, pgquorum.full_source s
+  join pgquorum.topology_node t on t.number = s.origin and t.state <> 'lost' and t.liveness <> 'down'
+  where n.learners ? n.name and t.name not in ($1, $2) and s.state = 'ready' and s.schema_reached < $3 limit 1`;
+
+/**
+ * A migration drains the logs into the full nodes before it changes a table, but not into a learner. A row of the old
+ * form that arrived there afterwards would miss the change, such as `using price * 100`. So a learner runs a schema
+ * change only when the logs of all other nodes have arrived at it.
+ */
+export async function awaitEarlierRows(change: SchemaChangeRow, options: CatchUpOptions): Promise<void> {
+  const { origin, control, signal } = options;
+  let unreached: string | undefined;
+  const areApplied = async (): Promise<boolean> => {
+    const { rows } = await control.query<{ name: string }>(unreachedSql, [
+      origin.name,
+      change.node,
+      change.number,
+    ]);
+    unreached = rows[0]?.name;
+    return unreached === undefined || hasSchemaChange(control, change);
+  };
+  if (!(await until(areApplied, { ...otherEdge, signal })))
+    throw awaited(change, `the edge from node ${unreached}`);
 }
 
 /** Finds a table that differs from the fingerprint of its last schema change. Returns no row if all tables match. */

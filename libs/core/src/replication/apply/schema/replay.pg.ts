@@ -24,7 +24,13 @@ import type { ApplyCounts } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { applyTransaction } from '../transaction/transaction.pg.ts';
 import { writeProgress, type ProgressWrite } from '../transaction/write-progress.pg.ts';
-import { runMissedSchemaChanges, obtain, type CatchUpOptions } from './catch-up.pg.ts';
+import {
+  awaitEarlierRows,
+  noteReached,
+  obtain,
+  runMissedSchemaChanges,
+  type CatchUpOptions,
+} from './catch-up.pg.ts';
 import {
   awaited,
   beginSchemaTransaction,
@@ -55,12 +61,13 @@ interface OpenTransaction {
 }
 
 /**
- * Finds parked changes of the origin $1 for the tables $2. A schema change must wait for them. Paused collections do
- * not count: their changes do not fit the table, and are fetched again when the table is the same on both nodes.
+ * Finds parked changes of the origin $1 for the tables $2; on a learner, those of all origins. A schema change must wait
+ * for them. Paused collections do not count: their changes do not fit the table, and are fetched again when the table is the same on both nodes.
  */
 const parkedSql = `select c.name from pgquorum.collection c
   where format('%I.%I', c.table_schema, c.table_name) = any($2::text[])
-  and exists (select from pgquorum.parked p where p.collection = c.name and p.origin = $1 and p.transaction > 0)
+  and exists (select from pgquorum.parked p where p.collection = c.name and p.transaction > 0
+    and (p.origin = $1 or (select n.learners ? n.name from pgquorum.node n)))
   and not exists (select from pgquorum.pause u where u.collection = c.name and u.origin = $1 and not u.missed)`;
 
 /**
@@ -126,8 +133,10 @@ export class SchemaReplay {
         );
         continue;
       }
-      if (row.node !== this.#options.origin.name && this.#open === null) await obtain(row, this.#options);
-      else {
+      if (row.node !== this.#options.origin.name && this.#open === null) {
+        await noteReached(row, this.#options);
+        await obtain(row, this.#options);
+      } else {
         if (this.#open === null) await this.#begin(row);
         await this.#applyRows(rows, batch);
         rows = [];
@@ -143,9 +152,11 @@ export class SchemaReplay {
    * Begins the transaction. Missing earlier schema changes are obtained first, so that the transaction holds no locks
    * while it waits for them.
    */
-  async #begin({ number }: SchemaChangeRow): Promise<void> {
+  async #begin(row: SchemaChangeRow): Promise<void> {
+    const { number } = row;
     if ((await readSchemaNumber(this.#options.control)) < number - 1)
       await runMissedSchemaChanges(this.#options, number - 1);
+    await awaitEarlierRows(row, this.#options);
     await this.#transaction();
   }
 
