@@ -22,8 +22,6 @@ import type {
   DecisionPage,
   Job,
   MoveRequest,
-  NewLearner,
-  NodeRole,
   RebalanceMode,
   RebalanceModeRequest,
   RebalancePlan,
@@ -161,17 +159,6 @@ export class Cluster extends ClusterCalls {
   }: CallOptions & { readonly timeoutMs?: number } = {}): Promise<Stable> {
     const request = requestTo(routes.waitForStable, {}, { query: { timeoutMs } });
     return this.transport.json(request, waiting(timeoutMs, options));
-  }
-
-  /** Makes a node a learner, which has no vote. With a `url`, starts a job that adds a new node as a learner. */
-  addLearner(learner: NewLearner & { readonly url: string }, options?: CallOptions): Promise<StartedJob>;
-  addLearner(
-    learner: { readonly name: string; readonly url?: undefined },
-    options?: CallOptions,
-  ): Promise<NodeRole>;
-  addLearner(body: NewLearner, options?: CallOptions): Promise<NodeRole | StartedJob> {
-    const repeatable = body.url === undefined;
-    return this.transport.json(requestTo(routes.addLearner, {}, { body, repeatable }), options);
   }
 
   /** Resolves when the node is the open writer. */

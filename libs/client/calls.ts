@@ -58,7 +58,7 @@ export const routes = {
   listDecisions: { method: 'GET', path: '/v1/cluster/history', repeatable: true },
   waitForStable: { method: 'GET', path: '/v1/cluster/stable', repeatable: false },
   addLearner: { method: 'POST', path: '/v1/cluster/learners', repeatable: false },
-  removeLearner: { method: 'DELETE', path: '/v1/cluster/learners/{name}', repeatable: true },
+  removeLearner: { method: 'DELETE', path: '/v1/cluster/learners/{name}', repeatable: false },
   addWitness: { method: 'POST', path: '/v1/cluster/witness', repeatable: true },
   removeWitness: { method: 'DELETE', path: '/v1/cluster/witness/{name}', repeatable: false },
   getVersions: { method: 'GET', path: '/v1/cluster/versions', repeatable: true },
@@ -387,8 +387,13 @@ export class ClusterCalls extends Calls {
     return this.transport.json(requestTo(routes.resumeVoters), options);
   }
 
-  /** Lets a learner vote again. It stays in the cluster. */
-  removeLearner(name: string, options?: CallOptions): Promise<Api.NodeRole> {
+  /** Makes a node a learner, which only serves reads. With a url, adds a new node as a learner. */
+  addLearner(body: Api.NewLearner, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.addLearner, {}, { body }), options);
+  }
+
+  /** Promotes a learner to a full node, when it has caught up. */
+  removeLearner(name: string, options?: CallOptions): Promise<Api.StartedJob> {
     return this.transport.json(requestTo(routes.removeLearner, { name }), options);
   }
 

@@ -1138,17 +1138,17 @@ export interface NewLearner {
   readonly allow?: { readonly sequences?: boolean };
 }
 
+export interface NewWitness {
+  readonly name: string;
+  readonly url: string;
+  readonly zone?: string;
+}
+
 export interface NodeRole {
   readonly name: string;
   readonly role: 'voter' | 'learner' | 'witness';
   /** A topology with this index has the role. */
   readonly index: number;
-}
-
-export interface NewWitness {
-  readonly name: string;
-  readonly url: string;
-  readonly zone?: string;
 }
 
 export interface Versions {

@@ -61,6 +61,8 @@ const applyLog =
         wholeBytesMax: settings.wholeTransactionBytesMax,
         syncIntervalMs: settings.syncIntervalMs,
         idleProgressMs,
+        // With less, an ordinary restart would begin a resync.
+        learnerPositionMs: Math.max(settings.tombstoneGraceMs, 30_000),
         logger: logger.child({ edge: `${origin.name} ${target.name}` }),
         onHealthy: healthy,
         pinPosition: (source, wait) => notePosition(r, { origin, target, log, source }, wait),
@@ -126,12 +128,21 @@ export const applyParked =
       signal,
     );
 
+/** A node drops the slot of any peer that is away, if it keeps more WAL than this. */
+export const releasedAboveBytes = ({ walBudgetBytes, walBudgetPolicy }: Replication['settings']): number =>
+  walBudgetBytes > 0 && walBudgetPolicy === 'release' ? walBudgetBytes : Infinity;
+
 export const releaseWal =
-  ({ settings, nodes, logger }: Replication) =>
+  ({ settings, nodes, view, logger }: Replication) =>
   (schedule: Schedule, origin: ClusterNode): Promise<void> => {
-    const { cluster, walBudgetBytes: budgetBytes } = settings;
+    const { cluster, learnerWalBytesMax } = settings;
+    const budgetOf = (peer: string): number =>
+      Math.min(
+        releasedAboveBytes(settings),
+        view.nodes.byName(peer)?.isLearner ? learnerWalBytesMax : Infinity,
+      );
     return runWalBudget(
-      { cluster, origin, nodes, budgetBytes, logger: logger.child({ node: origin.name }) },
+      { cluster, origin, nodes, budgetOf, logger: logger.child({ node: origin.name }) },
       schedule,
     );
   };

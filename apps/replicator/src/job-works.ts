@@ -3,6 +3,7 @@ import {
   addReplicaWork,
   preflightJob,
   preflightWork,
+  promoteWork,
   removeReplicaWork,
   resizeWork,
   type RemoveWorkOptions,
@@ -11,7 +12,7 @@ import { indexJob, indexWork } from '#core/ddl/index.pg.ts';
 import { bulkDecisionJob, bulkDecisionWork } from '#core/conflicts/index.pg.ts';
 import { changeRowsWork, deleteRowsJob, patchRowsJob } from '#core/rows/index.pg.ts';
 import type { JobWorks } from '#core/jobs/job.ts';
-import { addReplicaJob, removeReplicaJob, resizeJob } from '#core/topology/index.ts';
+import { addReplicaJob, promoteJob, removeReplicaJob, resizeJob } from '#core/topology/index.ts';
 import {
   changeFactorWork,
   moveWork,
@@ -63,6 +64,7 @@ export function jobWorks(r: Replication): JobWorks {
     ...indexJob.runBy(indexWork),
     ...moveJob.runBy(moveWork(shards)),
     ...preflightJob.runBy(preflightWork(needs)),
+    ...promoteJob.runBy(promoteWork({ cluster, logger, limiters })),
     ...removeReplicaJob.runBy(works.remove),
     ...resizeJob.runBy(resizeWork(works)),
     ...changeFactorJob.runBy(changeFactorWork(shards)),

@@ -12,9 +12,15 @@ import { runRecovery, type TransactionEvent } from '#core/two-phase/index.ts';
 import { postgresDecisions } from '#core/two-phase/index.pg.ts';
 import { samplePeriodMs } from '#core/health/index.ts';
 import { watchReplication } from '#core/health/index.pg.ts';
-import { ShardPlacement, witnessesOf, type TopologyNode } from '#core/topology/index.ts';
+import {
+  isLearner,
+  ShardPlacement,
+  withoutLearners,
+  witnessesOf,
+  type TopologyNode,
+} from '#core/topology/index.ts';
 import { runCompactor, runReferenceChecks } from '#core/replication/index.pg.ts';
-import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
+import { applyChanges, applyParked, copyMissed, releasedAboveBytes, releaseWal } from './edges.ts';
 import { feedTopic } from './feeds.ts';
 import { runHousekeeping } from './housekeeping.ts';
 import {
@@ -239,8 +245,9 @@ const ofNode: readonly LoopKind<[ClusterNode]>[] = [
     name: 'wal-budget',
     everyMs: 2000,
     does: 'drops slots whose unread WAL exceeds the budget',
-    when: ({ log, isMoved, settings }) =>
-      (log === 'wal' || isMoved) && settings.walBudgetBytes > 0 && settings.walBudgetPolicy === 'release',
+    when: ({ log, isMoved, settings, nodes, topology }) =>
+      (log === 'wal' || isMoved) &&
+      (releasedAboveBytes(settings) < Infinity || nodes.some(({ name }) => isLearner(topology, name))),
     run: releaseWal,
   },
   {
@@ -361,7 +368,7 @@ function recoverTransactions({ view, members, logger, metrics }: Replication) {
 }
 
 function resolveClashes({ nodes, view, settings, logger, metrics }: Replication) {
-  const clashes = new Clashes(settings.cluster, () => nodes);
+  const clashes = new Clashes(settings.cluster, () => withoutLearners(view.nodes.topology, nodes));
   return (schedule: Schedule, node: ClusterNode): Promise<void> =>
     runClashes(
       {

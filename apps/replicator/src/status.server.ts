@@ -11,7 +11,7 @@ import { HealthMetrics } from '#core/health/index.ts';
 import { isDatabaseError } from '#core/postgres/classify.ts';
 import { isOpenWriter, requestWriter } from '#core/writer/index.pg.ts';
 import { servedOf } from './loops.ts';
-import { witnessesOf } from '#core/topology/index.ts';
+import { isLearner, witnessesOf } from '#core/topology/index.ts';
 import { REPLICATION, type Replication } from '#host/replicator/replication.ts';
 
 @Injectable()
@@ -107,7 +107,8 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
     const waiting = running.values.filter((sample) => sample.value !== 1).map((sample) => sample.labels.loop);
     const gaps = (await metrics.resyncing.get()).values
       .filter((sample) => sample.value === 1)
-      .map((sample) => sample.labels);
+      .map((sample) => sample.labels)
+      .filter(({ origin }) => !isLearner(topology, String(origin)));
     const works = [
       ...served.map(
         ({ name }) =>

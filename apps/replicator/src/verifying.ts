@@ -9,9 +9,10 @@ import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
 import { anyDueSql, verifyDue, type PurgeBlocker } from '#core/replication/index.pg.ts';
 import type { Replication } from '#host/replicator/replication.ts';
 import { TopologyStore } from '#core/topology/index.pg.ts';
+import { nodeNamed, withoutLearners } from '#core/topology/index.ts';
 
 export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNode) => Promise<void> {
-  const { nodes, settings, limiters, logger, metrics } = r;
+  const { settings, limiters, logger, metrics } = r;
   const reportPurging = purgingReporter(r);
   return (schedule, me) =>
     // The lock keeps a second process from repeating the work: the first full comparison takes hours.
@@ -19,11 +20,17 @@ export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNo
       await using checks = WorkChecks.on(me.address);
       const openedMs = new Map<string, number>();
       await every(schedule, async () => {
+        const { topology } = r.view.nodes;
+        const isLearner = nodeNamed(topology, me.name)?.role === 'learner';
+        const nodes = [...withoutLearners(topology, r.nodes), ...(isLearner ? [me] : [])];
         // `openedMs` is empty in the first round. That round checks all collections, so that each gets its metrics.
-        const areAllUp = openedMs.size > 0 && r.view.nodes.live.length === nodes.length;
-        const share = areAllUp
-          ? { place: nodes.findIndex(({ name }) => name === me.name), of: nodes.length }
-          : null;
+        const areAllUp =
+          openedMs.size > 0 &&
+          nodes.every(({ name }) => r.view.nodes.live.some((node) => node.name === name));
+        const share =
+          areAllUp && !isLearner
+            ? { place: nodes.findIndex(({ name }) => name === me.name), of: nodes.length }
+            : null;
         if (!(await checks.isAny(anyDueSql(settings.verifyIntervalMs, share)))) return;
         await lock.check();
         await verifyDue(
@@ -31,6 +38,7 @@ export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNo
             cluster: settings.cluster,
             me,
             nodes,
+            isLearner,
             rowsPerSecond: settings.verifyRowsPerS,
             intervalMs: settings.verifyIntervalMs,
             graceMs: settings.tombstoneGraceMs,

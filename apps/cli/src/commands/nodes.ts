@@ -73,7 +73,7 @@ const add = command({
   options: {
     zone: text('zone', 'Where the database runs'),
     weight: decimal('Its share of the shards, compared with other nodes (default: 1)'),
-    learner: flag('It holds rows, but does not vote'),
+    learner: flag('It only serves reads, and no write waits for it'),
     witness: flag('It votes, but holds no rows'),
     withoutShards: flag('It takes no shards until `nodes resize --give-shards` names it'),
     allowSequences: sequencesFlag,
@@ -193,21 +193,25 @@ const sets = command({
 
 const promote = command({
   use: 'promote <node>',
-  about: 'Let a learner vote',
+  about: 'Make a learner a full node, which takes writes and counts for their levels',
+  details: 'The learner first catches up. All full nodes must be up.',
+  startsJob: true,
   examples: ['pgquorum nodes promote sydney'],
   run: async ({ node }, cli) => {
-    const now = await cli.client.cluster.removeLearner(node);
-    cli.print(now, roleText(now));
+    const started = await cli.client.cluster.removeLearner(node);
+    cli.print(await cli.follow(started), `${node} is a voter`);
   },
 });
 
 const demote = command({
   use: 'demote <node>',
-  about: 'Take the vote from a node, which keeps its rows',
+  about: 'Make a node a learner, which only serves reads',
+  details: 'The node first hands over its shards and its last writes. All full nodes must be up.',
+  startsJob: true,
   examples: ['pgquorum nodes demote sydney'],
   run: async ({ node }, cli) => {
-    const now = await cli.client.cluster.addLearner({ name: node });
-    cli.print(now, roleText(now));
+    const started = await cli.client.cluster.addLearner({ name: node });
+    cli.print(await cli.follow(started), `${node} is a learner`);
   },
 });
 

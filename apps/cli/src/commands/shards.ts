@@ -25,7 +25,7 @@ const shardColumns: Columns<Shard> = {
 async function printShardsByNode(cli: Cli): Promise<void> {
   const topology = await cli.client.cluster.topology();
   const names = topology.nodes
-    .filter(({ role, state }) => role !== 'witness' && state !== 'lost')
+    .filter(({ role, state }) => role === 'voter' && state !== 'lost')
     .map(({ name }) => name);
   const items = topology.collections.map(({ name, shards, map }) => {
     const held = (node: string): number =>

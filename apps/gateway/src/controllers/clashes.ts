@@ -29,7 +29,7 @@ export class ClashesController {
 @Module({
   controllers: [ClashesController],
   providers: [
-    provide(Clashes, [Nodes, SETTINGS], (nodes, { cluster }) => new Clashes(cluster, () => nodes.all)),
+    provide(Clashes, [Nodes, SETTINGS], (nodes, { cluster }) => new Clashes(cluster, () => nodes.full)),
   ],
 })
 export class ClashesModule {}

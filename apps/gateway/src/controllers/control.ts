@@ -96,7 +96,10 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
     const decided = presentNodes(reading.topology).filter(({ role }) => role !== 'witness');
     const used = this.nodes.all.filter(({ isJoining }) => !isJoining);
     const isSame =
-      used.length === decided.length && used.every((node) => decided.some(({ name }) => name === node.name));
+      used.length === decided.length &&
+      used.every((node) =>
+        decided.some(({ name, role }) => name === node.name && node.isLearner === (role === 'learner')),
+      );
     return isSame ? [] : ['this gateway has not followed the last change of nodes yet'];
   }
 
@@ -124,7 +127,7 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
     return { resumed: await store.resume(principal) };
   }
 
-  /** Makes a node a learner. With a `url`, starts a job that adds a new node as a learner. */
+  /** Demotes a node. With a `url`, adds a new node as a learner. */
   @Serves(api.addLearner)
   async addLearner(
     { name, ...address }: Input<'addLearner'>,
@@ -137,23 +140,15 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
     }
     const [field] = Object.keys(address);
     if (field !== undefined) throw invalid(`${field}: is only for a new node, which also needs a url`);
-    return this.#giveRole(name, 'learner', by);
+    return { job: await this.replicas.changeRole(name, 'learner', by) };
   }
 
-  /** Lets a learner vote again. */
   @Serves(api.removeLearner)
-  removeLearner({ name }: Input<'removeLearner'>, { principal: by }: Call): Promise<Result<'removeLearner'>> {
-    return this.#giveRole(name, 'voter', by);
-  }
-
-  async #giveRole(name: string, role: 'voter' | 'learner', by: string): Promise<Result<'removeLearner'>> {
-    await using store = new TopologyStore(this.nodes.all);
-    const topology = await store.read();
-    const node = nodeNamed(topology, name);
-    if (node === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
-    const { index } =
-      node.role === role ? topology : await store.propose({ kind: 'describe-node', name, role }, by);
-    return { name, role, index };
+  async removeLearner(
+    { name }: Input<'removeLearner'>,
+    { principal: by }: Call,
+  ): Promise<Result<'removeLearner'>> {
+    return { job: await this.replicas.changeRole(name, 'voter', by) };
   }
 
   @Serves(api.addWitness)

@@ -5,13 +5,18 @@ import { Controller, Inject, Injectable, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import {
   addReplicaJob,
+  fullNodes,
+  isWitness,
+  lastFullNode,
+  nodeNamed,
+  promoteJob,
   refuseLostName,
   removeReplicaJob,
   resizeJob,
   type AddArguments,
+  type AddedBy,
   type AddRequest,
   type AddSecret,
-  type AddedBy,
   type RemoveOptions,
   type ResizeRequest,
 } from '#core/topology/index.ts';
@@ -35,6 +40,7 @@ import { provide, SETTINGS } from '#host/gateway/core.module.ts';
 import type { Call } from '#host/gateway/serving/caller.ts';
 import { Serves } from '#host/gateway/serving/decorators.ts';
 import { StatusViews, StatusModule } from './status.ts';
+import { newestTopology } from '#core/topology/index.pg.ts';
 
 const jobsSeenMax = 100;
 
@@ -107,6 +113,34 @@ export class Replicas {
     return this.jobs.start(removeReplicaJob.request({ node, ...options }), node);
   }
 
+  /** Makes a full node a learner, or a learner a full node. */
+  async changeRole(name: string, role: 'voter' | 'learner', by: string): Promise<JobView> {
+    const topology = await newestTopology(this.nodes.all);
+    const node = nodeNamed(topology, name);
+    if (node === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
+    if (node.role === 'witness') throw isWitness(node);
+    if (node.role === role) throw invalid(`name: node ${name} is a ${role} already`);
+    if (role === 'learner' && fullNodes(topology).length === 1) throw lastFullNode(node);
+    const down = this.nodes.all.find((other) => !other.isUp && (other.name === name || !other.isLearner));
+    if (down !== undefined)
+      throw new PgquorumError(
+        'replicas_unavailable',
+        `node ${down.name} is down, and a change of roles must compare its rows: start it, or remove it as lost`,
+      );
+    await this.#checkAlone();
+    const demotion = {
+      node: name,
+      lost: false,
+      despite: null,
+      topics: 'keep',
+      staysAs: 'learner',
+      by,
+    } as const;
+    return role === 'voter'
+      ? this.jobs.start(promoteJob.request({ node: name, by }), name)
+      : this.jobs.start(removeReplicaJob.request(demotion), name);
+  }
+
   #check(node: string): void {
     if (this.nodes.byName(node) === undefined) throw new PgquorumError('node_not_found', `node ${node}`);
   }
@@ -116,17 +150,22 @@ export class Replicas {
    * ended by removing that node.
    */
   async #checkAlone(but?: string): Promise<void> {
-    for (const { kind } of [addReplicaJob, removeReplicaJob, resizeJob]) {
+    for (const { kind } of [addReplicaJob, removeReplicaJob, resizeJob, promoteJob]) {
       const { items } = await this.jobs.list(jobQuery({ kind, limit: jobsSeenMax }));
       for (const job of items.filter(({ state }) => !isFinished(state))) {
         if (kind === resizeJob.kind)
           throw new PgquorumError('membership_busy', `job ${job.id} resizes the cluster`);
+        if (kind === promoteJob.kind)
+          throw new PgquorumError(
+            'membership_busy',
+            `job ${job.id}: node ${promoteJob.argumentsOf(job).node} is promoted`,
+          );
         const adds = kind === addReplicaJob.kind;
         const name = adds ? addReplicaJob.argumentsOf(job).name : removeReplicaJob.argumentsOf(job).node;
         if (!adds || name !== but)
           throw new PgquorumError(
             'membership_busy',
-            `job ${job.id}: node ${name} is ${adds ? 'added' : 'removed'}`,
+            `job ${job.id}: node ${name} is ${adds ? 'added' : 'removed or demoted'}`,
           );
       }
     }

@@ -116,6 +116,8 @@ export class ShardsController {
       );
     for (const node of [from, to])
       if (this.nodes.byName(node) === undefined) throw new PgquorumError('node_not_found', `node ${node}`);
+    if (this.nodes.byName(to)?.isLearner === true)
+      throw invalid(`to: ${to} is a learner, and holds no shards`);
     if (this.nodes.byName(to)?.isAside === true)
       throw new PgquorumError('membership_busy', `node ${to} is joining or being removed`);
     const job = await this.jobs.start(

@@ -1405,18 +1405,18 @@ class NewLearner(TypedDict):
 
 
 @final
+class NewWitness(TypedDict):
+    name: str
+    url: str
+    zone: NotRequired[str]
+
+
+@final
 class NodeRole(TypedDict):
     name: str
     role: Literal["voter", "learner", "witness"]
     index: int
     """A topology with this index has the role."""
-
-
-@final
-class NewWitness(TypedDict):
-    name: str
-    url: str
-    zone: NotRequired[str]
 
 
 @final

@@ -6,6 +6,7 @@ export { watchReturned } from './identity/returned.pg.ts';
 
 export { addReplicaWork } from './joining/add-work.pg.ts';
 export { runFinishJoin } from './joining/finish-join.pg.ts';
+export { promoteWork } from './joining/promote-work.pg.ts';
 export { openGrown, type GrownCluster } from './joining/grow-stopped.pg.ts';
 
 export { dropOwnSchema } from './leaving/left.pg.ts';

@@ -20,8 +20,8 @@ export interface Member
 }
 
 const roles = {
-  voter: 'It holds rows, and votes on decisions.',
-  learner: 'It holds rows, and does not vote. For a node that is far away.',
+  voter: 'It takes writes, counts for their levels, and votes on decisions.',
+  learner: 'It only serves reads, and no write waits for it. For a node that is far away.',
   witness: 'It votes, and holds no rows. For a third vote beside two nodes.',
 };
 
@@ -174,7 +174,7 @@ function changesOf({ name, role, leads, writes, votes, reachable, takesShards }:
       text: 'Copies the state of every key from the other nodes. Nothing is lost.',
       run: () => client.replication.syncReplica(name).then(showJob),
     },
-    hasRows &&
+    role === 'voter' &&
       !takesShards && {
         label: 'Give shards',
         text: 'It joins a replica set, and gets its share of the shards.',
@@ -186,7 +186,7 @@ function changesOf({ name, role, leads, writes, votes, reachable, takesShards }:
         text: 'It then leads the decisions.',
         run: () => transferLeader(name),
       },
-    hasRows &&
+    role === 'voter' &&
       reachable &&
       !writes && {
         label: 'Make writer',
@@ -195,13 +195,13 @@ function changesOf({ name, role, leads, writes, votes, reachable, takesShards }:
       },
     role === 'voter' && {
       label: 'Make learner',
-      text: 'It keeps its rows, and no longer votes.',
-      run: () => client.cluster.addLearner({ name }),
+      text: 'It hands over its shards and its last writes, and then only serves reads.',
+      run: () => client.cluster.addLearner({ name }).then(showJob),
     },
     role === 'learner' && {
       label: 'Make voter',
-      text: 'It votes again.',
-      run: () => client.cluster.removeLearner(name),
+      text: 'It catches up, and then takes writes and counts for their levels.',
+      run: () => client.cluster.removeLearner(name).then(showJob),
     },
     {
       label: 'Remove',

@@ -16,6 +16,7 @@ import { Table } from '../../parts/table.tsx';
 const titles: Readonly<Record<string, string>> = {
   'add-replica': 'Add a node',
   'remove-replica': 'Remove a node',
+  promote: 'Promote a learner',
   resize: 'Add or remove nodes',
   'change-factor': 'Change the replicas',
   sync: 'Sync a node',
@@ -29,8 +30,11 @@ const titles: Readonly<Record<string, string>> = {
 
 const argumentsOf = (job: Job) => (job.arguments ?? {}) as Readonly<Record<string, unknown>>;
 
+const kindText = (job: Job): string =>
+  argumentsOf(job)['staysAs'] === 'learner' ? 'Demote a node' : (titles[job.kind] ?? labelText(job.kind));
+
 export const jobTitle = (job: Job): string =>
-  `${titles[job.kind] ?? labelText(job.kind)}${argumentsOf(job)['dryRun'] === true ? ' (dry run)' : ''}`;
+  `${kindText(job)}${argumentsOf(job)['dryRun'] === true ? ' (dry run)' : ''}`;
 
 /** What a job works on, such as its node or collection, taken from its arguments. */
 export function jobSubject(job: Job): string {

@@ -1620,24 +1620,23 @@ class AsyncClusterCalls(AsyncCalls):
         zone: str | None = None,
         weight: float | None = None,
         allow: api.NewLearnerAllow | None = None,
-    ) -> api.NodeRole | api.StartedJob:
-        """Takes the vote from a node. With a url, adds a new node that never votes."""
+    ) -> api.StartedJob:
+        """Makes a node a learner, which only serves reads. With a url, adds a new node as a learner."""
         request = Request(
             "POST",
             "/v1/cluster/learners",
             body={"name": name, "url": url, "zone": zone, "weight": weight, "allow": allow},
         )
-        return cast(api.NodeRole | api.StartedJob, await self._transport.json(request))
+        return cast(api.StartedJob, await self._transport.json(request))
 
-    async def remove_learner(self, name: str) -> api.NodeRole:
-        """Lets a learner vote again. It stays in the cluster."""
+    async def remove_learner(self, name: str) -> api.StartedJob:
+        """Promotes a learner to a full node, when it has caught up."""
         request = Request(
             "DELETE",
             "/v1/cluster/learners/{name}",
             params={"name": name},
-            repeat="always",
         )
-        return cast(api.NodeRole, await self._transport.json(request))
+        return cast(api.StartedJob, await self._transport.json(request))
 
     async def add_witness(self, name: str, url: str, *, zone: str | None = None) -> api.NodeRole:
         """Adds a database that votes and holds no rows."""

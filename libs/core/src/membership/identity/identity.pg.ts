@@ -23,7 +23,14 @@ import {
   TopologyStore,
   type PeerIdentity,
 } from '../../topology/index.pg.ts';
-import { guardiansOf, newestOf, nextNumber, noTopology } from '../../topology/index.ts';
+import {
+  guardiansOf,
+  isLearner,
+  newestOf,
+  nextNumber,
+  noTopology,
+  withoutLearners,
+} from '../../topology/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether, type Schedule } from '../../platform/loops.ts';
@@ -133,7 +140,7 @@ const calmRounds = { first: 2, again: 20 };
 
 const isNotedSql =
   `pg_sequence_last_value('pgquorum.number_cache') is not distinct from ` +
-  'pgquorum.number_cache_value(n.number, n.started)';
+  'pgquorum.number_cache_value(n, n.started)';
 
 const indexSql = '(select coalesce(max(t.index), 0)::float8 from pgquorum.topology t) as index';
 
@@ -310,7 +317,10 @@ class IdentityWatch {
     const read = await readTopology(client);
     this.#topology = newestOf([this.#topology, read]);
     const names = guardiansOf(this.#topology, this.#options.node.name);
-    this.#guardians = this.#options.peers.filter(({ name }) => names.includes(name));
+    // A learner may be away, and must not keep a restarted node from being confirmed.
+    this.#guardians = withoutLearners(this.#topology, this.#options.peers).filter(({ name }) =>
+      names.includes(name),
+    );
   }
 
   async #renumber(
@@ -321,7 +331,7 @@ class IdentityWatch {
   ): Promise<void> {
     const { node, peers, logger } = this.#options;
     const isUsed = own.spare === null || known.some((peer) => peer.spare_used);
-    const reached = peers.map(({ name }) => this.#reached.get(name) ?? null);
+    const reached = withoutLearners(this.#topology, peers).map(({ name }) => this.#reached.get(name) ?? null);
     const obstacle =
       verdict.isComplete === true && !isUsed
         ? await continueAfterPromotion({ address: node.address, client, own, peers: reached })
@@ -474,6 +484,7 @@ class IdentityWatch {
     const { node, logger } = this.#options;
     const peers: pg.Client[] = [];
     for (const [name, peer] of this.#reached) {
+      if (isLearner(this.#topology, name)) continue;
       const { rows } = await peer.query<{ able: boolean; starting: boolean }>(
         `select n.former is null and n.joining_since is null and ${confirmedSql} as able, n.former is null
           and n.identity_problem is null and not ${confirmedSql} as starting from pgquorum.node n`,

@@ -146,7 +146,7 @@ async function recoverHistory(client: pg.Client, adoptFromPeers: () => Promise<v
       `update pgquorum.source set state = 'ready' where log <> 'capture' and state = 'creating' returning origin`,
     );
     const sources = await client.query<{ origin: number; log: string }>(
-      `select origin, log from pgquorum.source where log <> 'capture'`,
+      'select origin, log from pgquorum.full_source',
     );
     for (const { origin, log } of sources.rows)
       await beginResyncWithin(client, {

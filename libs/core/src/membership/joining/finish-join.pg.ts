@@ -12,7 +12,7 @@
  */
 import type pg from 'pg';
 import { copyRecords } from '../../changelog/index.pg.ts';
-import { nodeNamed, shardMaps } from '../../topology/index.ts';
+import { fullNodeNamed, shardMaps, type Topology } from '../../topology/index.ts';
 import { listCollections, type CollectionRow } from '../../tables/catalog.pg.ts';
 import { tableNameOf } from '../../tables/definition.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
@@ -179,12 +179,15 @@ async function endJoining(client: pg.Client, name: string): Promise<pg.QueryResu
       `update pgquorum.node n set joining_since = null where n.joining_since is not null and not ${copyingSql}
         returning n.number`,
     );
-    const topology = await readTopology(client);
-    const takesShards =
-      shardMaps(topology).size > 0 && nodeNamed(topology, name)?.withoutShards === undefined;
-    if (done.rowCount === 1 && takesShards) await startJob(client, takeShardsJob.request({ nodes: [name] }));
+    if (done.rowCount === 1) await startTakingShards(client, await readTopology(client), name);
     return done;
   });
+}
+
+export async function startTakingShards(client: pg.Client, topology: Topology, name: string): Promise<void> {
+  const node = fullNodeNamed(topology, name);
+  if (shardMaps(topology).size > 0 && node !== undefined && node.withoutShards === undefined)
+    await startJob(client, takeShardsJob.request({ nodes: [name] }));
 }
 
 /**
@@ -192,7 +195,7 @@ async function endJoining(client: pg.Client, name: string): Promise<pg.QueryResu
  * below it is purged before that. This node is a member, so it already has the horizons that were raised since its
  * registration. The topology has the older ones.
  */
-async function takeHorizons(client: pg.Client, nodes: readonly ClusterNode[]): Promise<void> {
+export async function takeHorizons(client: pg.Client, nodes: readonly ClusterNode[]): Promise<void> {
   await storeTopology(client, await newestTopology(nodes));
   await client.query(
     `insert into pgquorum.horizon as h (collection, shard, hlc, clock, epoch)

@@ -14,6 +14,9 @@
  * - The others get its parked changes and dead letters of origins that are gone.
  * - Everything is compared, and differences are repaired.
  *
+ * A node is demoted in the same steps. But it keeps its numbers, its edges and its tables, and becomes a learner. Other
+ * learners take part only if no full node stays. They copy again when a node is gone (topology/control/retire.pg.ts).
+ *
  * A node is lost. Changes that only some nodes had received from it will never be sent again. So the others compare
  * their data and merge whole states in both directions, as soon as no changes of the lost node are parked any more.
  * They first redo its parts of committed transactions, and with Kafka they read its topic to the end. The edges of the
@@ -69,10 +72,11 @@ import {
   storeTopology,
   TopologyStore,
 } from '../../topology/index.pg.ts';
-import { proposeOwnState } from '../../ddl/index.pg.ts';
+import { proposeOwnState, replaceSchemaNode } from '../../ddl/index.pg.ts';
 import { decideOrRegroup } from '../startup/initialize.pg.ts';
 import {
   checkRemovedBy,
+  isLearner,
   isRemoved,
   newestOf,
   nodeNamed,
@@ -193,7 +197,7 @@ class Removal implements AsyncDisposable {
   }
 
   #run(step: Exclude<RemovalStep, 'done'>): Promise<void> {
-    const { lost } = this.#given;
+    const { lost, staysAs } = this.#given;
     this.#step = step;
     switch (step) {
       case 'move shards':
@@ -205,9 +209,9 @@ class Removal implements AsyncDisposable {
       case 'close':
         return lost ? Promise.resolve() : this.#closed();
       case 'retire':
-        return this.#retire();
+        return staysAs === undefined ? this.#retire() : this.#demote();
       case 'clean':
-        return this.#clean();
+        return staysAs === undefined ? this.#clean() : this.#reopen();
     }
   }
 
@@ -245,10 +249,12 @@ class Removal implements AsyncDisposable {
       const { name } = answer.node;
       if (isGone(name)) continue;
       if (answer.kind === 'seen') stay.push(answer);
+      else if (isLearner(topology, name)) continue;
       else if (!removals.some(({ node, lost }) => lost && node === name)) throw answer.cause;
     }
     if (stay.length === 0) throw new PgquorumError('last_node', `node ${this.#given.node}`);
-    return stay;
+    const full = stay.filter(({ node }) => !isLearner(topology, node.name));
+    return full.length > 0 ? full : stay;
   }
 
   /**
@@ -358,6 +364,7 @@ class Removal implements AsyncDisposable {
     const leaver = this.#known();
     const survivors = await this.#survivors();
     const { signal } = this.#job;
+    if (this.#given.staysAs !== undefined) await this.#handOverSchema(survivors);
     // Wait until the node holds no shard lease. If that takes too long, another node takes the leases over later, as
     // after a failure.
     await on(survivors[0]!, (client) =>
@@ -366,6 +373,16 @@ class Removal implements AsyncDisposable {
         signal,
       }),
     );
+  }
+
+  /** A migration that is running refuses the move. The job then waits, and tries again. */
+  async #handOverSchema([successor]: readonly ClusterNode[]): Promise<void> {
+    const move = { from: this.#given.node, to: successor!.name };
+    await replaceSchemaNode(this.#nodes, move, this.#job.signal).catch((cause: unknown) => {
+      throw hasCode(cause, 'schema_change_refused')
+        ? new PgquorumError('not_ready', cause.detail, { cause })
+        : cause;
+    });
   }
 
   async #closed(): Promise<void> {
@@ -398,7 +415,12 @@ class Removal implements AsyncDisposable {
     await on({ name, address }, async (client) => {
       await storeTopology(client, topology);
       const check = async (): Promise<void> => checkRemovedBy(await lockOwnEntry(client, name), this.#job.id);
-      await closeNode(client, name, 'the node is being removed', check);
+      await closeNode(
+        client,
+        name,
+        `the node is being ${this.#given.staysAs ? 'demoted' : 'removed'}`,
+        check,
+      );
     });
     failpoint('removal-closed');
   }
@@ -435,6 +457,30 @@ class Removal implements AsyncDisposable {
       await on(node, (client) => forgetNode(client, this.#options.cluster, name));
       failpoint('removal-forgotten');
     }
+  }
+
+  async #demote(): Promise<void> {
+    const { node: name, by } = this.#given;
+    const survivors = await this.#survivors();
+    await using store = new TopologyStore([...survivors, this.#known()]);
+    await this.#handOverSchema(survivors);
+    await store.untilNoVoter(nodeNamed(await store.read(), name)!.member);
+    await store.propose({ kind: 'demote-node', name, job: this.#job.id }, by);
+    await store.reconcileNodes();
+  }
+
+  /** Once the node knows that it is a learner, it refuses writes by itself, also in tables that are created later. */
+  async #reopen(): Promise<void> {
+    const learner = this.#known();
+    const topology = await newestTopology(this.#nodes);
+    await on(learner, async (client) => {
+      await reconcilePlacement(client, topology, nodeNamed(topology, learner.name)!.member);
+      await openNode(
+        client,
+        learner.name,
+        async () => (await lockOwnEntry(client, learner.name)).change === null,
+      );
+    });
   }
 
   async #clean(): Promise<void> {
