@@ -114,6 +114,12 @@ export class GatewayMetrics {
       labelNames: ['node', 'state'],
       registers: [this.registry],
     });
+    const learner = new Gauge({
+      name: 'pgquorum_learner',
+      help: '1 for a learner, which only serves reads. 0 for a full node.',
+      labelNames: ['node'],
+      registers: [this.registry],
+    });
     const peers = new Gauge({
       name: 'pgquorum_peers',
       help: 'The nodes with which a node exchanges changes. Each costs it a slot and connections.',
@@ -127,6 +133,8 @@ export class GatewayMetrics {
       pool.reset();
       breaker.reset();
       peers.reset();
+      learner.reset();
+      for (const { name, isLearner } of nodes.all) learner.set({ node: name }, Number(isLearner));
       for (const { name } of nodes.all) peers.set({ node: name }, peersOf(nodes.topology, name).length);
       for (const node of nodes.all) breaker.set({ node: node.name, state: node.breaker }, 1);
       for (const { name, pool: connections, connections: all, waitingCount } of nodes.all) {

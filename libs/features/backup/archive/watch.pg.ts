@@ -31,7 +31,8 @@ export interface ArchiveNeeds {
 }
 
 interface Surveyed extends NodeArchives {
-  readonly isJoining: boolean;
+  /** It is joining, or is a learner. No backup dumps such a node. */
+  readonly isLeftOut: boolean;
   /** True if the node has no recent heartbeat: its replicator is gone, or the node cannot write. */
   readonly isSilent: boolean;
   /** True if a backup must dump all nodes: a collection is leased, and transactions have used two-phase commit. */
@@ -45,7 +46,7 @@ interface Surveyed extends NodeArchives {
 const patienceIntervals = 2;
 const pauseMaxMs = 10 * 60_000;
 
-const surveySql = `select n.joining_since is not null as "isJoining",
+const surveySql = `select n.joining_since is not null or n.learners ? n.name as "isLeftOut",
   not exists (select from pgquorum.heartbeat h where h.number = n.number
     and abs(extract(epoch from clock_timestamp() - h.at)) * 1000 < $1::float8) as "isSilent",
   exists (select from pgquorum.collection c, pgquorum.topology t
@@ -118,7 +119,7 @@ export class ArchiveWatch {
     const needsAll = nodes.some((node) => node.needsAll);
     const dumped = parts.find((part) => part.inParts || (needsAll && part.nodes !== null))?.nodes;
     const lacking = nodes.filter(
-      ({ name, isSilent, isJoining }) => !isSilent && !isJoining && dumped?.includes(name) === false,
+      ({ name, isSilent, isLeftOut }) => !isSilent && !isLeftOut && dumped?.includes(name) === false,
     );
     this.#lacking = new Map(lacking.map(({ name }) => [name, this.#lacking.get(name) ?? backup]));
     return lacking.find(({ name }) => this.#lacking.get(name) === backup)?.name;
@@ -160,7 +161,7 @@ export class ArchiveWatch {
     const found = await tryOnNode(this.#options.sessions, name, (client) =>
       client.query<Omit<Surveyed, 'name'>>(surveySql, [this.#options.settings.failureTimeoutMs]),
     );
-    return { name, isJoining: false, isSilent: true, needsAll: false, archives: null, ...found?.rows[0] };
+    return { name, isLeftOut: false, isSilent: true, needsAll: false, archives: null, ...found?.rows[0] };
   }
 }
 
@@ -188,8 +189,9 @@ function whyStalled(newest: BackupArchive | undefined, nodes: readonly Surveyed[
   if (newest.parts.some(({ reachedMs }) => isInFuture(reachedMs ?? 0)))
     return `backup ${newest.backup} is dated in the future, because most clocks were wrong`;
   const archived = [...newest.away, ...newest.parts.map(({ node }) => node)];
-  const silent = nodes.find(({ name, isSilent }) => isSilent && archived.includes(name));
-  return silent === undefined
-    ? null
-    : `node ${silent.name} or its replicator is gone, with backup ${newest.backup}`;
+  const silent = nodes.find(
+    ({ name, isSilent, isLeftOut }) => (isSilent || isLeftOut) && archived.includes(name),
+  );
+  if (silent === undefined) return null;
+  return `node ${silent.name} ${silent.isSilent ? 'or its replicator is gone' : 'has become a learner'}, with backup ${newest.backup}`;
 }

@@ -5,6 +5,7 @@ import {
   newReplicas,
   presentNodes,
   twoNodes,
+  withoutLearners,
   type PlacementSettings,
   type Topology,
 } from '#core/topology/index.ts';
@@ -289,10 +290,11 @@ function planCollection(
   checkNoAlias(topology, name);
   const definition: CollectionDefinition =
     as === undefined ? source.definition : { ...source.definition, writes: 'any' };
-  if (definition.writes === 'leased' && presentNodes(topology).length === 2) throw twoNodes();
+  if (definition.writes === 'leased' && withoutLearners(topology, presentNodes(topology)).length === 2)
+    throw twoNodes();
   if (definition.replicationFactor === undefined)
     return { source: source.name, name, created: { definition, replicas: [] } };
-  const factor = Math.min(definition.replicationFactor, nodes.length);
+  const factor = Math.min(definition.replicationFactor, withoutLearners(topology, nodes).length);
   if (factor < definition.replicationFactor)
     warnings.push(
       `${name} keeps its replication factor, but each shard is on ${factor} of the nodes until more join`,

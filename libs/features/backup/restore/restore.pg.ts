@@ -375,7 +375,7 @@ class Restore {
       const { rows } = await on.client.query<{ writes: number[] }>(
         `select array(select w.shard from pgquorum.shard_writer w where w.collection = $1
            and w.started = pg_postmaster_start_time()) as writes from pgquorum.node n, pgquorum.reconciled r
-         where n.joining_since is null and r.collection = $1 and r.revision >= $2
+         where n.joining_since is null and not n.learners ? n.name and r.collection = $1 and r.revision >= $2
            and not exists (select from pgquorum.pause p where p.collection = $1 and p.missed)`,
         [name, revision],
       );

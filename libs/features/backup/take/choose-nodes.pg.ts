@@ -4,7 +4,7 @@
  * a warning, not an error.
  */
 import { newestTopology } from '#core/topology/index.pg.ts';
-import { numbersOf, type DecidedCollection } from '#core/topology/index.ts';
+import { numbersOf, withoutLearners, type DecidedCollection } from '#core/topology/index.ts';
 import type { JobNode } from '#core/jobs/job.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
@@ -55,7 +55,9 @@ interface Survey {
 }
 
 export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
-  const { home, nodes, collections, catchUpWithinMs: withinMs, preferred = [], signal } = options;
+  const { home, collections, catchUpWithinMs: withinMs, preferred = [], signal } = options;
+  // A learner may lack any number of acknowledged writes, and no backup waits for it.
+  const nodes = withoutLearners(await newestTopology([home]), options.nodes);
   await using sessions = new Sessions(nodes, { application: 'pgquorum backup', answerWithinMs: 30_000 });
   const live = await sessions.onLive();
   const readWanted = async () => {

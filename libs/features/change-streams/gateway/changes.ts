@@ -144,7 +144,7 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
   #barriers(signal: AbortSignal): Promise<Awaited<ReturnType<PostgresLog['barrier']>>[]> {
     const deadline = deadlineIn(defaultTimeoutMs, signal);
     return Promise.all(
-      this.#nodes.all.map((node) =>
+      this.#nodes.full.map((node) =>
         node.run(deadline, (client) => new PostgresLog({ node, client }).barrier()),
       ),
     );

@@ -43,12 +43,12 @@ function openChangeStreams(settings: Settings, nodes: Nodes): ChangeStreams {
 
 function channelsOf(settings: Settings, nodes: Nodes): ChangeChannel[] {
   const { cluster, kafkaBrokers, transactionBytesMax, changesKeptBytes } = settings;
-  const sources = nodes.all.map((node) =>
+  const sources = nodes.full.map((node) =>
     kafkaBrokers === undefined
       ? new WalSource({
           cluster,
           node,
-          peers: nodes.all.filter((peer) => peer !== node),
+          peers: nodes.full.filter((peer) => peer !== node),
           transactionBytesMax,
           behindBytesMax: 2 * changesKeptBytes,
         })

@@ -54,8 +54,8 @@ interface Facts {
 }
 
 const behindSql = (seconds: number): string =>
-  `(select count(*)::integer from pgquorum.progress p join pgquorum.source s using (origin, log)
-    where p.log <> 'capture' and p.commit_time < clock_timestamp() - interval '${seconds} seconds')`;
+  `(select count(*)::integer from pgquorum.progress p join pgquorum.full_source s using (origin, log)
+    where p.commit_time < clock_timestamp() - interval '${seconds} seconds')`;
 
 /**
  * $1: the collections. $2: the node's number. A resync may delete rows whose tombstones the other nodes have purged.

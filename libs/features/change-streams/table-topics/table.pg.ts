@@ -20,9 +20,10 @@ import { tableTopicName, type TopicFormat } from './topics.ts';
 
 /**
  * SQL, with `n` as the row of pgquorum.node: whether the node may be a source. A node that is being filled must not,
- * because each row that it lacks would be deleted in all sinks.
+ * because each row that it lacks would be deleted in all sinks. Nor may a learner, which can lag without limit.
  */
-export const isSoundSql = `(${hasAcknowledgedSql} and n.joining_since is null and n.former is null)`;
+export const isSoundSql = `(${hasAcknowledgedSql} and n.joining_since is null and n.former is null
+  and not n.learners ? n.name)`;
 
 /** SQL: the version `v` as digits that sort like versions (`versionOrder`). Empty if there is none. */
 export const orderSql = `concat(lpad(v.epoch::text, 19, '0'), lpad(v.hlc::text, 19, '0'),

@@ -40,11 +40,11 @@ export interface EmbedderOptions extends HolderOptions {
 
 /**
  * SQL: whether rows are due, and this node may take the embedder lease. A joining node may not, because it lacks rows.
- * Nor may a node that is not allowed to write embeddings (`mayDeriveSql`).
+ * Nor may a learner, or a node that is not allowed to write embeddings (`mayDeriveSql`).
  */
 const needsHolderSql = `(cardinality(${dueSql}) > 0
   and exists (select from pgquorum.node n
-    where n.joining_since is null and ${mayDeriveSql}))`;
+    where n.joining_since is null and not n.learners ? n.name and ${mayDeriveSql}))`;
 
 /**
  * SQL: the collections that should be checked: an entry of the queue has waited for some time or has failed, and so may

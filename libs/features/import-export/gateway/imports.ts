@@ -163,9 +163,9 @@ export class ImportOperations implements OnModuleDestroy {
     const { nodes, replicas } = this.#parts.router;
     const deadline = deadlineIn(defaultTimeoutMs, signal);
     const ask = async () =>
-      nodes.all.some(({ isAside, breaker }) => isAside || breaker.endsWith('open'))
+      nodes.full.some(({ isAside, breaker }) => isAside || breaker.endsWith('open'))
         ? 'away'
-        : positionsOf(replicas, nodes.all, deadline);
+        : positionsOf(replicas, nodes.full, deadline);
     const positions = await until(ask, { everyMs: positionsPauseMs, deadline, reserveMs: 0 });
     return positions === null || positions === 'away'
       ? null

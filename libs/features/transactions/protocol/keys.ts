@@ -91,7 +91,7 @@ export async function attemptKey(
   const names = writers.map(({ name }) => name);
   const stored = await storeRecord(
     replicas,
-    nodes.anyOrder(),
+    nodes.fullOrder(),
     deadline,
     recordOf(key, 'attempt', uuid, names.join(' ')),
   );
@@ -146,7 +146,7 @@ async function endAttempt(
 export const abortAttempt = (
   { nodes, replicas }: Router,
   { uuid, key, deadline }: KeyedPlan,
-): Promise<unknown> => storeRecord(replicas, nodes.anyOrder(), deadline, recordOf(key, 'abort', uuid));
+): Promise<unknown> => storeRecord(replicas, nodes.fullOrder(), deadline, recordOf(key, 'abort', uuid));
 
 /** Replicates the record of a committed transaction. Returns the level that the record has reached. */
 export async function replicateCommit(
@@ -159,7 +159,7 @@ export async function replicateCommit(
   // A transaction without any operation has used no node, so its record is not stored anywhere yet.
   const stored =
     visibleOn?.length === 0 && committed.rows.length === 0
-      ? await storeRecord(replicas, nodes.anyOrder(), deadline, record)
+      ? await storeRecord(replicas, nodes.fullOrder(), deadline, record)
       : { record, acked: visibleOn ?? [] };
   return replicateRecord(replicas, stored, { level, deadline });
 }

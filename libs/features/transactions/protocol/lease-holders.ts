@@ -122,7 +122,7 @@ export class LeaseHolders {
 
   async #askNodes(collection: CollectionRow): Promise<void> {
     const group = transactionGroup(collection);
-    const answers = await answersOf(this.#nodes.all, askMs, (node, deadline) =>
+    const answers = await answersOf(this.#nodes.full, askMs, (node, deadline) =>
       this.#replicas.of(node).readLeases(collection, deadline),
     );
     const reports = [...answers].map(([node, report]) => ({ ...report, node }));

@@ -26,6 +26,7 @@ import type { CommittedRows, OperationResult } from './operations.ts';
 import type { ClaimedPatch } from './patch-claims.ts';
 import { hasSeveralReplicas, levelOf, type TransactionParts } from './transaction.ts';
 import type { TransactionReplica } from './port.ts';
+import { type RoutedNode } from '#core/nodes/index.ts';
 
 /** An idempotency key, with the level that its record must reach. */
 export type KeyAtLevel = TransactionKey & { readonly level: Consistency };
@@ -63,14 +64,19 @@ export interface CommitAnswer {
 const askMs = 2000;
 const pollMs = 100;
 
-/** The answers of all nodes. Null stands for a node that has not answered. */
+/** A learner has markers only if it was demoted since they were written. So nobody waits for one that is down. */
+const mayHaveMarkers = ({ router }: TransactionParts): RoutedNode[] =>
+  router.nodes.all.filter((node) => node.isUp || !node.isLearner);
+
+/** The answers of these nodes. Null stands for a node that has not answered. */
 function askAll<T>(
-  { router, replicas }: TransactionParts,
+  { replicas }: TransactionParts,
+  nodes: readonly RoutedNode[],
   deadline: Deadline,
   ask: (replica: TransactionReplica, deadline: Deadline) => Promise<T>,
 ) {
   return Promise.all(
-    router.nodes.all.map(async (node): Promise<T | null> => {
+    nodes.map(async (node): Promise<T | null> => {
       const withinMs = Math.min(sessionTimeoutMs(node.address, askMs), remainingMs(deadline));
       try {
         return await ask(replicas.of(node), deadlineIn(withinMs, deadline.signal));
@@ -88,7 +94,9 @@ export async function findCommitted(
   uuid: string,
   deadline: Deadline,
 ): Promise<Committed | null> {
-  const found = await askAll(parts, deadline, (replica, within) => replica.readMarkers(uuid, within));
+  const found = await askAll(parts, mayHaveMarkers(parts), deadline, (replica, within) =>
+    replica.readMarkers(uuid, within),
+  );
   const answers = found.flatMap((nodeAnswers) => nodeAnswers ?? []);
   if (answers.length === 0) return null;
   // If a replicator has redone a commit without patches, the marker has no answer.
@@ -110,10 +118,12 @@ export async function settleOutcome(
   deadline: Deadline,
 ): Promise<Committed | null> {
   let notKnown: unknown;
-  const settle = async (): Promise<Committed | 'never' | null> => {
-    const asked = parts.router.nodes.all.map(({ name }) => name);
+  const settle = async (pauses: number): Promise<Committed | 'never' | null> => {
+    // The full nodes can decide alone, unless a node was demoted meanwhile. So every other round leaves out the learners.
+    const nodes = pauses % 2 === 0 ? parts.router.nodes.full : mayHaveMarkers(parts);
+    const asked = nodes.map(({ name }) => name);
     const query = { uuid, asked, notBeforeMs: beganMs - aheadMs };
-    const findings = await askAll(parts, deadline, (replica, within) => replica.block(query, within));
+    const findings = await askAll(parts, nodes, deadline, (replica, within) => replica.block(query, within));
     const isCommitted = findings.includes('committed');
     const found = isCommitted ? await findCommitted(parts, uuid, deadline) : null;
     if (found !== null) return { ...found, id };

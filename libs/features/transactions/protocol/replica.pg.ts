@@ -89,10 +89,11 @@ const blockSql = `insert into pgquorum.transaction_marker (id, node, is_committe
 /**
  * Decides the result if this node has no marker of the transaction. A one-phase commit stores its marker only on the
  * committing node, although its rows may have reached other replicas. So the result is `never` only if all nodes were
- * asked, and none has lost commits since the transaction began.
+ * asked that have taken writes since the transaction began, and none has lost commits in that time.
  */
 const absenceSql = `select case
-    when not ${confirmedSql} or exists (select from pgquorum.member m where not m.retired and m.name <> all ($1))
+    when not ${confirmedSql} or exists (select from pgquorum.member m where not m.retired and m.name <> all ($1)
+        and m.name not in (select l.name from pgquorum.learner l where l.since < to_timestamp($2::float8 / 1000)))
       then 'open'
     when exists (select from pgquorum.member m where m.lost_at > to_timestamp($2::float8 / 1000))
       then 'lost'

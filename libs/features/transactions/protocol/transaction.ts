@@ -107,7 +107,7 @@ export const levelOf = (
 ) => level ?? definition.consistency ?? settings.consistencyLevel;
 
 export const hasSeveralReplicas = ({ definition }: CollectionRow, { nodes }: Router): boolean =>
-  (definition.replicationFactor ?? nodes.all.length) > 1;
+  (definition.replicationFactor ?? nodes.full.length) > 1;
 
 /** The most that one request may read, in bytes of text. Parsing and serializing the rows blocks all other requests. */
 const readBytesMax = 8 * 1024 * 1024;

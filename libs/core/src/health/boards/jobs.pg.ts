@@ -72,11 +72,12 @@ export class JobBoard {
     return this.start(request);
   }
 
-  /** The nodes on which a new job could be stored. Nodes whose replicator is alive come first. */
+  /** The nodes on which a new job could be stored. Nodes whose replicator is alive come first, and learners last. */
   async homes(): Promise<Node[]> {
     const served = await this.#served();
-    const order = this.#nodes.anyOrder();
-    return [...order.filter((node) => served.has(node)), ...order.filter((node) => !served.has(node))];
+    const rank = (node: Node): number =>
+      node.isUp ? Number(!served.has(node)) + 2 * Number(node.isLearner) : 4;
+    return this.#nodes.anyOrder().toSorted((a, b) => rank(a) - rank(b));
   }
 
   /** Nodes with a fresh heartbeat. The replicator of a node writes the heartbeat, and also runs the node's jobs. */

@@ -72,7 +72,7 @@ export function whyNeeded(state: ControlState, name: string, away: readonly stri
   const present = presentNodes(state.topology);
   const groups = {
     voters: present.filter(({ member }) => votersOf(state).includes(member)),
-    'nodes with data': present.filter(({ role, joining }) => role !== 'witness' && joining === null),
+    'nodes with data': present.filter(({ role, joining }) => role === 'voter' && joining === null),
   };
   const stays = (node: TopologyNode): boolean =>
     node.name !== name && !away.includes(node.name) && reportOf(state, node.member)?.isRunning === true;
@@ -170,7 +170,7 @@ export function topologyView(state: ControlState, replicas: readonly ReplicaView
       served: report?.isRunning === true,
       index: report?.index ?? null,
       lagMs: replicas.find(({ id }) => id === name)?.lagMs ?? null,
-      takesShards: role !== 'witness' && node.withoutShards === undefined,
+      takesShards: role === 'voter' && node.withoutShards === undefined,
       peers: peersOf(topology, name).map((peer) => ({
         name: peer,
         kind: edgeBetween(topology, name, peer)!.kind,

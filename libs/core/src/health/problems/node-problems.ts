@@ -5,7 +5,7 @@ import { indexAdvice } from '../../tables/index-state.ts';
 import { childAdvice, unversionedAdvice } from '../../tables/unversioned-writes.ts';
 import { actions, advise, shellWord } from '../../platform/errors/actions.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
-import { livenessNamed } from '../../topology/index.ts';
+import { isLearner, livenessNamed, withoutLearners } from '../../topology/index.ts';
 import { reportedTopology, isSilent, noWritableNode } from '../status/status.ts';
 import type { NodeFacts } from '../status/report.ts';
 import {
@@ -53,7 +53,8 @@ export function nodeFindings({ nodes, limits, waiting = [] }: Evidence): Finding
 }
 
 function noWrites(nodes: readonly ExaminedNode[], findings: readonly Finding[]): Finding[] {
-  if (nodes.some(({ facts }) => facts?.unwritable === null)) return [];
+  if (withoutLearners(reportedTopology(nodes), nodes).some(({ facts }) => facts?.unwritable === null))
+    return [];
   const reasons = findings.filter(({ code }) =>
     ['node_unreachable', 'node_unfit', ...Object.values(unwritableCodes)].includes(code),
   );
@@ -84,7 +85,8 @@ function unreachable(node: ExaminedNode, all: readonly ExaminedNode[]): OfNode {
   const without = all.filter((peer) => hasLostSlotOfAbsent(peer, node)).map((peer) => peer.name);
   const what =
     `node ${name} cannot be reached${problem === null ? '' : `: ${problem}`}` +
-    (without.length === 0 ? '' : `; its slot on ${without.join(', ')} is lost, so it will be resynced`);
+    (without.length === 0 ? '' : `; its slot on ${without.join(', ')} is lost, so it will be resynced`) +
+    (isLearner(reportedTopology(all), name) ? '; it is a learner, so no write waits for it' : '');
   return { code: 'node_unreachable', what, sinceMs: lostSinceMs(node, all), ...explanation };
 }
 

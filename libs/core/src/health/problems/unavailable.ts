@@ -6,12 +6,13 @@
 import { counts, isMet } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { PlacedFacts } from '../status/report.ts';
-import { failingEdges } from '../status/status.ts';
+import { failingEdges, reportedTopology } from '../status/status.ts';
 import { whyNoDecisions } from './control-problems.ts';
 import type { Evidence, ExaminedNode } from './evidence.ts';
 import type { Finding, Unavailable } from './problem.ts';
 import { downSchemaNode } from './schema-node-problems.ts';
 import { closedShards } from './writer-problems.ts';
+import { isLearner, withoutLearners } from '../../topology/index.ts';
 
 const namedMax = 8;
 
@@ -96,10 +97,16 @@ function outagesOf(evidence: Evidence): Outage[] {
   const closed = new Map(
     closedShards(evidence).map(({ collection, shards }) => [collection, new Set(shards)]),
   );
+  const topology = reportedTopology(nodes);
   const changed = new Set(
-    nodes.flatMap(({ details }) => details?.changedTables ?? []).map((table) => table.collection),
+    withoutLearners(topology, nodes)
+      .flatMap(({ details }) => details?.changedTables ?? [])
+      .map((table) => table.collection),
   );
-  const counted = nodes.filter(({ facts }) => counts({ isJoining: facts?.joining === true }));
+  const learners = nodes.flatMap(({ name }) => (isLearner(topology, name) ? name : []));
+  const counted = nodes.filter(({ name, facts }) =>
+    counts({ isLearner: learners.includes(name), isJoining: facts?.joining === true }),
+  );
   const everyNode = [counted.map(({ name }) => name)];
   const copies = nodes.flatMap((node) =>
     (node.placed ?? []).map((placement): Copy => ({ ...placement, node })),
@@ -118,7 +125,8 @@ function outagesOf(evidence: Evidence): Outage[] {
     const reasonOf = (shard: number): Reason | undefined => {
       const sets = entries.get(shard) ?? everyNode;
       const replicas = sets[0]!.filter((name) => serving.has(name));
-      if (replicas.length === 0) return 'no_replica';
+      const hasLearner = !entries.has(shard) && learners.some((name) => serving.has(name));
+      if (replicas.length === 0 && !hasLearner) return 'no_replica';
       if (newest.isReadOnly) return undefined;
       if (changed.has(collection)) return 'table_changed';
       if (!replicas.some((name) => writable.has(name))) return 'no_writable_replica';

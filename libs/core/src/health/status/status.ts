@@ -1,5 +1,13 @@
 /** Computes the states of nodes and edges, and whether replication works, from what the databases report. Pure. */
-import { edgeBetween, newestOf, noTopology, type Liveness, type NodeTopology } from '../../topology/index.ts';
+import {
+  edgeBetween,
+  isLearner,
+  newestOf,
+  noTopology,
+  withoutLearners,
+  type Liveness,
+  type NodeTopology,
+} from '../../topology/index.ts';
 import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
 import { unconfirmed } from '../../membership/index.ts';
 import type { NodeFacts } from './report.ts';
@@ -315,7 +323,9 @@ function gapOf(node: NodeReport, all: readonly NodeReport[]): string | undefined
   const { identity } = node.facts!;
   if (identity !== null && !Object.values(unconfirmed).includes(identity))
     return `node ${node.name}: ${identity}`;
-  const origin = all.find((from) => from !== node && hasMissed(from, sourceOf(from, node)));
+  const origin = withoutLearners(reportedTopology(all), all).find(
+    (from) => from !== node && hasMissed(from, sourceOf(from, node)),
+  );
   return origin && `node ${node.name} has missed changes of node ${origin.name}`;
 }
 
@@ -323,14 +333,20 @@ export const noWritableNode = 'no node accepts writes';
 
 /**
  * Returns the edges between running nodes that do not work. Edges of joining and leaving nodes do not count, because
- * these nodes serve no requests.
+ * these nodes serve no requests. Nor do edges from learners, which take no writes.
  */
 export function failingEdges(reports: readonly NodeReport[], allEdges: readonly Edge[]): Edge[] {
   const left = new Set(
     reports.filter(({ facts }) => facts === null || facts.joining || facts.leaving).map(({ name }) => name),
   );
+  const topology = reportedTopology(reports);
   return allEdges.filter(
-    ({ from, to, state }) => !left.has(from) && !left.has(to) && state !== 'active' && state !== 'paused',
+    ({ from, to, state }) =>
+      !isLearner(topology, from) &&
+      !left.has(from) &&
+      !left.has(to) &&
+      state !== 'active' &&
+      state !== 'paused',
   );
 }
 
