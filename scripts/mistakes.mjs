@@ -38,6 +38,24 @@ const lateCommit = {
 
 export const mistakes = [
   {
+    guarantee: 'Learners hold up no write',
+    name: 'a-learner-counts',
+    file: `${core}/model/consistency.ts`,
+    text: '!node.isLearner && !node.isJoining',
+    replacement: '!node.isJoining',
+    testFile: 'test/simulation/learners.test.ts',
+    test: 'a learner that %s changes nothing for writers',
+  },
+  {
+    guarantee: 'Learners hold up no write',
+    name: 'a-learner-keeps-purged-rows',
+    file: `${core}/replication/purging/drop-purged.pg.ts`,
+    text: 'only?.shards.includes(held.shard) === false',
+    replacement: 'true',
+    testFile: 'test/membership/learners.test.ts',
+    test: 'a learner that is away keeps no WAL and stops no purge, and loses the purged rows when it returns',
+  },
+  {
     guarantee: 'Fresh, or marked',
     name: 'cut-off-region-counts-as-fresh',
     file: `${core}/nodes/freshness.ts`,

@@ -49,6 +49,13 @@ beforeAll(async () => {
 
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
+/** Waits for the job of an answer, and then until the cluster is stable. */
+async function done(answer: unknown): Promise<void> {
+  const { job } = answer as { job: { id: string } };
+  await client.jobs.wait(job.id);
+  await stable();
+}
+
 test('without replicators there is no leader, also after a decision, and waiting says why', async () => {
   await send('PUT', 'collections/docs', { dimension: 2, shards: 2, replicationFactor: 2 });
   const { status, body } = await send('GET', 'cluster/stable?timeoutMs=0');
@@ -171,9 +178,8 @@ test('gRPC has the same', async () => {
   const topology = await call('GetTopology', { since: Number(index) - 1 });
   expect(topology['nodes']).toMatchObject(['n1', 'n2', 'n3'].map((name) => ({ name, votes: true })));
   expect((topology['collections'] as object[])[0]).toMatchObject({ name: 'docs', map: [{ next: [] }, {}] });
-  expect(await call('AddLearner', { name: 'n2' })).toMatchObject({ role: { name: 'n2', role: 'learner' } });
-  expect(await call('RemoveLearner', { name: 'n2' })).toMatchObject({ name: 'n2', role: 'voter' });
-  await stable();
+  await done(await call('AddLearner', { name: 'n2' }));
+  await done(await call('RemoveLearner', { name: 'n2' }));
   expect((await call('ListDecisions', { limit: 20 }))['items']).toContainEqual(
     expect.objectContaining({ by: 'key:ops', what: 'make node n2 a learner' }),
   );
@@ -186,14 +192,13 @@ test('gRPC has the same', async () => {
 test('a learner gives up its vote and its leadership, and gets the vote back', async () => {
   await stable();
   await client.cluster.transferLeader({ to: 'n1' });
-  expect((await send('POST', 'cluster/learners', { name: 'n1' })).body).toMatchObject({ role: 'learner' });
+  await done((await send('POST', 'cluster/learners', { name: 'n1' })).body);
   expect((await stable()).leader).not.toBe('n1');
   expect(await votes()).toEqual(['n1 learner false', 'n2 voter true', 'n3 voter true']);
   await expect(client.cluster.transferLeader({ to: 'n1' })).rejects.toMatchObject({
     code: 'invalid_request',
   });
-  expect((await send('DELETE', 'cluster/learners/n1')).body).toMatchObject({ role: 'voter' });
-  await stable();
+  await done((await send('DELETE', 'cluster/learners/n1')).body);
   expect(await votes()).toEqual(['n1 voter true', 'n2 voter true', 'n3 voter true']);
 });
 

@@ -226,15 +226,26 @@ test('a way out: a dead witness is removed as health says, although a node waits
   expect((await create('fourth')).status).toBe(201);
 });
 
+async function changeRole(method: string, path: string, body?: unknown): Promise<void> {
+  const answer = await eventually('the job starts', async () => {
+    const { status, body: started } = await gateway.send(method, path, { body });
+    return status === 202 && (started as { job: { id: string } });
+  });
+  const stateOf = async () =>
+    ((await gateway.send('GET', `/v1/jobs/${answer.job.id}`)).body as { state: string }).state;
+  await eventually('the job is done', async () => (await stateOf()) === 'done');
+}
+
 test('a way out: a dead witness is removed and replaced, although the majority has depended on it', async () => {
   await using spare = await freshNodes({ count: 1, bare: true });
   await servers.nodes[0]!.start();
   await repeated('POST', '/v1/cluster/witness', witness);
-  await repeated('POST', '/v1/cluster/learners', { name: 'n2' });
+  await stable();
+  await changeRole('POST', '/v1/cluster/learners', { name: 'n2' });
   await stable();
   await servers.nodes[0]!.stop();
   await followAdvice(gateway, { code: 'too_few_voters' }, ({ call }) => call());
-  await repeated('DELETE', '/v1/cluster/learners/n2');
+  await changeRole('DELETE', '/v1/cluster/learners/n2');
   await repeated('POST', '/v1/cluster/witness', { name: 'w2', url: spare.nodes[0]!.url });
   await stable();
   expect((await topology()).nodes.map(({ name, votes }) => [name, votes])).toEqual([

@@ -594,9 +594,11 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await row(page, 'Nodes', 'n4').getByText('Learner').waitFor();
     await press(page, 'Manage n4');
     await press(page, 'Make voter');
+    await finish(page, 'Promote a learner');
     await row(page, 'Nodes', 'n4').getByText('Voter').waitFor();
     await press(page, 'Manage n4');
     await press(page, 'Make learner');
+    await finish(page, 'Demote a node');
     await row(page, 'Nodes', 'n4').getByText('Learner').waitFor();
     await press(page, 'Manage n4');
     await press(page, 'Remove');

@@ -194,6 +194,8 @@ export class Cluster implements AsyncDisposable {
   readonly nodes: readonly TestNode[];
   /** The indexes of the databases that are currently nodes. A program sees a change of this list at its next start. */
   places: readonly number[];
+  /** The indexes of the learners that `addLearner` has added. They are not among the `places`. */
+  learners: readonly number[] = [];
   /** The initial nodes with their node numbers, in the form that the functions of libs/core expect. */
   numbered: readonly ClusterNode[] = [];
   readonly replicators: Program[] = [];

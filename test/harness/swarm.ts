@@ -39,6 +39,8 @@ import { hasLateEmbedder, makeTables, type Table } from './workloads/drawn-table
 import { hasty, Writers } from './workloads/drawn.ts';
 import { SchemaChangers } from './workloads/schema-changes.ts';
 import { searches } from './workloads/searches.ts';
+import { serverFrozen, serverKilled } from './faults/processes.ts';
+import { addLearner, changeRole } from './learner.ts';
 
 const places = [0, 1, 2];
 /**
@@ -64,6 +66,10 @@ const movesLog = ({ conditions }: Configuration): boolean =>
  */
 const writerWaits = ({ conditions }: Configuration): boolean =>
   conditions.includes('writer waits') || conditions.includes('schema changes');
+
+/** A move to Kafka restarts only the replicators of the full nodes. */
+const hasLearner = (configuration: Configuration): boolean =>
+  configuration.conditions.includes('learner') && !movesLog(configuration);
 
 interface Stage {
   readonly configuration: Configuration;
@@ -121,6 +127,9 @@ async function play(seed: number, configuration: Configuration): Promise<void> {
   for (const [at, act] of actsOf(configuration.faults).entries())
     busyMoments.push(...(await run.require('faults', () => playAct(stage, act, at === 0))));
   await stage.changers.ended();
+  for (const place of run.cluster.learners)
+    for (const role of ['voter', 'learner'] as const)
+      await run.require('roles', () => changeRole(run.cluster, place, role));
   await checkUnderLoad(stage);
 
   const viewed = writers.tables.filter((table) => table.kind === 'attached' && table.has('embedder'));
@@ -138,12 +147,17 @@ async function play(seed: number, configuration: Configuration): Promise<void> {
       throw new Error(`late transactions: ${JSON.stringify(items)}`);
     await dismissLate(cluster);
   };
+  const learnersHaveAllRows: Checker = async ({ cluster }) => {
+    for (const { name } of writers.tables.filter((table) => !table.has('factor')))
+      for (const place of cluster.learners) await cluster.converged(name, [0, place]);
+  };
   await run.finish(
     [
       hotRowsKeepEmbeddings,
       lateCommitsAreDismissed,
       healthHasNoProblem,
       healthyClusterWrites,
+      learnersHaveAllRows,
       ...historyCheckers(writers),
     ],
     [...(hasBackups ? [restoreChecker(writers, run.choice.of(busyMoments))] : []), programsStopInOrder],
@@ -156,7 +170,7 @@ async function startStage(
   stack: AsyncDisposableStack,
 ): Promise<Stage> {
   const endpoint = stack.use(await EmbeddingEndpoint.start());
-  const spare = Number(configuration.faults.includes('resize'));
+  const spare = Number(configuration.faults.includes('resize')) + Number(hasLearner(configuration));
   // A child process costs seconds, so a program is one only if a fault kills it, freezes it or sets its clock.
   const hasFault = (pattern: RegExp) => configuration.faults.some((name) => pattern.test(name));
   const changesSchema = configuration.conditions.includes('schema changes');
@@ -193,6 +207,7 @@ async function startStage(
   await Promise.all([...cluster.replicators, ...cluster.gateways].map((program) => program.start()));
   await Promise.all([cluster.ready(), createPortRole(cluster)]);
   const writers = cluster.use(new Writers(cluster, await makeTables(cluster, configuration)));
+  if (hasLearner(configuration)) await addLearner(cluster, cluster.nodes.length - 1);
   const changers = new SchemaChangers(cluster);
   if (changesSchema) await changers.prepare();
   if (writerWaits(configuration) && configuration.writers.includes('port'))
@@ -260,6 +275,12 @@ async function playAct(stage: Stage, act: readonly FaultName[], isFirst: boolean
   const beganMs = Date.now();
   let lastMs = 0;
   const drawn = act.map((name) => faults[name]!);
+  // These two faults need all nodes: one adds a node, and the other alters each table by hand.
+  if (!act.includes('resize') && !act.includes('migration'))
+    for (const learner of run.cluster.learners) {
+      const away = run.choice.fork(`${act.join()} and a learner`).of([serverKilled, serverFrozen]);
+      drawn.unshift(() => away({ server: run.cluster.servers[learner]! }));
+    }
   // No node may be added during a move, but a move may begin while a node joins.
   if (isFirst && movesLog(configuration))
     drawn.splice(act.includes('resize') ? drawn.length : 0, 0, logMoves);

@@ -226,7 +226,12 @@ test('the slot of a peer that has another number is let go beyond the budget as 
   await renumber(cluster, 1);
   await cluster.initialize();
   const [origin, target] = cluster.numbered as [ClusterNode, ClusterNode];
-  const budget = new WalBudget({ cluster: cluster.name, origin, nodes: cluster.numbered, budgetBytes: 1000 });
+  const budget = new WalBudget({
+    cluster: cluster.name,
+    origin,
+    nodes: cluster.numbered,
+    budgetOf: () => 1000,
+  });
   const client = await cluster.session(0);
   await client.query(`select pg_logical_emit_message(false, 'test', repeat('x', 100000))`);
   expect(await budget.release(client)).toEqual([]);

@@ -279,7 +279,7 @@ async function loseWhileJoining(): Promise<void> {
     await cluster.query(
       2,
       `select distinct body ->> 'from' as from from pgquorum.event where type = 'resync'
-        and body ->> 'reason' like '%was declared lost while this node was joining'`,
+        and body ->> 'reason' like '%was removed, and this node may lack its last writes'`,
     ),
   ).toEqual([{ from: String(2 - lost) }]);
 }

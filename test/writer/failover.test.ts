@@ -12,6 +12,7 @@ import { followAdvice } from '../health/health-fixture.ts';
 import { copyFolder } from '../identity/copies.ts';
 import { isWhole } from '../leases/holders/cluster.ts';
 import { commit, has, isOpen, moveTo, opened, patient, prefer, waitsFor } from './writer.ts';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 
 let cluster: Cluster;
 
@@ -290,9 +291,14 @@ describe('on five nodes', () => {
     await bringBack(0, second);
   });
 
-  test('the voters are not enough, and a learner counts only when it knows the new lease', async () => {
-    for (const name of ['n4', 'n5'])
-      await eventually(`${name} is a learner`, () => cluster.client().cluster.addLearner({ name }));
+  test('the voters are not enough, and a node counts only when it knows the new lease', async () => {
+    // With two witnesses, n2 and n3 are enough for a new lease.
+    const witnesses = cluster.outlasting(await freshNodes({ count: 2, bare: true }));
+    for (const [at, { url }] of witnesses.nodes.entries())
+      await eventually('a witness is added', () =>
+        cluster.client().cluster.addWitness({ name: `w${at}`, url }),
+      );
+    await eventually('the witnesses vote', () => cluster.client().cluster.waitForStable());
     await moveTo(cluster, 0);
     for (const to of [1, 2]) await cutLog(0, to);
     await commit(cluster, 0, 'learned');

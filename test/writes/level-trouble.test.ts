@@ -347,7 +347,7 @@ test('a node that this gateway has never reached is one of those that have to ha
     zone: 'far',
     url: 'postgres://127.0.0.1:1/none',
     weight: 1,
-    role: 'learner',
+    role: 'voter',
   } as const;
   await using store = new TopologyStore(cluster.numbered);
   await store.propose({ kind: 'add-node', ...far });

@@ -206,4 +206,4 @@ export const hasLateEmbedder = (table: Table, { conditions }: Configuration): bo
 
 /** The databases that have the table. A spare one needs an attached table before it joins. */
 export const placesWith = (cluster: Cluster, { kind }: Table): readonly number[] =>
-  kind === 'attached' ? [...cluster.nodes.keys()] : cluster.places;
+  kind === 'attached' ? [...cluster.nodes.keys()] : [...cluster.places, ...cluster.learners];

@@ -35,6 +35,7 @@ import type { TransactionReplicas } from '#features/transactions/protocol/port.t
 import type { TransactionSettings } from '#features/transactions/protocol/transaction.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { failureTimeoutMs, MemoryControl } from './control.ts';
+import { counts } from '#core/model/consistency.ts';
 
 const logger = createLogger({ app: 'simulation', level: 'silent' });
 const lostConnection = Object.assign(new Error('the connection was lost'), { code: 'ECONNRESET' });
@@ -64,12 +65,21 @@ export class MemoryCluster {
   isClosed = false;
   readonly #placement: ShardPlacement;
 
-  constructor(count: number) {
+  /** A learner comes after the `count` full nodes. */
+  constructor(count: number, { hasLearner = false } = {}) {
     const names = Array.from({ length: count }, (_, at) => `n${at + 1}`);
-    this.stores = names.map((_, at) => new MemoryStore(at + 1, names));
+    this.stores = Array.from(
+      { length: count + Number(hasLearner) },
+      (_, at) => new MemoryStore(at + 1, names, `n${at + 1}`),
+    );
     this.control = new MemoryControl(this.stores, this);
     this.#placement = new ShardPlacement(
-      this.stores.map(({ name, number }) => ({ name, number, address: { zone: name, weight: 1 } })),
+      this.stores.map(({ name, number, isLearner }) => ({
+        name,
+        number,
+        isLearner,
+        address: { zone: name, weight: 1 },
+      })),
       placementSettings,
     );
   }
@@ -222,8 +232,12 @@ class SeenNode implements RoutedNode, Link {
     return this.#breaker.state === 'closed';
   }
 
+  get isLearner(): boolean {
+    return this.#store.isLearner;
+  }
+
   get takesWrites(): boolean {
-    return this.isUp;
+    return this.isUp && !this.isLearner;
   }
 
   get isInDoubt(): boolean {
@@ -319,6 +333,7 @@ class SeenNode implements RoutedNode, Link {
 export class Gateway implements RoutedNodes<SeenNode> {
   readonly name: string;
   readonly all: readonly SeenNode[];
+  readonly full: readonly SeenNode[];
   readonly counted: readonly SeenNode[];
   readonly hasZone: boolean;
   readonly replicas: Replicas<SeenNode> = { nodes: this, of: (node) => node.replica };
@@ -343,7 +358,8 @@ export class Gateway implements RoutedNodes<SeenNode> {
     this.name = name;
     this.#zone = zone;
     this.hasZone = zone !== undefined;
-    this.all = this.counted = cluster.control.nodes.map((server) => new SeenNode(cluster, name, server));
+    this.all = cluster.control.nodes.map((server) => new SeenNode(cluster, name, server));
+    this.full = this.counted = this.all.filter(counts);
     const directory = {
       get: (collection: string) => Promise.resolve(cluster.collections.get(collection)!),
       newerThan: (collection: CollectionRow) => sleep(25).then(() => collection),
@@ -374,6 +390,10 @@ export class Gateway implements RoutedNodes<SeenNode> {
       this.all.map(({ name }) => name),
       'nearest',
     );
+  }
+
+  fullOrder(): SeenNode[] {
+    return this.anyOrder().filter(({ isLearner }) => !isLearner);
   }
 
   checkTables(): void {}

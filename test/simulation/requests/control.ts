@@ -50,15 +50,15 @@ export class MemoryControl {
 
   constructor(stores: readonly MemoryStore[], network: Network) {
     const nodes = new Map(
-      stores.map(({ name, number }) => {
+      stores.map(({ name, number, isLearner }) => {
         const node = {
           member: number,
           number,
           name,
           zone: name,
           weight: 1,
-          role: 'voter',
-          votes: true,
+          role: isLearner ? 'learner' : 'voter',
+          votes: !isLearner,
           joining: null,
           change: null,
           removed: false,
@@ -135,10 +135,8 @@ export class MemoryControl {
   }
 
   #hasMajority(name: string): boolean {
-    return (
-      this.nodes.filter(({ store }) => this.#network.connects(name, store.name)).length * 2 >
-      this.nodes.length
-    );
+    const voters = this.nodes.filter(({ store }) => !store.isLearner);
+    return voters.filter(({ store }) => this.#network.connects(name, store.name)).length * 2 > voters.length;
   }
 
   #isUp(name: string): boolean {

@@ -77,12 +77,14 @@ export class History {
   constructor(prng: Prng, drawn: Configuration | undefined) {
     this.drawn = drawn;
     this.prng = prng;
-    const cluster = (this.cluster = new MemoryCluster(prng.chance(75) ? 3 : 5));
+    const hasLearner = drawn?.conditions.includes('learner');
+    const cluster = (this.cluster = new MemoryCluster(prng.chance(75) ? 3 : 5, { hasLearner }));
     cluster.latencyMs = this.oneOf([1, 5, 40]);
     if (drawn) cluster.latencyMs = drawn.conditions.includes('distance') ? 40 : 2;
     else if (prng.chance(70)) for (const store of cluster.stores) store.skewMs = prng.between(0, 8000) - 4000;
     const hasZones = prng.chance(70);
-    this.gateways = [1, 2, 3].map((at) => cluster.gateway(`g${at}`, hasZones ? `n${at}` : undefined));
+    const zones = ['n1', 'n2', hasLearner ? cluster.stores.at(-1)!.name : 'n3'];
+    this.gateways = zones.map((zone, at) => cluster.gateway(`g${at + 1}`, hasZones ? zone : undefined));
   }
 
   async play(kind: WorkloadClass): Promise<Report> {
@@ -95,6 +97,8 @@ export class History {
     await faults;
     await until(() => this.cluster.replicate(), { everyMs: 100 });
     await workload.check();
+    for (const { name, isLearner, log } of this.cluster.stores)
+      if (isLearner && log.length > 0) this.violations.push(`learners: ${name} has taken a write`);
     return { violations: this.violations, counts: this.#counts, trace: this.#trace };
   }
 
@@ -205,7 +209,9 @@ export class History {
   /** Checks that the writes of the token are on enough disks. Call this when they have just been acknowledged. */
   checkDurable(collection: CollectionRow, level: Consistency, { writes }: Token): void {
     for (const { id, dot } of writes) {
-      const holders = this.cluster.assignedTo({ collection: collection.name, ...itemOf(collection, id) });
+      const holders = this.cluster
+        .assignedTo({ collection: collection.name, ...itemOf(collection, id) })
+        .filter(({ isLearner }) => !isLearner);
       const having = holders.filter((store) =>
         covers(store.key(collection.name, id, 'disk').seen, dot),
       ).length;
