@@ -159,7 +159,7 @@ export const furtherSubjects = {
   files: ['import-export'],
   gateway: ['api'],
   host: ['api', 'cli', 'gateway'],
-  library: ['documents'],
+  library: ['cluster', 'documents'],
   'local-cluster': ['deployment', 'harness'],
   proto: ['api', 'upgrade'],
   replicator: ['guarantees'],

@@ -39,6 +39,13 @@ test('the example of a replicated state machine prints what its comments say', a
   expect(await print(code)).toEqual(expected);
 });
 
+test('the example of a durable log prints what its comments say', async () => {
+  await using fresh = await freshNodes({ count: 1, bare: true });
+  const { code, expected } = await example(page, 6);
+  expect(expected).toHaveLength(1);
+  expect(await print(code, { RAFT_URL: fresh.nodes[0]!.url })).toEqual(expected);
+});
+
 test('the example of leases prints what its comments say, and the process ends by itself', async () => {
   await using fresh = await freshNodes({ count: 3 });
   const { code, expected } = await example(page, 2);

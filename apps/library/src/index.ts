@@ -14,6 +14,7 @@ export { Rendezvous } from '#core/model/placement/rendezvous.ts';
 export { VectorClock } from '#core/model/clocks/vector-clock.ts';
 export { MemoryNetwork } from '#core/raft/memory.ts';
 export { MemoryRaftDisk } from '#core/raft/memory.ts';
+export { PostgresRaftStorage, type PostgresRaftOptions } from './raft-storage.pg.ts';
 export { RaftNode } from '#core/raft/raft-node.ts';
 export type { RaftNodeOptions } from '#core/raft/raft-node.ts';
 export type { RaftNodeSettings } from '#core/raft/raft-node-settings.ts';
