@@ -140,11 +140,14 @@ create unlogged table pgquorum.process (
   version integer not null,
   started_at timestamptz not null,
   seen_at timestamptz not null default clock_timestamp(),
+  reads jsonb not null,
   constraint process_pkey primary key (id)
 ) with (fillfactor = 50);
 comment on table pgquorum.process is
   'The gateways and replicators that report to this node. Each reports to one node, every 10 seconds.';
 comment on column pgquorum.process.version is 'The highest cluster version that the process knows.';
+comment on column pgquorum.process.reads is
+  'Reads per second through this gateway, by collection/shard. Without a shard, the reads concern all shards.';
 
 create table pgquorum.reconciled (
   collection text collate "C" not null,

@@ -373,6 +373,7 @@ test('the throttle, the mode of rebalancing and the leader are shown and changed
   });
   await text('throttle --off');
   expect(await text('throttle')).toMatch(/^each edge +no limit\ninto one node +no limit\n$/);
+  expect(await text('rebalance --mode load')).toBe('the mode is load\n');
   await text('rebalance --mode off');
   expect(await text('rebalance --mode show')).toBe('the mode is off\n');
   expect(await text('replicas')).toMatch(/^n1 +n2 +\w+ /m);

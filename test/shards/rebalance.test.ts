@@ -12,6 +12,7 @@ import { changeEntry } from '#core/rebalancing/moves/change.ts';
 import { RebalanceSurvey } from '#core/rebalancing/automatic/survey.pg.ts';
 import { startJob } from '#core/jobs/job-store.pg.ts';
 import { isFinished, type JobView } from '#core/jobs/job.ts';
+import { sum } from '#core/model/placement/parts.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
@@ -134,13 +135,14 @@ test('a throttled rebalance shows the time left, keeps others out, and is taken 
   await untilPlaced(cluster, 'slow');
 });
 
-test('hot shards are reported, and a rebalance by load gives one of them another primary', async () => {
+test('hot shards are reported, and a rebalance by the load of all gateways gives one another primary', async () => {
   const { gateway } = cluster;
+  await using other = await cluster.startGateway();
   await uneven('hot', 8, 1);
   const hot = async () =>
     (
       (await gateway.send('GET', '/v1/cluster/hot-shards')).body as {
-        items: { id: number; primary: string }[];
+        items: { id: number; primary: string; readsPerSecond: number }[];
       }
     ).items;
   expect(await hot()).toEqual([]);
@@ -148,12 +150,17 @@ test('hot shards are reported, and a rebalance by load gives one of them another
   for (const shard of [2, 5]) {
     const ids = keys.filter((key) => shardOf(key, { shards: 8 }) === shard).slice(0, 400);
     for (let times = 0; times < 3; times += 1)
-      await gateway.send('POST', '/v1/collections/hot/vectors/get', { body: { ids } });
+      for (const reader of [gateway, other])
+        await reader.send('POST', '/v1/collections/hot/vectors/get', { body: { ids } });
   }
   expect((await hot()).map(({ id, primary }) => `${id} ${primary}`).toSorted()).toEqual(['2 n1', '5 n1']);
   using client = new GrpcClient(gateway.gateway.grpcPort);
   expect(await client.call('Cluster', 'ListHotShards', {})).toMatchObject({
     items: [{ collection: 'hot', shard: { primary: 'n1' } }, { collection: 'hot' }],
+  });
+  await eventually('both gateways have reported their reads', async () => {
+    const own = sum(await hot(), ({ readsPerSecond }) => readsPerSecond);
+    return (await planned('load')).nodes[0]!.before.load > 1.9 * own;
   });
   const { job } = (await client.call('Cluster', 'Rebalance', { by: 'load' })) as { job: JobView };
   expect(await ended(job.id)).toMatchObject({ state: 'done', result: { preferred: 1, moved: 0 } });

@@ -42,13 +42,13 @@ export interface Operations {
 
 export async function openOperations(settings: Settings, logger: Logger): Promise<Operations> {
   const opened = await openNodes(settings, logger);
-  const { nodes } = opened;
+  const { nodes, reads } = opened;
   try {
     const metrics = new GatewayMetrics(settings.cluster);
     const operations = new OperationCatalog(await loadParts(features, 'contract'));
     const app = await NestFactory.createApplicationContext(
       await AppModule.with(
-        { settings, nodes, aliases: new Aliases(nodes), metrics, logger, operations },
+        { settings, nodes, reads, aliases: new Aliases(nodes), metrics, logger, operations },
         features,
       ),
       { logger: false, abortOnError: false },

@@ -92,7 +92,7 @@ async function listen({
   supervisor,
   features,
 }: ListenOptions): Promise<Gateway> {
-  const { nodes } = opened;
+  const { nodes, reads } = opened;
   const guard = new Guard(settings, {
     findConflict: (id) => app.get(ConflictsController).find(id),
   });
@@ -118,7 +118,7 @@ async function listen({
   const { adapter, sendError, routes } = createHttpAdapter({ settings, access, rights, metrics, logger });
   const app = await NestFactory.create<NestFastifyApplication>(
     await AppModule.with(
-      { settings, nodes, aliases, metrics, logger, operations, supervisor, keySet: guard.keySet },
+      { settings, nodes, reads, aliases, metrics, logger, operations, supervisor, keySet: guard.keySet },
       features,
     ),
     adapter,

@@ -6,9 +6,13 @@ import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
 import { Nodes, ProcessReporter } from '#core/nodes/index.pg.ts';
 import { admitWaiting, openCluster } from '#core/membership/index.pg.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
+import { ReadRates } from '#core/rebalancing/index.ts';
 
 export interface OpenNodes {
   readonly nodes: Nodes;
+  /** The process reports these rates to a node. */
+  readonly reads: ReadRates;
   /**
    * Resolves if the cluster version is raised beyond what this program supports. The gateway then serves no request.
    */
@@ -52,7 +56,13 @@ export async function openNodes(settings: Settings, logger: Logger): Promise<Ope
       nodes.all.map(({ name }) => name),
       'nearest',
     );
-  const reporter = new ProcessReporter({ application: 'gateway', nodes: nearestFirst, logger });
+  const reads = new ReadRates();
+  const reporter = new ProcessReporter({
+    application: 'gateway',
+    nodes: nearestFirst,
+    reads: () => reads.report(monotonicMs()),
+    logger,
+  });
   const end = new AbortController();
   const onWaiting = (now: typeof waiting): void => {
     nodes.waiting = now;
@@ -68,6 +78,7 @@ export async function openNodes(settings: Settings, logger: Logger): Promise<Ope
         );
   return {
     nodes,
+    reads,
     tooOld: tooOld.promise,
     close: async () => {
       end.abort();

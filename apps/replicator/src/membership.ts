@@ -137,7 +137,14 @@ export const keepShards: NodeLoop = (r) => (schedule, node) =>
 
 export const rebalanceShards: NodeLoop = (r) => (schedule, node) =>
   runAutomaticRebalance(
-    { ...shardSettings(r), node, nodes: r.nodes, logger: r.logger.child({ node: node.name }) },
+    {
+      ...shardSettings(r),
+      node,
+      nodes: r.nodes,
+      logger: r.logger.child({ node: node.name }),
+      loadCheckIntervalMs: r.settings.loadCheckIntervalMs,
+      onLoadChecked: (outcome) => r.metrics.loadChecks.inc({ outcome }),
+    },
     schedule,
   );
 

@@ -99,7 +99,7 @@ const plan = shows<RebalancePlan>()(
 );
 const mode = z
   .object({
-    mode: z.enum(rebalanceModes),
+    mode: z.enum(rebalanceModes).describe('`load` is like `on`, and also moves hot shards.'),
     overridden: z.boolean().describe('False if the mode is the setting of the gateway that answers.'),
   })
   .meta({ id: 'RebalanceMode' });

@@ -42,6 +42,7 @@ import type { Abandon } from './access/access.ts';
 export interface AppParts {
   readonly settings: Settings;
   readonly nodes: Nodes;
+  readonly reads: ReadRates;
   readonly aliases: Aliases;
   readonly metrics: GatewayMetrics;
   readonly logger: Logger;
@@ -152,20 +153,21 @@ const shared = [
     (nodes, { reader: leases }, settings, { registry }, logger) =>
       new SqlPort({ nodes, leases, settings, registry, logger }),
   ),
-  provide(ReadRates, [], () => new ReadRates()),
 ];
 
 @Global()
 @Module({})
 export class CoreModule {
   static with(parts: AppParts): DynamicModule {
-    const { settings, nodes, aliases, metrics, logger, operations, checks, supervisor, keySet } = parts;
+    const { settings, nodes, reads, aliases, metrics, logger, operations, checks, supervisor, keySet } =
+      parts;
     const providers = [
       { provide: SETTINGS, useValue: settings },
       { provide: LOGGER, useValue: logger },
       { provide: SUPERVISOR, useValue: supervisor ?? null },
       { provide: KEY_SET, useValue: keySet ?? null },
       { provide: Nodes, useValue: nodes },
+      { provide: ReadRates, useValue: reads },
       { provide: Aliases, useValue: aliases },
       { provide: GatewayMetrics, useValue: metrics },
       { provide: OperationCatalog, useValue: operations },

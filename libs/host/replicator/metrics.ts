@@ -19,6 +19,7 @@ export class ReplicationMetrics {
   readonly merged: Counter<'origin' | 'target'>;
   readonly recovered: Counter<'outcome'>;
   readonly schemaAsks: Counter<'node' | 'need' | 'outcome'>;
+  readonly loadChecks: Counter<'outcome'>;
   readonly running: Gauge<'loop'>;
   readonly restarts: Counter<'loop'>;
   readonly registry: Registry;
@@ -54,6 +55,7 @@ export class ReplicationMetrics {
       registers,
     });
     this.schemaAsks = schemaAsksCounter(registry);
+    this.loadChecks = loadChecksCounter(registry);
     this.recovered = recoveredCounter(registry);
     this.resolved = new Counter({
       name: 'pgquorum_conflicts_resolved_total',
@@ -239,6 +241,14 @@ const clashesCounter = (registry: Registry): Counter<'collection'> =>
     name: 'pgquorum_clashes_resolved_total',
     help: 'Clashes of unique values that the rule of their collection has resolved.',
     labelNames: ['collection'],
+    registers: [registry],
+  });
+
+const loadChecksCounter = (registry: Registry): Counter<'outcome'> =>
+  new Counter({
+    name: 'pgquorum_load_checks_total',
+    help: 'How often the leader has measured the load of the nodes, to decide whether hot shards move.',
+    labelNames: ['outcome'],
     registers: [registry],
   });
 

@@ -29,12 +29,13 @@ export async function openRelayed(
   const settings = settingsFor(urls, cluster, { PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '120000' });
   const logger = createLogger({ app: 'test', level: 'error' });
   const opened = await openNodes(settings, logger);
-  const { nodes } = opened;
+  const { nodes, reads } = opened;
   const app = await NestFactory.createApplicationContext(
     await AppModule.with(
       {
         settings,
         nodes,
+        reads,
         aliases: new Aliases(nodes),
         logger,
         metrics: new GatewayMetrics(cluster),

@@ -135,6 +135,7 @@ export const rebalance = command({
     by: choice('The measure to even out (default: count)', ['count', 'bytes', 'load']),
     mode: choice('Only set or show whether the cluster rebalances by itself', [
       'on',
+      'load',
       'suggest',
       'off',
       'default',
@@ -146,6 +147,7 @@ export const rebalance = command({
     'pgquorum rebalance --dry-run --by bytes',
     'pgquorum rebalance',
     'pgquorum rebalance --mode suggest',
+    'pgquorum rebalance --mode load',
   ],
   run: async ({ dryRun, by, mode }, cli) => {
     const { client } = cli;

@@ -127,15 +127,11 @@ export class ShardsController {
   /** Returns the plan for a dry run, and otherwise the job that executes it. */
   @Serves(api.rebalance)
   async rebalance({ dryRun = false, by = 'count' }: Input<'rebalance'>): Promise<Result<'rebalance'>> {
-    const { nodes, jobs, reads, settings } = this;
+    const { nodes, jobs, settings } = this;
     const survey = await RebalanceSurvey.of(nodes.all);
     const { obstacle } = survey;
     if (!dryRun && obstacle !== null) throw obstacle;
-    const plan = await survey.plan({
-      by,
-      rebalanceAfterMs: settings.rebalanceAfterMs,
-      readsPerSecond: (collection, shard) => reads.perSecond(collection, shard, monotonicMs()),
-    });
+    const plan = await survey.plan({ by, rebalanceAfterMs: settings.rebalanceAfterMs });
     return dryRun ? plan : { job: await jobs.start(survey.jobFor(plan)) };
   }
 

@@ -8,5 +8,5 @@ export { isKnownSql, RepeatedQuery, repeatedQuerySql } from './repeated-query.pg
 
 export { edgesOn, PostgresCluster, PostgresEdges } from './edges/cluster.pg.ts';
 
-export { goneAfterS, ProcessReporter, versionsSql } from './versions/processes.pg.ts';
+export { goneAfterS, ProcessReporter, readReportsSql, versionsSql } from './versions/processes.pg.ts';
 export { adoptOwnVersion, requireVersionOn } from './versions/raise.pg.ts';

@@ -30,6 +30,7 @@ const modes = {
   off: 'Shards move only when you ask for it.',
   suggest: 'The leader reports an event when a rebalance would help. It moves nothing.',
   on: 'The leader starts a rebalance when one would help.',
+  load: 'The leader starts a rebalance when one would help, and also moves hot shards off the busiest node.',
 };
 
 function Mode() {
@@ -48,7 +49,10 @@ function Mode() {
       <Segments
         label="Mode"
         value={mode}
-        options={(['off', 'suggest', 'on'] as const).map((value) => ({ value, label: labelText(value) }))}
+        options={(['off', 'suggest', 'on', 'load'] as const).map((value) => ({
+          value,
+          label: labelText(value),
+        }))}
         onChange={set}
       />
     </>

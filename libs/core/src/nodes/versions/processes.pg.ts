@@ -1,8 +1,9 @@
 /**
- * Each gateway and replicator reports its release to one node, in pgquorum.process. Readers ask all nodes.
+ * Each gateway and replicator reports its release to one node, in pgquorum.process. A gateway also reports how often it
+ * reads each shard, for a rebalance by load. Readers ask all nodes.
  *
- * The rows only keep an operator from raising the cluster version too early. No data depends on them: a process that
- * was overlooked stops when it sees the new version (topology/cluster-version.ts).
+ * The releases only keep an operator from raising the cluster version too early. No data depends on them: a process
+ * that was overlooked stops when it sees the new version (topology/cluster-version.ts).
  */
 import { hostname } from 'node:os';
 import { packageVersion } from '../../platform/config/project-root.ts';
@@ -26,17 +27,23 @@ export const versionsSql = `json_build_object('clusterVersion', ${clusterVersion
       'startedAt', to_char(p.started_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"'))), '[]')
     from pgquorum.process p where not ${goneSql}))`;
 
+/** SQL: the reads that the processes have reported to one node, by their id. */
+export const readReportsSql = `(select coalesce(jsonb_object_agg(p.id, p.reads), '{}')
+  from pgquorum.process p where not ${goneSql})`;
+
 const reportSql = `with gone as (
     delete from pgquorum.process where id in (
       select p.id from pgquorum.process p where p.id <> $1 and ${goneSql} for update skip locked)
   )
-  insert into pgquorum.process (id, application, host, pid, release, version, started_at)
-  values ($1, $2, $3, $4, $5, $6, $7) on conflict (id) do update set seen_at = clock_timestamp()`;
+  insert into pgquorum.process (id, application, host, pid, release, version, started_at, reads)
+  values ($1, $2, $3, $4, $5, $6, $7, $8)
+  on conflict (id) do update set seen_at = clock_timestamp(), reads = excluded.reads`;
 
 export interface ReporterOptions {
   readonly application: RunningProcess['application'];
   /** The nodes to which it may report, the nearest first. */
   readonly nodes: () => readonly Node[];
+  readonly reads?: () => Readonly<Record<string, number>>;
   readonly logger: Logger;
 }
 
@@ -84,7 +91,8 @@ export class ProcessReporter {
     if (node === undefined || (node.name === this.#last?.node && atMs < this.#last.atMs + reportEveryMs))
       return;
     this.#asked.add(node.name);
-    if (await this.#send(node, { name: 'process', text: reportSql, values: this.#values }))
+    const values = [...this.#values, this.#options.reads?.() ?? {}];
+    if (await this.#send(node, { name: 'process', text: reportSql, values }))
       this.#last = { node: node.name, atMs };
   }
 

@@ -235,7 +235,7 @@ export const limitSettings = {
   ),
 } as const;
 
-export const rebalanceModes = ['off', 'suggest', 'on'] as const;
+export const rebalanceModes = ['off', 'suggest', 'on', 'load'] as const;
 export type RebalanceMode = (typeof rebalanceModes)[number];
 
 export const replicationSettings = {
@@ -301,7 +301,8 @@ export const replicationSettings = {
     z.enum(rebalanceModes),
     'on',
     'What happens to shards when a node joins, leaves, or is down for long: they move (`on`), an event has a plan ' +
-      '(`suggest`), or nothing (`off`). PUT /v1/cluster/rebalance/mode overrides this setting.',
+      '(`suggest`), or nothing (`off`). `load` is like `on`, and also moves hot shards away from the busiest node. ' +
+      'PUT /v1/cluster/rebalance/mode overrides this setting.',
   ),
   rebalanceAfterMs: setting(
     'PGQUORUM_REBALANCE_AFTER_MS',

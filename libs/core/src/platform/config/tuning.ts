@@ -29,6 +29,8 @@ export const tuningFor = (settings: {
   resyncKeysPerS: 200_000,
   /** The shortest time between two verifications of a shard. */
   verifyIntervalMs: 3_600_000,
+  /** How often the leader measures the load of the nodes, in the rebalance mode `load`. */
+  loadCheckIntervalMs: 300_000,
   /** How often to look for vector indexes that a vacuum may have split. */
   indexCheckIntervalMs: 60_000,
   /**

@@ -1,10 +1,11 @@
 /**
- * The loop `rebalance` of a replicator. It works only while its node is the leader, and has three duties:
+ * The loop `rebalance` of a replicator. It works only while its node is the leader, and has four duties:
  * - It closes the edges that nothing needs any more.
  * - It adds replicas to shards that have too few, whatever the rebalance mode is.
  * - It plans a rebalance once for each change of the situation: a node has joined or left, has been down for long, or
  *   is back. So a job that an operator cancels does not start again. The last situation is stored in the topology, so a
  *   new leader does not plan for it again.
+ * - In the mode `load`, it measures the load of the nodes, and moves hot shards away from the busiest one.
  */
 import { closeEdges } from '../../nodes/index.ts';
 import { noTopology, surplusEdges } from '../../topology/index.ts';
@@ -23,13 +24,20 @@ import type { ShardJobSettings } from '../moves/jobs.pg.ts';
 import type { CopyPlaces } from '../moves/jobs.ts';
 import { Mover } from '../moves/mover.pg.ts';
 import { shardsOn } from '../moves/shards.pg.ts';
+import { relievedBy } from '../plan/load.ts';
+import { amountText, type RebalancePlan } from '../plan/plan.ts';
 import { underReplicated, type ShardChange } from '../plan/planner.ts';
-import { isUp, occasionOf, situationOf, stored, storing, type Occasion } from '../plan/state.ts';
+import { isUp, modeOf, movesShards, occasionOf, situationOf, stored, storing } from '../plan/state.ts';
 import { RebalanceSurvey } from './survey.pg.ts';
+
+/** `steady`: no move is worth it. `uneven`: moves are worth it, if the next check finds the same. */
+export type LoadCheck = 'steady' | 'uneven' | 'started';
 
 export interface AutomaticOptions extends ShardJobSettings {
   readonly node: ClusterNode;
   readonly nodes: readonly ClusterNode[];
+  readonly loadCheckIntervalMs: number;
+  readonly onLoadChecked: (outcome: LoadCheck) => void;
 }
 
 const hasWorkSql = `(exists (select from pgquorum.topology t where t.leader = t.member)
@@ -50,6 +58,8 @@ export async function runAutomaticRebalance(options: AutomaticOptions, schedule:
   await using own = new Sessions([node], peerConnection);
   const copies: CopyPlaces = {};
   let repairAtMs = 0;
+  let loadCheckAtMs = monotonicMs() + options.loadCheckIntervalMs;
+  let lastCheck: LoadCheck = 'steady';
   let topology = noTopology;
   let surplus = new Set<string>();
   await every(schedule, async () => {
@@ -76,6 +86,12 @@ export async function runAutomaticRebalance(options: AutomaticOptions, schedule:
       await react(options, signal).catch((cause: unknown) => {
         if (!isJobWaiting(cause)) throw cause;
       });
+    if (modeOf(topology, options) !== 'load') lastCheck = 'steady';
+    else if (monotonicMs() >= loadCheckAtMs) {
+      lastCheck = await checkLoad(options, lastCheck);
+      loadCheckAtMs = monotonicMs() + options.loadCheckIntervalMs;
+      options.onLoadChecked(lastCheck);
+    }
   });
 }
 
@@ -97,7 +113,7 @@ async function repair(options: AutomaticOptions, copies: CopyPlaces, signal: Abo
 }
 
 async function react(options: AutomaticOptions, signal: AbortSignal): Promise<void> {
-  const { node, nodes } = options;
+  const { node, nodes, rebalanceAfterMs } = options;
   // Takes the mover's lease, which prevents planning while shards move, or while a former leader plans.
   await using mover = new Mover({ ...options, task: 'planning', owner: node.name, signal });
   await mover.acquire();
@@ -114,17 +130,38 @@ async function react(options: AutomaticOptions, signal: AbortSignal): Promise<vo
     return;
   if (situation.mode !== 'off' && occasion.causes.length > 0) {
     if (survey.obstacle !== null) return;
-    await plan(options, survey, { ...occasion, starts: situation.mode === 'on' });
+    const { causes, repairsOnly } = occasion;
+    const planned = await survey.plan({ by: 'count', repairsOnly, rebalanceAfterMs });
+    await publish(options, survey, { planned, causes, starts: movesShards(situation.mode) });
   }
   await decideOn(nodes, storing(topology, 'rebalance-situation', situation));
 }
 
-async function plan(
-  { node, nodes, rebalanceAfterMs, logger }: AutomaticOptions,
+/** Starts a rebalance by load if two checks in a row find it worth it. So a short burst of requests moves nothing. */
+async function checkLoad(options: AutomaticOptions, lastCheck: LoadCheck): Promise<LoadCheck> {
+  const survey = await RebalanceSurvey.of(options.nodes);
+  if (survey.obstacle !== null) return 'steady';
+  const planned = await survey.plan({ by: 'load', rebalanceAfterMs: options.rebalanceAfterMs });
+  const busiest = relievedBy(planned);
+  if (busiest === null) return 'steady';
+  if (lastCheck !== 'uneven') return 'uneven';
+  const causes = [`${busiest.name} has ${amountText(busiest.before.load, 'load')}`];
+  await publish(options, survey, { planned, causes, starts: true });
+  return 'started';
+}
+
+interface Decision {
+  readonly planned: RebalancePlan;
+  readonly causes: readonly string[];
+  readonly starts: boolean;
+}
+
+/** Starts the job if the decision says so, and emits the event. */
+async function publish(
+  { node, nodes, logger }: AutomaticOptions,
   survey: RebalanceSurvey,
-  { causes, repairsOnly, starts }: Occasion & { readonly starts: boolean },
+  { planned, causes, starts }: Decision,
 ): Promise<void> {
-  const planned = await survey.plan({ by: 'count', repairsOnly, rebalanceAfterMs });
   if (planned.steps.length === 0) return;
   await using sessions = new Sessions(nodes, peerConnection);
   const job = starts

@@ -5,6 +5,7 @@
 import { shardConnection } from '../../tables/shard-map.pg.ts';
 import type { JobRequest } from '../../jobs/job.ts';
 import { assignedTo } from '../../model/shards/entry.ts';
+import { readReportsSql } from '../../nodes/index.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
@@ -24,12 +25,12 @@ import { measureShards, type ShardMeasure } from '../moves/measure.pg.ts';
 import { rebalanceJob, takeShardsJob } from '../moves/jobs.ts';
 import type { Measure, PlanNode, RebalancePlan } from '../plan/plan.ts';
 import { planRebalance, type PlanShard } from '../plan/balance.ts';
+import { readsIn, type ReadReport } from '../plan/load.ts';
 import { failedNodes, isUp, revisionOf, stored, type RebalanceSettings } from '../plan/state.ts';
 
 export interface PlanRequest extends Pick<RebalanceSettings, 'rebalanceAfterMs'> {
   readonly by: Measure;
   readonly repairsOnly?: boolean;
-  readonly readsPerSecond?: (collection: string, shard: number) => number;
 }
 
 /** The timeout is long, because measuring reads the version of every row of a collection. */
@@ -71,7 +72,7 @@ export class RebalanceSurvey {
     for (const { name, live } of this.topology.collections.values()) {
       if (live?.map.length === 0) notes.push(`every node holds all shards of ${name}, so none can be moved`);
       if (live === null || live.map.length === 0) continue;
-      shards.push(...this.#shards(live, await measure(live, sessions, up), nodes, request));
+      shards.push(...this.#shards(live, await measure(live, sessions, up), nodes));
     }
     const plan = planRebalance({ ...request, nodes, shards });
     return { ...plan, notes: [...plan.notes, ...notes] };
@@ -113,9 +114,10 @@ export class RebalanceSurvey {
     { map, definition }: LiveCollection,
     measured: readonly ShardMeasure[],
     nodes: readonly PlanNode[],
-    { readsPerSecond }: PlanRequest,
   ): PlanShard[] {
     const states = new Map(nodes.map(({ name, state }) => [name, state]));
+    // A gateway that has just changed its node has a report on two nodes.
+    const reads = [...new Map(this.#reports.flatMap((report) => Object.entries(report.reads))).values()];
     const sizes = new Map(measured.map((size) => [size.shard, size]));
     // If the last rebalance job has not ended properly, the next job rolls back its moves (moves/jobs.pg.ts). So these
     // shards do not count as moving.
@@ -130,7 +132,7 @@ export class RebalanceSurvey {
         ...(sizes.get(shard) ?? { shard, rows: 0, bytes: 0, writesPerSecond: 0 }),
         collection,
         replicas: isMoving ? next : replicas,
-        readsPerSecond: readsPerSecond?.(collection, shard) ?? 0,
+        readsPerSecond: readsIn(reads, collection, shard),
         isMoving,
         sets: this.topology.sets.get(String(definition.replicationFactor))!,
       };
@@ -150,9 +152,11 @@ interface NodeReport {
   readonly answers: boolean;
   readonly isJoining: boolean;
   readonly jobs: readonly OpenJob[];
+  /** By the id of the process. */
+  readonly reads: Readonly<Record<string, ReadReport>>;
 }
 
-const reportSql = `select n.joining_since is not null as "isJoining",
+const reportSql = `select n.joining_since is not null as "isJoining", ${readReportsSql} as reads,
     array(select json_build_object('id', j.id, 'kind', j.kind, 'node', j.arguments ->> 'node') from pgquorum.job j
       where j.state in ('waiting', 'running') and j.kind = any ($1)) as jobs
   from pgquorum.node n`;
@@ -161,11 +165,11 @@ async function reportOf(node: ClusterNode): Promise<NodeReport> {
   const kinds = [rebalanceJob, takeShardsJob, removeReplicaJob, resizeJob].map(({ kind }) => kind);
   try {
     const { rows } = await withConnection(node.address, shardConnection, (client) =>
-      client.query<Pick<NodeReport, 'isJoining' | 'jobs'>>(reportSql, [kinds]),
+      client.query<Pick<NodeReport, 'isJoining' | 'jobs' | 'reads'>>(reportSql, [kinds]),
     );
-    return { node, answers: true, ...(rows[0] ?? { isJoining: true, jobs: [] }) };
+    return { node, answers: true, ...(rows[0] ?? { isJoining: true, jobs: [], reads: {} }) };
   } catch (cause) {
-    if (isUnreachable(cause)) return { node, answers: false, isJoining: false, jobs: [] };
+    if (isUnreachable(cause)) return { node, answers: false, isJoining: false, jobs: [], reads: {} };
     throw cause;
   }
 }

@@ -17,7 +17,7 @@ import {
   type RebalanceStep,
   type ShardChange,
 } from '../plan/planner.ts';
-import { modeOf, revisionOf, stored, storing, type RebalanceSettings } from '../plan/state.ts';
+import { modeOf, movesShards, revisionOf, stored, storing, type RebalanceSettings } from '../plan/state.ts';
 import type { ChangeFactorJob, MoveJob, RebalanceJob, TakeShardsJob } from './jobs.ts';
 import { awaitCleaning } from './move.ts';
 import { copyKey, Mover, type MoverSettings } from './mover.pg.ts';
@@ -81,8 +81,8 @@ export const takeShardsWork =
       signal: job.signal,
     });
     if (job.isRollback) await mover.rollBack(goal);
-    // A job that has begun finishes, even if the rebalance mode is no longer `on`.
-    else if (job.checkpoint !== null || modeOf(await newestTopology(nodes), settings) === 'on') {
+    // A job that has begun finishes, even if the rebalance mode has changed since.
+    else if (job.checkpoint !== null || movesShards(modeOf(await newestTopology(nodes), settings))) {
       // Count the taken shards in the shard map. Unlike the checkpoint, the map also shows moves that were completed
       // after an earlier run had failed or stopped.
       const onRound = (topology: Topology): Promise<void> => {

@@ -1,6 +1,7 @@
 import { describe, expect, test } from '@jest/globals';
 import * as fc from 'fast-check';
 import { nodeParts, sum } from '../../model/placement/parts.ts';
+import { relievedBy } from './load.ts';
 import { measures, type PlanNode, type RebalancePlan } from './plan.ts';
 import { planRebalance, replicasAfter, type PlanShard } from './balance.ts';
 
@@ -184,6 +185,66 @@ test('hot shards get other primaries, and move only if that is not enough', () =
   expect(stepsOf(planRebalance({ by: 'load', nodes, shards: shardsOn(['a', 'a', 'b'], hot) }))).toEqual([
     'move 0 a>b',
   ]);
+});
+
+describe('a rebalance by load starts by itself', () => {
+  const reading = (...rates: number[]) => rates.map((readsPerSecond) => ({ readsPerSecond }));
+  const relieved = (nodes: readonly PlanNode[], shards: readonly PlanShard[]): string | undefined => {
+    const plan = planRebalance({ by: 'load', nodes, shards });
+    expect(plan.steps).not.toEqual([]);
+    return relievedBy(plan)?.name;
+  };
+  const nodes = [node('a'), node('b'), node('c')];
+
+  test('if it takes a fifth of the load from the busiest node', () => {
+    expect(relieved(nodes, shardsOn(['a', 'a'], reading(100, 30)))).toBe('a');
+    expect(relieved(nodes, shardsOn(['a', 'a'], reading(100, 20)))).toBeUndefined();
+  });
+
+  test('not in an almost idle cluster', () => {
+    expect(relieved(nodes, shardsOn(['a', 'a'], reading(4, 4)))).toBeUndefined();
+  });
+
+  test('not while a node with shards is away', () => {
+    const away = [...nodes, node('d', { state: 'away' })];
+    expect(relieved(away, shardsOn(['a', 'a', 'd'], reading(100, 100)))).toBeUndefined();
+    expect(relieved(away, shardsOn(['a', 'a', 'b'], reading(100, 100)))).toBe('a');
+  });
+
+  test('for a shard that is hot by itself only if a stronger node can take it', () => {
+    const shards = shardsOn(['ab', 'ba', 'ba'], reading(1000, 10, 10));
+    expect(relievedBy(planRebalance({ by: 'load', nodes: nodes.slice(0, 2), shards }))).toBeNull();
+    expect(relieved([node('a'), node('b', { weight: 4 })], shards)).toBe('a');
+  });
+
+  test('only when the true highest load falls, so rates that vary by 5% make no shard wander', async () => {
+    const weighted = clusters(fc.record({ weight: fc.constantFrom(1, 1, 2) }));
+    const errors = fc.infiniteStream(fc.noBias(fc.integer({ min: -5, max: 5 })));
+    let started = 0;
+    await fc.assert(
+      fc.property(weighted, fc.nat(20_000), errors, (cluster, hottest, percents) => {
+        const planned = (shards: readonly PlanShard[]) =>
+          planRebalance({ by: 'load', nodes: cluster.nodes, shards });
+        const highest = (shards: readonly PlanShard[]): number =>
+          Math.max(...planned(shards).nodes.map(({ before, weight }) => before.load / weight));
+        const measured = (shard: PlanShard): PlanShard => ({
+          ...shard,
+          readsPerSecond: shard.readsPerSecond * (1 + percents.next().value / 100),
+        });
+        let shards = cluster.shards.with(0, { ...cluster.shards[0]!, readsPerSecond: hottest });
+        for (let check = 0; check < 10; check += 1) {
+          const plan = planned(shards.map(measured));
+          if (relievedBy(plan) === null) continue;
+          const moved = after(shards, plan);
+          expect(highest(moved)).toBeLessThan(0.9 * highest(shards));
+          shards = moved;
+          started += 1;
+        }
+      }),
+      { numRuns: 100 },
+    );
+    expect(started).toBeGreaterThan(10);
+  });
 });
 
 test('a failed node is replaced where half of the replicas are up, and the plan says what stays', () => {

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { ReadRates } from './load.ts';
+import { ReadRates, readsIn } from './load.ts';
 
 test('a steady rate is reported for each shard, and forgotten when it ends', () => {
   const rates = new ReadRates();
@@ -16,4 +16,19 @@ test('what concerns all shards counts for each of them', () => {
   rates.note('docs', 3, 600_000);
   expect(rates.perSecond('docs', 0, 600_000)).toBeCloseTo(1, 1);
   expect(rates.perSecond('docs', 3, 600_000)).toBeGreaterThan(rates.perSecond('docs', 0, 600_000));
+});
+
+test('the reports of gateways add up, and that of an idle gateway is empty', () => {
+  const first = new ReadRates();
+  const second = new ReadRates();
+  for (let read = 0; read < 600; read += 1) {
+    first.note('docs', 1, 0);
+    second.note('docs', 1, 0);
+    second.note('docs', null, 0);
+  }
+  const reports = [first.report(0), second.report(0)];
+  expect([readsIn(reports, 'docs', 1), readsIn(reports, 'docs', 2), readsIn(reports, 'other', 1)]).toEqual([
+    30, 10, 0,
+  ]);
+  expect(second.report(600_000)).toEqual({});
 });

@@ -13,9 +13,16 @@ test.each<[Partial<Situation>, Partial<Situation>, string, boolean]>([
   [{ failed: ['b'] }, {}, 'b is back', false],
   [{ failed: ['b'], away: ['a'] }, { failed: ['b'] }, 'a is back', true],
   [{ mode: 'off' }, {}, 'the mode is now on', false],
+  [{ mode: 'off' }, { mode: 'load' }, 'the mode is now load', false],
+  [{ mode: 'load' }, { mode: 'load', failed: ['b'] }, 'b has been down for long', true],
 ])('from %j to %j the leader plans because %s', (before, now, cause, repairsOnly) => {
   expect(occasionOf({ ...usual, ...before }, { ...usual, ...now })).toEqual({ causes: [cause], repairsOnly });
   expect(occasionOf({ ...usual, ...now }, { ...usual, ...now })).toBeNull();
+});
+
+test('a change between the modes on and load is no reason to plan', () => {
+  expect(occasionOf(usual, { ...usual, mode: 'load' })).toBeNull();
+  expect(occasionOf({ ...usual, mode: 'load' }, usual)).toBeNull();
 });
 
 test('a node has failed when it has been down for long, and until it has caught up', () => {

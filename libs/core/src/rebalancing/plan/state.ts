@@ -43,6 +43,9 @@ export const storing = <N extends keyof Stored>(topology: Topology, name: N, val
 export const modeOf = (topology: Topology, settings: Pick<RebalanceSettings, 'rebalance'>): RebalanceMode =>
   stored(topology, 'rebalance-mode') ?? settings.rebalance;
 
+/** Whether shards move by themselves when a node joins, fails or is back. */
+export const movesShards = (mode: RebalanceMode): boolean => mode === 'on' || mode === 'load';
+
 /** The names of the nodes that have been down for long. */
 export const failedNodes = (
   topology: Topology,
@@ -90,7 +93,8 @@ export function occasionOf(known: Situation | null, now: Situation): Occasion | 
     to[list].filter((name) => !from[list].includes(name));
   const back = (list: 'failed' | 'away'): string[] =>
     added(list, now, before).filter((name) => now.nodes.includes(name) && !now.failed.includes(name));
-  const isNewMode = before.mode !== now.mode;
+  // A change between `on` and `load` starts no rebalance by count, which would undo the moves of hot shards.
+  const isNewMode = before.mode !== now.mode && !(movesShards(before.mode) && movesShards(now.mode));
   const causes = [
     ...added('nodes', before, now).map((name) => `${name} has joined`),
     ...added('nodes', now, before).map((name) => `${name} has left`),
@@ -99,5 +103,5 @@ export function occasionOf(known: Situation | null, now: Situation): Occasion | 
     ...(isNewMode ? [`the mode is now ${now.mode}`] : []),
   ];
   if (known !== null && causes.length === 0 && added('away', before, now).length === 0) return null;
-  return { causes, repairsOnly: now.mode === 'on' && !isNewMode && back('failed').length === 0 };
+  return { causes, repairsOnly: movesShards(now.mode) && !isNewMode && back('failed').length === 0 };
 }
