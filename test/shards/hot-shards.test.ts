@@ -16,13 +16,13 @@ const keysOf = (shard: number, count: number): string[] =>
 
 /** Reads the rows, which must all exist. Returns the part of them that the busiest node has answered. */
 async function busiestShare(cluster: Cluster, ids: readonly string[]): Promise<number> {
-  const { results } = await cluster.call<{ results: { node?: string; error?: object }[] }>(
+  const { items } = await cluster.call<{ items: { node?: string; error?: object }[] }>(
     'POST',
     '/v1/collections/docs/vectors/get?consistency=one',
     { ids },
   );
-  expect(results.filter(({ error }) => error !== undefined)).toEqual([]);
-  const byNode = Map.groupBy(results, ({ node }) => node);
+  expect(items.filter(({ error }) => error !== undefined)).toEqual([]);
+  const byNode = Map.groupBy(items, ({ node }) => node);
   return Math.max(...byNode.values().map(({ length }) => length)) / ids.length;
 }
 
@@ -44,6 +44,7 @@ test('under a skewed load on six nodes, the share of the busiest node falls, and
     count: 6,
     // All nodes share one machine. A busy moment should not start an election.
     env: { PGQUORUM_ELECTION_TIMEOUT_MS: '3000' },
+    replicatorEnv: { PGQUORUM_METRICS_PORT: '0' },
     tuning: { loadCheckIntervalMs: 0 },
   });
   const client = cluster.client();
