@@ -287,6 +287,19 @@ describe('documents', () => {
     expect(broken).toEqual([]);
   });
 
+  test('the tests that the page of the source systems quotes are in the files that it links to', () => {
+    const page = textOf('docs/reference/sources.md');
+    const paths = new Map(
+      page.matchAll(/^\[(t-.+)\]: \.\.\/\.\.\/(.+)$/gm).map(([, label, path]) => [label, path]),
+    );
+    const quoted = [...page.matchAll(/\[([^\]]+)\]\[(t-[^\]]+)\]/g)];
+    expect(quoted.length).toBeGreaterThan(50);
+    const missing = quoted.filter(
+      ([, words, label]) => !readFileSync(join(projectRoot, paths.get(label)!), 'utf8').includes(words!),
+    );
+    expect(missing.map(([link]) => link)).toEqual([]);
+  });
+
   test('functions and classes that the tour of the code names are in the files that it names beside them', () => {
     const steps = textOf('docs/internals/architecture.md').split(/\n(?=\d+\. |- |\n)/);
     const named = steps.flatMap((step) => {
