@@ -10528,7 +10528,8 @@ CREATE UNLOGGED TABLE pgquorum.process (
     release text NOT NULL COLLATE pg_catalog."C",
     version integer NOT NULL,
     started_at timestamp with time zone NOT NULL,
-    seen_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+    seen_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    reads jsonb NOT NULL
 )
 WITH (fillfactor='50');
 
@@ -10543,6 +10544,12 @@ COMMENT ON TABLE pgquorum.process IS 'The gateways and replicators that report t
 --
 
 COMMENT ON COLUMN pgquorum.process.version IS 'The highest cluster version that the process knows.';
+
+--
+-- Name: COLUMN process.reads; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.process.reads IS 'Reads per second through this gateway, by collection/shard. Without a shard, the reads concern all shards.';
 
 --
 -- Name: progress; Type: TABLE; Schema: pgquorum; Owner: -

@@ -1458,14 +1458,15 @@ export interface Holdings {
 }
 
 export interface RebalanceMode {
-  readonly mode: 'off' | 'suggest' | 'on';
+  /** `load` is like `on`, and also moves hot shards. */
+  readonly mode: 'off' | 'suggest' | 'on' | 'load';
   /** False if the mode is the setting of the gateway that answers. */
   readonly overridden: boolean;
 }
 
 export interface RebalanceModeRequest {
   /** With null, PGQUORUM_REBALANCE applies again. */
-  readonly mode: 'off' | 'suggest' | 'on' | null;
+  readonly mode: 'off' | 'suggest' | 'on' | 'load' | null;
 }
 
 export interface HotShardPage {

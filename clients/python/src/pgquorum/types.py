@@ -1763,14 +1763,15 @@ class RebalancePlan(TypedDict):
 
 @final
 class RebalanceMode(TypedDict):
-    mode: Literal["off", "suggest", "on"]
+    mode: Literal["off", "suggest", "on", "load"]
+    """`load` is like `on`, and also moves hot shards."""
     overridden: bool
     """False if the mode is the setting of the gateway that answers."""
 
 
 @final
 class RebalanceModeRequest(TypedDict):
-    mode: Literal["off", "suggest", "on"] | None
+    mode: Literal["off", "suggest", "on", "load"] | None
     """With null, PGQUORUM_REBALANCE applies again."""
 
 

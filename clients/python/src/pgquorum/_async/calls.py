@@ -1881,7 +1881,7 @@ class AsyncClusterCalls(AsyncCalls):
         )
         return cast(api.RebalanceMode, await self._transport.json(request))
 
-    async def set_rebalance_mode(self, mode: Literal["off", "suggest", "on"] | None) -> api.RebalanceMode:
+    async def set_rebalance_mode(self, mode: Literal["off", "suggest", "on", "load"] | None) -> api.RebalanceMode:
         """Sets whether the cluster rebalances by itself.
 
         Args:

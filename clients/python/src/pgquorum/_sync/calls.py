@@ -1881,7 +1881,7 @@ class ClusterCalls(Calls):
         )
         return cast(api.RebalanceMode, self._transport.json(request))
 
-    def set_rebalance_mode(self, mode: Literal["off", "suggest", "on"] | None) -> api.RebalanceMode:
+    def set_rebalance_mode(self, mode: Literal["off", "suggest", "on", "load"] | None) -> api.RebalanceMode:
         """Sets whether the cluster rebalances by itself.
 
         Args:

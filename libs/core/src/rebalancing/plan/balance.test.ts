@@ -219,7 +219,7 @@ describe('a rebalance by load starts by itself', () => {
 
   test('only when the true highest load falls, so rates that vary by 5% make no shard wander', async () => {
     const weighted = clusters(fc.record({ weight: fc.constantFrom(1, 1, 2) }));
-    const errors = fc.infiniteStream(fc.noBias(fc.integer({ min: -5, max: 5 })));
+    const errors = fc.array(fc.integer({ min: -5, max: 5 }), { minLength: 97, maxLength: 97 });
     let started = 0;
     await fc.assert(
       fc.property(weighted, fc.nat(20_000), errors, (cluster, hottest, percents) => {
@@ -227,9 +227,10 @@ describe('a rebalance by load starts by itself', () => {
           planRebalance({ by: 'load', nodes: cluster.nodes, shards });
         const highest = (shards: readonly PlanShard[]): number =>
           Math.max(...planned(shards).nodes.map(({ before, weight }) => before.load / weight));
+        let drawn = 0;
         const measured = (shard: PlanShard): PlanShard => ({
           ...shard,
-          readsPerSecond: shard.readsPerSecond * (1 + percents.next().value / 100),
+          readsPerSecond: shard.readsPerSecond * (1 + percents[drawn++ % percents.length]! / 100),
         });
         let shards = cluster.shards.with(0, { ...cluster.shards[0]!, readsPerSecond: hottest });
         for (let check = 0; check < 10; check += 1) {
