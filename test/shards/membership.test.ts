@@ -47,7 +47,8 @@ test('a joining node takes its share by placement and weight, and a leaving node
   await using cluster = await startCluster({
     spare: 1,
     weights: weights.slice(0, 3),
-    env: { PGQUORUM_PLACEMENT: 'rendezvous' },
+    // The mode `load` must do all that `on` does.
+    env: { PGQUORUM_PLACEMENT: 'rendezvous', PGQUORUM_REBALANCE: 'load' },
     children: 'replicators',
   });
   const makeThem = async (): Promise<void> => {
