@@ -282,7 +282,8 @@ test('a learner that was away for longer than tombstones are kept does not read 
   await cluster.replicators[1]!.stop();
   await cluster.query(1, `update pgquorum.progress set commit_time = now() - interval '8 days'`);
   await cluster.replicators[1]!.start();
-  const sql = `select from pgquorum.event where type = 'resync' and body ->> 'reason' ~ 'away for longer than tombstones'`;
+  const sql = `select from pgquorum.event
+    where type = 'resync' and body ->> 'reason' ~ 'away for longer than tombstones'`;
   await eventually('it resyncs', async () => (await cluster.query(1, sql)).length > 0);
   await cluster.query(0, insertSql('new'));
   await cluster.converged('docs');

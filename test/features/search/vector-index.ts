@@ -139,7 +139,8 @@ export const insertSql = (table: string, prefix: string, count: number, dimensio
  * changed in an argument, so that one statement is enough.
  */
 export const searchCodesSql = (collection: string, near: string, k = 10, recall = '0.99'): string =>
-  `pgquorum.search('${collection}', ${near}, ${k}, nullif(set_config('enable_seqscan', 'off', true), 'off'), ${recall})`;
+  `pgquorum.search('${collection}', ${near}, ${k},
+    nullif(set_config('enable_seqscan', 'off', true), 'off'), ${recall})`;
 
 /** SQL for those of `rows` that a search for their own vector does not find. Rows and search share one snapshot. */
 export const notFoundSql = (collection: string, rows: string): string =>

@@ -241,8 +241,8 @@ export function entryOf(
 }
 
 /**
- * A learner gets no shards. Nor does a node that is being removed, because its removal has already checked that it holds
- * none.
+ * A learner gets no shards. Nor does a node that is being removed, because its removal has already checked that it
+ * holds none.
  */
 function refuseUnfit(topology: Topology, names: readonly string[]): void {
   const learner = [...new Set(names)].find((name) => isLearner(topology, name));

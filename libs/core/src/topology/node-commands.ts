@@ -221,7 +221,7 @@ export const isWitness = ({ name }: TopologyNode): PgquorumError =>
 export const lastFullNode = ({ name }: TopologyNode): PgquorumError =>
   new PgquorumError('last_node', `node ${name} is the only node that takes writes`);
 
-/** If the last full node is lost, the oldest learner that is up takes its place. Otherwise no node could ever take a write. */
+/** If the last full node is lost, the oldest learner that is up takes its place, so that some node takes writes. */
 function successorOfLast(topology: Topology, removed: TopologyNode): TopologyNode[] {
   if (fullNodes(topology).some((node) => node !== removed)) return [];
   const rank = (node: TopologyNode): number =>

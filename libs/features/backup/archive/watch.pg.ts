@@ -193,5 +193,6 @@ function whyStalled(newest: BackupArchive | undefined, nodes: readonly Surveyed[
     ({ name, isSilent, isLeftOut }) => (isSilent || isLeftOut) && archived.includes(name),
   );
   if (silent === undefined) return null;
-  return `node ${silent.name} ${silent.isSilent ? 'or its replicator is gone' : 'has become a learner'}, with backup ${newest.backup}`;
+  const why = silent.isSilent ? 'or its replicator is gone' : 'has become a learner';
+  return `node ${silent.name} ${why}, with backup ${newest.backup}`;
 }

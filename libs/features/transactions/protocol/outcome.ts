@@ -119,7 +119,7 @@ export async function settleOutcome(
 ): Promise<Committed | null> {
   let notKnown: unknown;
   const settle = async (pauses: number): Promise<Committed | 'never' | null> => {
-    // The full nodes can decide alone, unless a node was demoted meanwhile. So every other round leaves out the learners.
+    // The full nodes can decide alone, unless a node was demoted meanwhile. So every other round asks only them.
     const nodes = pauses % 2 === 0 ? parts.router.nodes.full : mayHaveMarkers(parts);
     const asked = nodes.map(({ name }) => name);
     const query = { uuid, asked, notBeforeMs: beganMs - aheadMs };

@@ -33,7 +33,8 @@ const unreadSql = `select r.slot_name as slot, m.name from pg_replication_slots 
  * One statement records the event and drops the slot, so that neither happens without the other, unless the server
  * crashes in between.
  */
-const releaseSql = `with slots as (select * from unnest($1::text[], $2::smallint[], $3::numeric[]) s(slot, target, budget)),
+const releaseSql = `with slots as (
+     select * from unnest($1::text[], $2::smallint[], $3::numeric[]) s(slot, target, budget)),
    over as (
      select s.slot, s.target, s.budget, (pg_current_wal_lsn() - r.restart_lsn)::float8 as bytes from slots s
      join pg_replication_slots r on r.slot_name = s.slot

@@ -152,9 +152,9 @@ export class Router<N extends RoutedNode = RoutedNode> {
   }
 
   /**
-   * The nodes that may answer a read at ONE: the replicas, and the learners if every node holds the collection. A learner
-   * comes first only for a gateway that has it in its zone, and no replica there. A gateway with a replica in its zone
-   * writes there, and would not find its own writes on the learner.
+   * The nodes that may answer a read at ONE: the replicas, and the learners if every node holds the collection. A
+   * learner comes first only for a gateway that has it in its zone, and no replica there. A gateway with a replica in
+   * its zone writes there, and would not find its own writes on the learner.
    */
   readersOf(collection: CollectionRow, shard: ShardNumber): N[] {
     const { nodes } = this;

@@ -166,7 +166,7 @@ class Copier {
     const { logger } = this.#options;
     const { fromLearner, toLearner } = (await this.#control.query<Roles>(rolesSql, [this.#id.origin]))
       .rows[0]!;
-    // A learner may have rows that the full nodes have purged. If it has writes that they lack, anti-entropy copies them.
+    // A learner may have rows that the full nodes have purged. Anti-entropy copies the writes that they lack.
     if (fromLearner) return void (await finishResync(this.#control, this.#id, resync.startedAt));
 
     const wentBack = await this.#wentBack();

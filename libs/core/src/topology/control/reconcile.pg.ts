@@ -99,7 +99,8 @@ export async function adoptMembers(client: pg.Client, topology: Topology, self: 
     await client.query(
       `update pgquorum.node set members_index = $1, zone = $2,
         spare = case when number = $3 and former is null then $4::smallint else spare end,
-        learners = (select coalesce(jsonb_object_agg(l.name, coalesce(learners -> l.name, to_jsonb(now()))), '{}')
+        learners = (
+          select coalesce(jsonb_object_agg(l.name, coalesce(learners -> l.name, to_jsonb(clock_timestamp()))), '{}')
           from unnest($5::text[]) l (name))`,
       [index, self.zone, self.number, self.spare, learners],
     );

@@ -61,8 +61,9 @@ interface OpenTransaction {
 }
 
 /**
- * Finds parked changes of the origin $1 for the tables $2; on a learner, those of all origins. A schema change must wait
- * for them. Paused collections do not count: their changes do not fit the table, and are fetched again when the table is the same on both nodes.
+ * Finds parked changes of the origin $1 for the tables $2; on a learner, those of all origins. A schema change must
+ * wait for them. Paused collections do not count: their changes do not fit the table, and are fetched again when the
+ * table is the same on both nodes.
  */
 const parkedSql = `select c.name from pgquorum.collection c
   where format('%I.%I', c.table_schema, c.table_name) = any($2::text[])
