@@ -381,16 +381,72 @@ create function pgquorum.is_open_writer(epoch bigint) returns boolean
     and pg_sequence_last_value('pgquorum.writer_until') >= date_part('epoch', clock_timestamp()) * 1000) is true;
 comment on function pgquorum.is_open_writer(bigint) is 'Whether the port may write here under this epoch of the lease.';
 
+-- The sets are those in which the waits count (libs/core/src/writer/waits/replica-waits.pg.ts).
+create function pgquorum.check_demand(copies integer, zones integer, with_shards boolean) returns void
+  language plpgsql stable set search_path = pg_catalog, pg_temp as $$
+declare
+  small record;
+begin
+  with counted as (
+    select n.name, n.zone from pgquorum.topology_node n where n.role = 'voter' and n.state not in ('removed', 'joining')
+  ), sets as (
+    select 'the cluster' as owner, array(select c.name from counted c) as names
+    union
+    select format('a shard of collection %s', s.collection), l.names
+    from pgquorum.topology_shard s, pgquorum.topology t, lateral (values (s.replicas), (s.next)) l(names)
+    where with_shards and t.name = any (s.replicas || s.next) and l.names is not null
+  )
+  select s.owner, case
+      when cardinality(s.names) < copies then format('%s of the %s copies', cardinality(s.names), copies)
+      else format('%s of the %s zones', z.count, zones) end as shortfall
+    into small from sets s, lateral (select count(distinct n.zone) from pgquorum.topology_node n
+      where n.name = any (s.names) and n.state <> 'removed') z
+    where cardinality(s.names) < copies or z.count < zones order by s.owner desc limit 1;
+  if found then
+    raise exception 'all replicas of % give only % that are asked for', small.owner, small.shortfall
+      using errcode = 'invalid_parameter_value', hint = 'Ask for fewer copies or zones, or add nodes or replicas.';
+  end if;
+end
+$$;
+comment on function pgquorum.check_demand(integer, integer, boolean) is
+  'Raises an error if the nodes, or the replicas of a shard of this node, are too few for these copies and zones.';
+revoke execute on function pgquorum.check_demand(integer, integer, boolean) from public;
+
+create function pgquorum.port_demand(with_shards boolean) returns text
+  language plpgsql stable as $$
+declare
+  copies text := coalesce(nullif(current_setting('pgquorum.copies', true), ''), '1');
+  zones text := coalesce(nullif(current_setting('pgquorum.zones', true), ''), '1');
+begin
+  if copies = '1' and zones = '1' then return ''; end if;
+  if copies !~ '^[1-9][0-9]?$' or zones !~ '^[1-9][0-9]?$' then
+    raise exception 'pgquorum.copies and pgquorum.zones must be whole numbers from 1 to 64'
+      using errcode = 'invalid_parameter_value';
+  end if;
+  perform pgquorum.check_demand(copies::integer, zones::integer, with_shards);
+  return format(' %s %s', copies, zones);
+end
+$$;
+comment on function pgquorum.port_demand(boolean) is
+  'Checks the copies and zones of a session of the SQL port. Returns them for pgquorum.report_write, or an empty text.'
+  ' Call it with a safe search_path.';
+revoke execute on function pgquorum.port_demand(boolean) from public;
+
 -- The port sets pgquorum.port in its sessions: to the epoch of the writer lease, or to 0 on the nearest node.
 create function pgquorum.report_write() returns void
   language plpgsql as $$
 declare
   epoch bigint := current_setting('pgquorum.port');
   level text := coalesce(lower(nullif(current_setting('pgquorum.consistency', true), '')), 'quorum');
+  demand text := '';
   ignored text;
 begin
   if level not in ('one', 'quorum', 'all') then
     raise exception 'pgquorum.consistency must be one, quorum or all' using errcode = 'invalid_parameter_value';
+  end if;
+  -- Most sessions have neither setting, and save the call.
+  if current_setting('pgquorum.copies', true) <> '' or current_setting('pgquorum.zones', true) <> '' then
+    demand := pgquorum.port_demand(false);
   end if;
   if epoch <> 0 then
     if not pg_try_advisory_xact_lock_shared(pgquorum.port_lock_key()) then
@@ -401,15 +457,15 @@ begin
     ignored := set_config('pgquorum.writer_epoch', epoch::text, true);
   end if;
   -- A crash must not lose the commit before the port waits for it.
-  if level <> 'one' and current_setting('synchronous_commit') = 'off' then
+  if (level <> 'one' or demand <> '') and current_setting('synchronous_commit') = 'off' then
     perform set_config('synchronous_commit', 'local', true);
   end if;
-  raise info '%', level using errcode = 'PQ080';
+  raise info '%', level || demand using errcode = 'PQ080';
   -- Once is enough for a transaction.
   ignored := set_config('pgquorum.port', '', true);
 end
 $$;
 comment on function pgquorum.report_write() is
-  'Tells the SQL port that this transaction writes, and at which level. The port removes the message, and holds back'
-  ' the answer to the commit. Call it with a safe search_path, and only if pgquorum.port is not empty.';
+  'Tells the SQL port that this transaction writes, with its level, copies and zones. The port removes the message,'
+  ' and holds back the answer to the commit. Call it with a safe search_path, and only if pgquorum.port is not empty.';
 revoke execute on function pgquorum.report_write() from public;

@@ -3,6 +3,7 @@
 -- A session that waits for replicas draws a ticket. The replicator of the node reads the last ticket, and then takes a
 -- barrier in the WAL. When enough replicas have stored the log up to the barrier, it stores the ticket in the sequence
 -- of that level (libs/core/src/writer/waits/sql-waits.pg.ts). So sessions write no rows, and share all the work.
+-- Only the calls that ask for copies or zones use rows, which they share too.
 
 create unlogged sequence pgquorum.wait_ticket;
 comment on sequence pgquorum.wait_ticket is 'The last ticket that a call of pgquorum.await_replicas has drawn.';
@@ -14,6 +15,26 @@ create unlogged sequence pgquorum.wait_quorum;
 comment on sequence pgquorum.wait_quorum is 'A majority of the replicas has all that was committed before this ticket.';
 create unlogged sequence pgquorum.wait_all;
 comment on sequence pgquorum.wait_all is 'All replicas have all that was committed before this ticket.';
+
+create unlogged table pgquorum.wait_demand (
+  level text collate "C" not null,
+  copies integer not null,
+  zones integer not null,
+  calls bigint not null default 1,
+  constraint wait_demand_pkey primary key (level, copies, zones)
+);
+comment on table pgquorum.wait_demand is 'Counts the tickets that need a level with these copies and zones.';
+
+-- This is a table of its own, so that the replicator never waits for the lock of a session.
+create unlogged table pgquorum.wait_answer (
+  level text collate "C" not null,
+  copies integer not null,
+  zones integer not null,
+  ticket bigint not null,
+  constraint wait_answer_pkey primary key (level, copies, zones)
+);
+comment on table pgquorum.wait_answer is
+  'Enough replicas for this level, these copies and these zones have all that was committed before this ticket.';
 
 create unlogged table pgquorum.wait_problem (ticket bigint not null, problem text collate "C" not null);
 comment on table pgquorum.wait_problem is 'Why a node did not count for this ticket. A call that fails reports it.';
@@ -184,11 +205,29 @@ comment on function pgquorum.why_not_in_kafka() is
 -- Waiting for replicas
 -- -----------------------------------------------------------------------------
 
+create function pgquorum.count_demand(of_level text, of_copies integer, of_zones integer) returns void
+  language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+begin
+  -- Any role can call this, and the replicator trusts the row.
+  if (of_level in ('one', 'quorum', 'all') and least(of_copies, of_zones) >= 1 and greatest(of_copies, of_zones) > 1)
+    is not true
+  then
+    raise invalid_parameter_value;
+  end if;
+  perform pgquorum.check_demand(of_copies, of_zones, true);
+  insert into pgquorum.wait_demand as d (level, copies, zones) values (of_level, of_copies, of_zones)
+    on conflict (level, copies, zones) do update set calls = d.calls + 1;
+end
+$$;
+comment on function pgquorum.count_demand(text, integer, integer) is
+  'A part of pgquorum.await_replicas: tells the replicator that a session waits for these copies and zones.';
+
 create function pgquorum.ask_replicas(level text, is_repeat boolean, out ticket bigint, out number integer)
   language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 declare
   answered bigint := greatest(
-    pg_sequence_last_value('pgquorum.wait_quorum'), pg_sequence_last_value('pgquorum.wait_all'), 0
+    pg_sequence_last_value('pgquorum.wait_quorum'), pg_sequence_last_value('pgquorum.wait_all'),
+    (select max(a.ticket) from pgquorum.wait_answer a), 0
   );
 begin
   if level = 'all' then perform nextval('pgquorum.wait_calls_for_all'); end if;
@@ -206,18 +245,28 @@ end
 $$;
 comment on function pgquorum.ask_replicas(text, boolean) is 'A part of pgquorum.await_replicas: draws a ticket.';
 
-create function pgquorum.replicas_have(of_ticket bigint, level text, due timestamptz) returns boolean
-  language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+create function pgquorum.replicas_have(
+  of_ticket bigint, of_level text, of_copies integer, of_zones integer, due timestamptz
+) returns boolean language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 declare
   began timestamptz := clock_timestamp();
-  answer regclass := case level when 'all' then 'pgquorum.wait_all'::regclass else 'pgquorum.wait_quorum' end;
+  has_demand boolean := of_copies > 1 or of_zones > 1;
+  answer regclass := case of_level when 'all' then 'pgquorum.wait_all'::regclass else 'pgquorum.wait_quorum' end;
 begin
   loop
-    if pg_sequence_last_value(answer) >= of_ticket then return true; end if;
+    if has_demand then
+      perform from pgquorum.wait_answer a
+        where (a.level, a.copies, a.zones) = (of_level, of_copies, of_zones) and a.ticket >= of_ticket;
+      if found then return true; end if;
+    elsif pg_sequence_last_value(answer) >= of_ticket then
+      return true;
+    end if;
     -- A clock that was set back ends the wait too, because it may not reach the deadline for years.
     if clock_timestamp() >= due or clock_timestamp() < statement_timestamp() - interval '1 second' then
       raise exception 'the commits of this session have not reached % in time',
-        case level when 'all' then 'all replicas' else 'a majority of the replicas' end
+        case of_level when 'all' then 'all replicas' when 'one' then 'enough replicas'
+          else 'a majority of the replicas' end
+          || case when has_demand then format(' with copies => %s and zones => %s', of_copies, of_zones) else '' end
         using errcode = 'PQ070', detail = coalesce(
           (select string_agg(p.problem, ' ' order by p.problem)
             from pgquorum.wait_problem p where p.ticket >= of_ticket),
@@ -230,31 +279,48 @@ begin
   end loop;
 end
 $$;
-comment on function pgquorum.replicas_have(bigint, text, timestamptz) is
+comment on function pgquorum.replicas_have(bigint, text, integer, integer, timestamptz) is
   'A part of pgquorum.await_replicas: waits for the answer. False if the caller should ask again.';
 
 -- This procedure commits, so it can have no settings of its own. It runs with the rights of its caller.
-create procedure pgquorum.await_replicas(level text default 'quorum', timeout_ms integer default 10000)
-  language plpgsql as $$
+create procedure pgquorum.await_replicas(
+  level text default 'quorum', timeout_ms integer default 10000, copies integer default 1, zones integer default 1
+) language plpgsql as $$
 declare
+  has_demand boolean := copies > 1 or zones > 1;
   due timestamptz := clock_timestamp() + timeout_ms * interval '1 millisecond';
   asked record;
   again record;
 begin
-  if lower(level) in ('quorum', 'all') is not true or timeout_ms > 0 is not true then
-    raise exception 'pgquorum.await_replicas needs the level quorum or all, and a timeout above 0'
+  if (lower(level) in ('quorum', 'all') or lower(level) = 'one' and has_demand) is not true then
+    raise exception 'pgquorum.await_replicas needs the level quorum or all, or one with several copies or zones'
+      using errcode = 'invalid_parameter_value';
+  end if;
+  if (timeout_ms > 0 and copies > 0 and zones > 0) is not true then
+    raise exception 'the timeout, the copies and the zones of pgquorum.await_replicas must be above 0'
       using errcode = 'invalid_parameter_value';
   end if;
   -- In a transaction block this fails. The call would not cover the writes of that transaction.
   commit;
   set transaction isolation level read committed;
-  asked := pgquorum.ask_replicas(lower(level), false);
+  if has_demand then
+    -- The replicator must see the row when it sees the ticket.
+    perform pgquorum.count_demand(lower(level), copies, zones);
+    commit;
+    set transaction isolation level read committed;
+  end if;
+  asked := pgquorum.ask_replicas(case when not has_demand then lower(level) end, false);
   loop
     -- This sends the notification.
     commit;
     set transaction isolation level read committed;
-    exit when pgquorum.replicas_have(asked.ticket, lower(level), due);
-    again := pgquorum.ask_replicas(lower(level), true);
+    exit when pgquorum.replicas_have(asked.ticket, lower(level), copies, zones, due);
+    if has_demand then
+      perform pgquorum.count_demand(lower(level), copies, zones);
+      commit;
+      set transaction isolation level read committed;
+    end if;
+    again := pgquorum.ask_replicas(case when not has_demand then lower(level) end, true);
     if again.number <> asked.number then
       raise exception 'this node has taken a new number, because its database was restored or replaced'
         using errcode = 'PQ072', hint = 'Check that the writes of this session still stand, and repeat the call.';
@@ -262,8 +328,9 @@ begin
   end loop;
 end
 $$;
-comment on procedure pgquorum.await_replicas(text, integer) is
-  'Call this after a commit. It returns when a majority of the replicas, or all, have the commits on disk.';
+comment on procedure pgquorum.await_replicas(text, integer, integer, integer) is
+  'Call this after a commit. It returns when enough replicas for the level, the copies and the zones have the commits'
+  ' on disk.';
 
 -- Tokens, in the format of libs/core/src/quorum/replica/token.ts
 -- -----------------------------------------------------------------------------

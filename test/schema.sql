@@ -275,7 +275,8 @@ CREATE FUNCTION pgquorum.ask_replicas(level text, is_repeat boolean, OUT ticket 
     AS $$
 declare
   answered bigint := greatest(
-    pg_sequence_last_value('pgquorum.wait_quorum'), pg_sequence_last_value('pgquorum.wait_all'), 0
+    pg_sequence_last_value('pgquorum.wait_quorum'), pg_sequence_last_value('pgquorum.wait_all'),
+    (select max(a.ticket) from pgquorum.wait_answer a), 0
   );
 begin
   if level = 'all' then perform nextval('pgquorum.wait_calls_for_all'); end if;
@@ -470,31 +471,47 @@ $$;
 COMMENT ON FUNCTION pgquorum.await_position(of_origin bigint, wanted bigint, edges_index bigint, within_ms integer, OUT applied bigint, OUT problem text) IS 'Waits for a position of the origin. Unless it reports a problem, this node has all changes before the returned position.';
 
 --
--- Name: await_replicas(text, integer); Type: PROCEDURE; Schema: pgquorum; Owner: -
+-- Name: await_replicas(text, integer, integer, integer); Type: PROCEDURE; Schema: pgquorum; Owner: -
 --
 
-CREATE PROCEDURE pgquorum.await_replicas(IN level text DEFAULT 'quorum'::text, IN timeout_ms integer DEFAULT 10000)
+CREATE PROCEDURE pgquorum.await_replicas(IN level text DEFAULT 'quorum'::text, IN timeout_ms integer DEFAULT 10000, IN copies integer DEFAULT 1, IN zones integer DEFAULT 1)
     LANGUAGE plpgsql
     AS $$
 declare
+  has_demand boolean := copies > 1 or zones > 1;
   due timestamptz := clock_timestamp() + timeout_ms * interval '1 millisecond';
   asked record;
   again record;
 begin
-  if lower(level) in ('quorum', 'all') is not true or timeout_ms > 0 is not true then
-    raise exception 'pgquorum.await_replicas needs the level quorum or all, and a timeout above 0'
+  if (lower(level) in ('quorum', 'all') or lower(level) = 'one' and has_demand) is not true then
+    raise exception 'pgquorum.await_replicas needs the level quorum or all, or one with several copies or zones'
+      using errcode = 'invalid_parameter_value';
+  end if;
+  if (timeout_ms > 0 and copies > 0 and zones > 0) is not true then
+    raise exception 'the timeout, the copies and the zones of pgquorum.await_replicas must be above 0'
       using errcode = 'invalid_parameter_value';
   end if;
   -- In a transaction block this fails. The call would not cover the writes of that transaction.
   commit;
   set transaction isolation level read committed;
-  asked := pgquorum.ask_replicas(lower(level), false);
+  if has_demand then
+    -- The replicator must see the row when it sees the ticket.
+    perform pgquorum.count_demand(lower(level), copies, zones);
+    commit;
+    set transaction isolation level read committed;
+  end if;
+  asked := pgquorum.ask_replicas(case when not has_demand then lower(level) end, false);
   loop
     -- This sends the notification.
     commit;
     set transaction isolation level read committed;
-    exit when pgquorum.replicas_have(asked.ticket, lower(level), due);
-    again := pgquorum.ask_replicas(lower(level), true);
+    exit when pgquorum.replicas_have(asked.ticket, lower(level), copies, zones, due);
+    if has_demand then
+      perform pgquorum.count_demand(lower(level), copies, zones);
+      commit;
+      set transaction isolation level read committed;
+    end if;
+    again := pgquorum.ask_replicas(case when not has_demand then lower(level) end, true);
     if again.number <> asked.number then
       raise exception 'this node has taken a new number, because its database was restored or replaced'
         using errcode = 'PQ072', hint = 'Check that the writes of this session still stand, and repeat the call.';
@@ -504,10 +521,10 @@ end
 $$;
 
 --
--- Name: PROCEDURE await_replicas(IN level text, IN timeout_ms integer); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: PROCEDURE await_replicas(IN level text, IN timeout_ms integer, IN copies integer, IN zones integer); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON PROCEDURE pgquorum.await_replicas(IN level text, IN timeout_ms integer) IS 'Call this after a commit. It returns when a majority of the replicas, or all, have the commits on disk.';
+COMMENT ON PROCEDURE pgquorum.await_replicas(IN level text, IN timeout_ms integer, IN copies integer, IN zones integer) IS 'Call this after a commit. It returns when enough replicas for the level, the copies and the zones have the commits on disk.';
 
 --
 -- Name: await_stored(bigint, bigint, bigint, bigint, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -820,6 +837,45 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.check_constants(statement text) IS 'Refuses a definition in which Postgres has replaced a word such as ''now'' by the time of this transaction.';
+
+--
+-- Name: check_demand(integer, integer, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_demand(copies integer, zones integer, with_shards boolean) RETURNS void
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  small record;
+begin
+  with counted as (
+    select n.name, n.zone from pgquorum.topology_node n where n.role = 'voter' and n.state not in ('removed', 'joining')
+  ), sets as (
+    select 'the cluster' as owner, array(select c.name from counted c) as names
+    union
+    select format('a shard of collection %s', s.collection), l.names
+    from pgquorum.topology_shard s, pgquorum.topology t, lateral (values (s.replicas), (s.next)) l(names)
+    where with_shards and t.name = any (s.replicas || s.next) and l.names is not null
+  )
+  select s.owner, case
+      when cardinality(s.names) < copies then format('%s of the %s copies', cardinality(s.names), copies)
+      else format('%s of the %s zones', z.count, zones) end as shortfall
+    into small from sets s, lateral (select count(distinct n.zone) from pgquorum.topology_node n
+      where n.name = any (s.names) and n.state <> 'removed') z
+    where cardinality(s.names) < copies or z.count < zones order by s.owner desc limit 1;
+  if found then
+    raise exception 'all replicas of % give only % that are asked for', small.owner, small.shortfall
+      using errcode = 'invalid_parameter_value', hint = 'Ask for fewer copies or zones, or add nodes or replicas.';
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION check_demand(copies integer, zones integer, with_shards boolean); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_demand(copies integer, zones integer, with_shards boolean) IS 'Raises an error if the nodes, or the replicas of a shard of this node, are too few for these copies and zones.';
 
 --
 -- Name: check_dependents(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1816,6 +1872,33 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.correct_sequences() IS 'Corrects all stepped sequences, and returns those that it has moved. Records those that need an operator.';
+
+--
+-- Name: count_demand(text, integer, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.count_demand(of_level text, of_copies integer, of_zones integer) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  -- Any role can call this, and the replicator trusts the row.
+  if (of_level in ('one', 'quorum', 'all') and least(of_copies, of_zones) >= 1 and greatest(of_copies, of_zones) > 1)
+    is not true
+  then
+    raise invalid_parameter_value;
+  end if;
+  perform pgquorum.check_demand(of_copies, of_zones, true);
+  insert into pgquorum.wait_demand as d (level, copies, zones) values (of_level, of_copies, of_zones)
+    on conflict (level, copies, zones) do update set calls = d.calls + 1;
+end
+$$;
+
+--
+-- Name: FUNCTION count_demand(of_level text, of_copies integer, of_zones integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.count_demand(of_level text, of_copies integer, of_zones integer) IS 'A part of pgquorum.await_replicas: tells the replicator that a session waits for these copies and zones.';
 
 --
 -- Name: crdt_change(text, text, jsonb, uuid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5110,6 +5193,33 @@ $$;
 COMMENT ON FUNCTION pgquorum.planned_ties(of_table regclass) IS 'The columns that must change as one. Free once a statement is planned, like planned_columns_fingerprint.';
 
 --
+-- Name: port_demand(boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.port_demand(with_shards boolean) RETURNS text
+    LANGUAGE plpgsql STABLE
+    AS $_$
+declare
+  copies text := coalesce(nullif(current_setting('pgquorum.copies', true), ''), '1');
+  zones text := coalesce(nullif(current_setting('pgquorum.zones', true), ''), '1');
+begin
+  if copies = '1' and zones = '1' then return ''; end if;
+  if copies !~ '^[1-9][0-9]?$' or zones !~ '^[1-9][0-9]?$' then
+    raise exception 'pgquorum.copies and pgquorum.zones must be whole numbers from 1 to 64'
+      using errcode = 'invalid_parameter_value';
+  end if;
+  perform pgquorum.check_demand(copies::integer, zones::integer, with_shards);
+  return format(' %s %s', copies, zones);
+end
+$_$;
+
+--
+-- Name: FUNCTION port_demand(with_shards boolean); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.port_demand(with_shards boolean) IS 'Checks the copies and zones of a session of the SQL port. Returns them for pgquorum.report_write, or an empty text. Call it with a safe search_path.';
+
+--
 -- Name: port_lock_key(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -6193,23 +6303,32 @@ $$;
 COMMENT ON FUNCTION pgquorum.repartitioned_by_migration() IS 'The collections of replicated schemas whose partitions have changed.';
 
 --
--- Name: replicas_have(bigint, text, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: replicas_have(bigint, text, integer, integer, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.replicas_have(of_ticket bigint, level text, due timestamp with time zone) RETURNS boolean
+CREATE FUNCTION pgquorum.replicas_have(of_ticket bigint, of_level text, of_copies integer, of_zones integer, due timestamp with time zone) RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
   began timestamptz := clock_timestamp();
-  answer regclass := case level when 'all' then 'pgquorum.wait_all'::regclass else 'pgquorum.wait_quorum' end;
+  has_demand boolean := of_copies > 1 or of_zones > 1;
+  answer regclass := case of_level when 'all' then 'pgquorum.wait_all'::regclass else 'pgquorum.wait_quorum' end;
 begin
   loop
-    if pg_sequence_last_value(answer) >= of_ticket then return true; end if;
+    if has_demand then
+      perform from pgquorum.wait_answer a
+        where (a.level, a.copies, a.zones) = (of_level, of_copies, of_zones) and a.ticket >= of_ticket;
+      if found then return true; end if;
+    elsif pg_sequence_last_value(answer) >= of_ticket then
+      return true;
+    end if;
     -- A clock that was set back ends the wait too, because it may not reach the deadline for years.
     if clock_timestamp() >= due or clock_timestamp() < statement_timestamp() - interval '1 second' then
       raise exception 'the commits of this session have not reached % in time',
-        case level when 'all' then 'all replicas' else 'a majority of the replicas' end
+        case of_level when 'all' then 'all replicas' when 'one' then 'enough replicas'
+          else 'a majority of the replicas' end
+          || case when has_demand then format(' with copies => %s and zones => %s', of_copies, of_zones) else '' end
         using errcode = 'PQ070', detail = coalesce(
           (select string_agg(p.problem, ' ' order by p.problem)
             from pgquorum.wait_problem p where p.ticket >= of_ticket),
@@ -6224,10 +6343,10 @@ end
 $$;
 
 --
--- Name: FUNCTION replicas_have(of_ticket bigint, level text, due timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION replicas_have(of_ticket bigint, of_level text, of_copies integer, of_zones integer, due timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.replicas_have(of_ticket bigint, level text, due timestamp with time zone) IS 'A part of pgquorum.await_replicas: waits for the answer. False if the caller should ask again.';
+COMMENT ON FUNCTION pgquorum.replicas_have(of_ticket bigint, of_level text, of_copies integer, of_zones integer, due timestamp with time zone) IS 'A part of pgquorum.await_replicas: waits for the answer. False if the caller should ask again.';
 
 --
 -- Name: report_gap(text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6258,10 +6377,15 @@ CREATE FUNCTION pgquorum.report_write() RETURNS void
 declare
   epoch bigint := current_setting('pgquorum.port');
   level text := coalesce(lower(nullif(current_setting('pgquorum.consistency', true), '')), 'quorum');
+  demand text := '';
   ignored text;
 begin
   if level not in ('one', 'quorum', 'all') then
     raise exception 'pgquorum.consistency must be one, quorum or all' using errcode = 'invalid_parameter_value';
+  end if;
+  -- Most sessions have neither setting, and save the call.
+  if current_setting('pgquorum.copies', true) <> '' or current_setting('pgquorum.zones', true) <> '' then
+    demand := pgquorum.port_demand(false);
   end if;
   if epoch <> 0 then
     if not pg_try_advisory_xact_lock_shared(pgquorum.port_lock_key()) then
@@ -6272,10 +6396,10 @@ begin
     ignored := set_config('pgquorum.writer_epoch', epoch::text, true);
   end if;
   -- A crash must not lose the commit before the port waits for it.
-  if level <> 'one' and current_setting('synchronous_commit') = 'off' then
+  if (level <> 'one' or demand <> '') and current_setting('synchronous_commit') = 'off' then
     perform set_config('synchronous_commit', 'local', true);
   end if;
-  raise info '%', level using errcode = 'PQ080';
+  raise info '%', level || demand using errcode = 'PQ080';
   -- Once is enough for a transaction.
   ignored := set_config('pgquorum.port', '', true);
 end
@@ -6285,7 +6409,7 @@ $$;
 -- Name: FUNCTION report_write(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.report_write() IS 'Tells the SQL port that this transaction writes, and at which level. The port removes the message, and holds back the answer to the commit. Call it with a safe search_path, and only if pgquorum.port is not empty.';
+COMMENT ON FUNCTION pgquorum.report_write() IS 'Tells the SQL port that this transaction writes, with its level, copies and zones. The port removes the message, and holds back the answer to the commit. Call it with a safe search_path, and only if pgquorum.port is not empty.';
 
 --
 -- Name: require_all_nodes(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -11962,6 +12086,23 @@ CREATE UNLOGGED SEQUENCE pgquorum.wait_all
 COMMENT ON SEQUENCE pgquorum.wait_all IS 'All replicas have all that was committed before this ticket.';
 
 --
+-- Name: wait_answer; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.wait_answer (
+    level text NOT NULL COLLATE pg_catalog."C",
+    copies integer NOT NULL,
+    zones integer NOT NULL,
+    ticket bigint NOT NULL
+);
+
+--
+-- Name: TABLE wait_answer; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.wait_answer IS 'Enough replicas for this level, these copies and these zones have all that was committed before this ticket.';
+
+--
 -- Name: wait_calls_for_all; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
@@ -11977,6 +12118,23 @@ CREATE UNLOGGED SEQUENCE pgquorum.wait_calls_for_all
 --
 
 COMMENT ON SEQUENCE pgquorum.wait_calls_for_all IS 'Counts the tickets that need all replicas.';
+
+--
+-- Name: wait_demand; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.wait_demand (
+    level text NOT NULL COLLATE pg_catalog."C",
+    copies integer NOT NULL,
+    zones integer NOT NULL,
+    calls bigint DEFAULT 1 NOT NULL
+);
+
+--
+-- Name: TABLE wait_demand; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.wait_demand IS 'Counts the tickets that need a level with these copies and zones.';
 
 --
 -- Name: wait_problem; Type: TABLE; Schema: pgquorum; Owner: -
@@ -12737,6 +12895,20 @@ ALTER TABLE ONLY pgquorum.unfolded
 
 ALTER TABLE ONLY pgquorum.verified
     ADD CONSTRAINT verified_pkey PRIMARY KEY (collection, shard);
+
+--
+-- Name: wait_answer wait_answer_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.wait_answer
+    ADD CONSTRAINT wait_answer_pkey PRIMARY KEY (level, copies, zones);
+
+--
+-- Name: wait_demand wait_demand_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.wait_demand
+    ADD CONSTRAINT wait_demand_pkey PRIMARY KEY (level, copies, zones);
 
 --
 -- Name: watched watched_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

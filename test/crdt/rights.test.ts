@@ -97,6 +97,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     expect(callable.rows.map((row) => row.name)).toEqual([
       'ask_replicas',
       'await_token',
+      'count_demand',
       'crdt_assign',
       'crdt_change',
       'crdt_get',

@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import * as fc from 'fast-check';
-import { isMet, reachedBy, requiredOf } from './consistency.ts';
+import { isMet, reachedBy, requiredOf, shortfallOf } from './consistency.ts';
 
 const names = (count: number): string[] => Array.from({ length: count }, (_, at) => `n${at + 1}`);
 
@@ -54,4 +54,25 @@ test('quorums of sets that differ by one node always meet', async () => {
     ),
     { numRuns: 2000 },
   );
+});
+
+/** The first letter of a name is its zone. */
+const zoneOf = (name: string): string => name[0]!;
+
+test('copies count replicas, and zones count the zones of these replicas', () => {
+  const sets = [['a1', 'a2', 'b1']];
+  const demand = { copies: 2, zones: 2 };
+  expect(shortfallOf(demand, sets, new Set(['a1', 'c1']), zoneOf)).toBe('1 of the 2 copies');
+  expect(shortfallOf(demand, sets, new Set(['a1', 'a2', 'c1']), zoneOf)).toBe('1 of the 2 zones');
+  expect(shortfallOf(demand, sets, new Set(['a2', 'b1']), zoneOf)).toBeNull();
+});
+
+test('while a shard moves, a demand must be met before and after the move', () => {
+  const sets = [
+    ['a1', 'a2', 'b1'],
+    ['a1', 'a2', 'b2'],
+  ];
+  for (const far of ['b1', 'b2'])
+    expect(shortfallOf({ zones: 2 }, sets, new Set(['a1', far]), zoneOf)).toBe('1 of the 2 zones');
+  expect(shortfallOf({ zones: 2 }, sets, new Set(['a1', 'b1', 'b2']), zoneOf)).toBeNull();
 });

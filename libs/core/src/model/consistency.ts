@@ -40,3 +40,49 @@ export const strongest = (candidates: readonly Consistency[]): Consistency | und
 
 export const weakest = (reached: readonly Consistency[]): Consistency | undefined =>
   levels.find((level) => reached.includes(level));
+
+/** What a write asks for beside its level: to be on this many replicas, and in this many zones. Default: 1. */
+export interface Demand {
+  readonly copies?: number | undefined;
+  readonly zones?: number | undefined;
+}
+
+/** A demand only adds waiting to a level. All else, such as the order of writes, depends on the level alone. */
+export interface Need extends Demand {
+  readonly level: Consistency;
+}
+
+/** The greatest number of copies or zones, and the greatest replication factor. */
+export const replicasMax = 64;
+
+/** Undefined for a node that has left the cluster. */
+export type ZoneOf = (node: string) => string | undefined;
+
+export const hasDemand = ({ copies = 1, zones = 1 }: Demand): boolean => copies > 1 || zones > 1;
+
+/** False if the node that commits is enough. */
+export const needsPeers = (need: Need): boolean => need.level !== 'one' || hasDemand(need);
+
+/**
+ * Returns null if these nodes meet the demand, or else a text such as "1 of the 2 zones". Like a level, a demand must
+ * be met in each set. So it is still met when a move has ended or was cancelled.
+ */
+export function shortfallOf(
+  { copies = 1, zones = 1 }: Demand,
+  sets: ReplicaLists,
+  nodes: ReadonlySet<string>,
+  zoneOf: ZoneOf,
+): string | null {
+  for (const set of sets) {
+    const having = set.filter((name) => nodes.has(name));
+    if (copies > 1 && having.length < copies) return `${having.length} of the ${copies} copies`;
+    if (zones === 1) continue;
+    const { size } = new Set(having.flatMap((name) => zoneOf(name) ?? []));
+    if (size < zones) return `${size} of the ${zones} zones`;
+  }
+  return null;
+}
+
+/** Returns null if all replicas together meet the demand. */
+export const shortfallOfAll = (demand: Demand, sets: ReplicaLists, zoneOf: ZoneOf): string | null =>
+  shortfallOf(demand, sets, new Set(everyReplica(sets)), zoneOf);

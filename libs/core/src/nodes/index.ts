@@ -9,6 +9,7 @@ export {
   pauseForLock,
   roundTripTo,
   withFirst,
+  zonesIn,
   type RoutedNode,
   type RoutedNodes,
   type TableUse,

@@ -2,13 +2,14 @@
  * The state of the nodes that a process needs to route a request. `Node` and `Nodes` learn it from their probes, and
  * document each field. The simulation of requests has its own implementation.
  */
+import type { ZoneOf } from '../model/consistency.ts';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../platform/errors/error.ts';
 import { pause } from '../platform/runtime.ts';
 import { isNodeFailure } from '../postgres/classify.ts';
 import { deadlineIn, isOver, remainingMs, type Deadline } from '../postgres/deadline.ts';
 import { roundTripMs, sessionTimeoutMs } from '../postgres/timeouts.ts';
-import type { NodeTopology } from '../topology/index.ts';
+import { presentNodes, type NodeTopology } from '../topology/index.ts';
 import type { Freshness } from './freshness.ts';
 
 /** How a request uses a collection. */
@@ -80,6 +81,12 @@ export function inOrderOf<N extends RoutedNode>(
     (choice === 'nearest' && !nodes.isNear(node) ? 1 : 0);
   const ranks = new Map(asked.map((node) => [node, rankOf(node)]));
   return asked.toSorted((a, b) => ranks.get(a)! - ranks.get(b)!);
+}
+
+/** The topology decides, so that all processes agree. The settings count only until a node has reported it. */
+export function zonesIn(nodes: RoutedNodes): ZoneOf {
+  const zones = new Map(presentNodes(nodes.topology).map(({ name, zone }) => [name, zone]));
+  return (name) => zones.get(name) ?? nodes.byName(name)?.address.zone;
 }
 
 /** The round trip to the node. Prefers the time of the last probe, which is the most recent measurement. */

@@ -248,6 +248,7 @@ function refusePortWrite({ table }: Trigger): string {
           ${collectionName(table)} using errcode = 'PQ023', detail = 'The next writer may not have these rows.',
           hint = 'Use HTTP or gRPC. If you mean the rows of this node, run "set pgquorum.scope = node" first.';
       end if;
+      perform pgquorum.port_demand(true);
       raise info 'shards' using errcode = 'PQ080';
     end if;`;
 }

@@ -722,6 +722,14 @@ export const errorCodes = {
       'nodes and of the replicas is up, with their replicators. Repeat the request.',
   ),
   // availability
+  demand_impossible: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'There are too few replicas or zones for the copies and zones that are asked for',
+    'This try has written nothing. Ask for fewer copies or zones, in the request or in the definition of the ' +
+      'collection. Or add nodes, or raise the replication factor. `pgquorum nodes` shows the zone of each node.',
+  ),
   replicas_unavailable: entry(
     503,
     'UNAVAILABLE',

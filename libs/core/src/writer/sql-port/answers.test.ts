@@ -30,7 +30,7 @@ test('in packets of any size, the client gets exactly the answers before the fir
       const holds: Hold[] = [];
       const ignore = (): void => undefined;
       const answers = new Answers({
-        level: 'quorum',
+        need: { level: 'quorum' },
         toServer: ignore,
         onRefused: ignore,
         toClient: (bytes) => received.push(bytes),
@@ -75,7 +75,7 @@ test('the rows of a write are held, also if they arrive before the end of its tr
   const received: Buffer[] = [];
   const ignore = (): void => undefined;
   const answers = new Answers({
-    level: 'quorum',
+    need: { level: 'quorum' },
     toServer: ignore,
     onRefused: ignore,
     toClient: (bytes) => received.push(bytes),

@@ -10,24 +10,27 @@
  * Some drivers return at the first row of `insert … returning`, so the rows and tags before these frames are held too.
  * That needs a ReadyForQuery to be due. Otherwise the client may be waiting for them before it sends its Sync.
  */
-import { levels, type Consistency } from '../../platform/config/choices.ts';
+import { needsPeers, strongest, type Need } from '../../model/consistency.ts';
+import { levels } from '../../platform/config/choices.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import { fieldOf, FrameScanner, type Frame } from './frames.ts';
 
 /** If an answer is longer, only its end is held. */
 export const tailBytesMax = 256 * 1024;
 
+const nothing: Need = { level: 'one' };
+
 /** A hold keeps back all bytes from an offset on. */
 export interface Hold {
-  readonly level: Exclude<Consistency, 'one'>;
+  readonly need: Need;
   readonly from: number;
   /** Whether the commit may have written a collection with a replication factor. */
   readonly hasShards: boolean;
 }
 
 export interface AnswersOptions {
-  /** The level for commits that no trigger has reported. */
-  readonly level: Consistency;
+  /** The level, copies and zones for commits that no trigger has reported. */
+  readonly need: Need;
   readonly toServer: (bytes: Buffer) => void;
   readonly toClient: (bytes: Buffer) => void;
   /** The caller waits for the replicas, and then calls `release`. */
@@ -51,8 +54,8 @@ export class Answers {
   #tail = 0;
   #tailHasResults = false;
   #isBetweenFrames = true;
-  /** The level for the writes that no hold covers yet. */
-  #level: Consistency = 'one';
+  /** What the writes need that no hold covers yet. */
+  #need = nothing;
   #hasShards = false;
   /** How many ReadyForQuery messages the server owes. The first one ends the login. */
   #due = 1;
@@ -96,7 +99,7 @@ export class Answers {
 
   /** Whether reported writes may have been committed, although the client has not been told. */
   get isHolding(): boolean {
-    return this.isWaiting || (this.#level !== 'one' && this.isRunning);
+    return this.isWaiting || (needsPeers(this.#need) && this.isRunning);
   }
 
   /** Whether the port can send a frame of its own now. */
@@ -158,21 +161,21 @@ export class Answers {
         if (this.#due === 0) this.#hasUnsynced = false;
         else this.#due -= 1;
         this.#isInTransaction = head.toString('latin1') !== 'I';
-        return this.#isInTransaction ? this.#endTail('one', end) : this.#endTransaction(end);
+        return this.#isInTransaction ? this.#endTail(nothing, end) : this.#endTransaction(end);
       case 'N': // NoticeResponse
         if (isCondition(fieldOf(head, 'C'), 'write_reported')) {
           const reported = fieldOf(head, 'M');
-          this.#level = stronger(this.#level, levels.find((level) => level === reported) ?? 'one');
+          this.#need = stronger(this.#need, needIn(reported));
           this.#hasShards ||= reported === 'shards';
           return 'drop';
         }
         // A long function may report its progress.
-        if (!this.#tailHasResults) this.#endTail('one', end);
+        if (!this.#tailHasResults) this.#endTail(nothing, end);
         return;
       case 'E': // ErrorResponse
         return this.#noteError(fieldOf(head, 'C'), end);
       case 'G': // CopyInResponse: the server waits for the client.
-        return this.#endTail('one', end);
+        return this.#endTail(nothing, end);
       case 'K': // BackendKeyData
         this.cancelKey = Buffer.from(head);
     }
@@ -181,32 +184,32 @@ export class Answers {
   #noteTag(tag: string, end: number): void {
     this.#tailHasResults = true;
     if (tag === 'COMMIT PREPARED') {
-      this.#level = stronger(this.#level, this.#options.level);
+      this.#need = stronger(this.#need, this.#options.need);
       this.#hasShards = true;
     }
     if (tag.startsWith('COMMIT')) this.#endTransaction(end);
     // These statements may have committed, and no ReadyForQuery will follow until the client has seen their tag.
     else if ((tag === 'CALL' || tag === 'DO') && this.#due === 0 && !this.#isInTransaction)
-      this.#endTail(this.#level, end);
+      this.#endTail(this.#need, end);
   }
 
   #noteError(sqlstate: string | undefined, end: number): void {
     if (isCondition(sqlstate, 'any_integrity_constraint_violation'))
-      this.#endTail(stronger(this.#level, this.#options.level), end);
+      this.#endTail(stronger(this.#need, this.#options.need), end);
     else if (isCondition(sqlstate, 'admin_shutdown')) this.#options.onRefused();
   }
 
   /** A rollback waits too: a procedure may have committed before it, and a write may have found its work done. */
   #endTransaction(end: number): void {
-    this.#endTail(this.#level, end);
-    this.#level = 'one';
+    this.#endTail(this.#need, end);
+    this.#need = nothing;
     this.#hasShards = false;
   }
 
-  /** Lets the bytes up to `end` pass when the level is reached. */
-  #endTail(level: Consistency, end: number): void {
-    if (level !== 'one') {
-      const hold = { level, from: this.#tail, hasShards: this.#hasShards };
+  /** Lets the bytes up to `end` pass when the need is met. */
+  #endTail(need: Need, end: number): void {
+    if (needsPeers(need)) {
+      const hold = { need, from: this.#tail, hasShards: this.#hasShards };
       this.#holds.add(hold);
       this.#options.onHold(hold);
     }
@@ -216,7 +219,7 @@ export class Answers {
 
   #send(): void {
     const heldFrom = this.#holds.values().next().value?.from;
-    const keptBytes = this.#level !== 'one' && this.#due > 0 ? tailBytesMax : 0;
+    const keptBytes = needsPeers(this.#need) && this.#due > 0 ? tailBytesMax : 0;
     const upTo = Math.min(this.#received, heldFrom ?? Math.max(this.#tail, this.#received - keptBytes));
     if (upTo <= this.#sent) return;
     this.#isBetweenFrames =
@@ -235,5 +238,15 @@ export class Answers {
   }
 }
 
-const stronger = (a: Consistency, b: Consistency): Consistency =>
-  levels.indexOf(a) < levels.indexOf(b) ? b : a;
+/** Parses the message of pgquorum.report_write, such as `quorum 2 1`. Any other message needs nothing. */
+function needIn(report = ''): Need {
+  const [name, copies = 1, zones = 1] = report.split(' ');
+  const level = levels.find((candidate) => candidate === name);
+  return level === undefined ? nothing : { level, copies: Number(copies) || 1, zones: Number(zones) || 1 };
+}
+
+const stronger = (a: Need, b: Need): Need => ({
+  level: strongest([a.level, b.level])!,
+  copies: Math.max(a.copies ?? 1, b.copies ?? 1),
+  zones: Math.max(a.zones ?? 1, b.zones ?? 1),
+});

@@ -6,7 +6,8 @@
  */
 import type { Socket } from 'node:net';
 import { createServer, TLSSocket, type TlsOptions } from 'node:tls';
-import { levels, type Consistency } from '../../platform/config/choices.ts';
+import { replicasMax, type Need } from '../../model/consistency.ts';
+import { levels } from '../../platform/config/choices.ts';
 import { authCodes, frame, int32, requestCodes, SessionError, violation } from './frames.ts';
 import { connectionClosed, ignoringErrors, readBody, readBytes, readLetter } from './sockets.ts';
 
@@ -28,11 +29,12 @@ export interface Login {
   /** It is emptied after the login. */
   password: string;
   readonly route: RouteKind;
-  readonly level: Consistency;
+  readonly need: Need;
 }
 
 /** The first byte of a client that begins with TLS, as `sslnegotiation=direct` does. */
 const tlsHandshake = 0x16;
+const counts = Array.from({ length: replicasMax }, (_, at) => String(at + 1));
 const loopback = /^(::1$|(::ffff:)?127\.)/;
 
 export class Greeting {
@@ -58,13 +60,17 @@ export class Greeting {
     const parameters = parametersOf(body.subarray(4));
     this.#admit(parameters);
     const route = choiceOf(parameters, 'pgquorum.route', routeKinds) ?? 'writer';
-    const level = choiceOf(parameters, 'pgquorum.consistency', levels) ?? 'quorum';
+    const need = {
+      level: choiceOf(parameters, 'pgquorum.consistency', levels) ?? 'quorum',
+      copies: Number(choiceOf(parameters, 'pgquorum.copies', counts) ?? 1),
+      zones: Number(choiceOf(parameters, 'pgquorum.zones', counts) ?? 1),
+    };
     // The node is not chosen yet, so the session gets the version that all servers have.
     const extensions = [...parameters.keys()].filter((name) => name.startsWith('_pq_.'));
     for (const name of extensions) parameters.delete(name);
     if (version !== requestCodes.startup || extensions.length > 0)
       this.socket.write(frame('v', int32(requestCodes.startup), int32(extensions.length), ...extensions));
-    return { kind: 'login', parameters, route, level, password: await this.#askPassword() };
+    return { kind: 'login', parameters, route, need, password: await this.#askPassword() };
   }
 
   /** Answers the requests for encryption, each at most once. Returns the body of the first other message. */
@@ -166,6 +172,6 @@ function choiceOf<T extends string>(
   throw new SessionError({
     condition: 'invalid_parameter_value',
     message: `invalid value for parameter "${name}": "${value}"`,
-    hint: `Available values: ${choices.join(', ')}.`,
+    hint: `Available values: ${choices[0] === '1' ? `1 to ${choices.length}` : choices.join(', ')}.`,
   });
 }

@@ -11,6 +11,8 @@ import { createServer, type AddressInfo, type Socket } from 'node:net';
 import type { TlsOptions } from 'node:tls';
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client';
 import type { SqlPortState } from '../../health/index.ts';
+import { shortfallOfAll } from '../../model/consistency.ts';
+import { zonesIn } from '../../nodes/index.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { retry } from '../../platform/loops.ts';
@@ -176,7 +178,15 @@ export class SqlPort {
 
   /** Resolves when the session has ended. */
   async #admit(client: Socket, login: Login): Promise<void> {
-    const { sqlSessionsMax, sqlLoginWaitMs } = this.#options.settings;
+    const { nodes, settings } = this.#options;
+    const { sqlSessionsMax, sqlLoginWaitMs } = settings;
+    const shortfall = shortfallOfAll(login.need, [nodes.counted.map(({ name }) => name)], zonesIn(nodes));
+    if (shortfall !== null)
+      throw new SessionError({
+        condition: 'invalid_parameter_value',
+        message: `all nodes give only ${shortfall} that this session asks for`,
+        hint: 'Lower pgquorum.copies or pgquorum.zones, or add nodes.',
+      });
     if (this.#admitted >= sqlSessionsMax)
       throw new SessionError({
         condition: 'too_many_connections',
@@ -223,7 +233,7 @@ export class SqlPort {
       client,
       server,
       route,
-      level: login.level,
+      need: login.need,
       onWaited: (level, tookMs) => this.#waits.observe({ level }, tookMs / 1000),
       onRefused: () => this.#routes.pollSoon(),
     });

@@ -6,7 +6,9 @@
  */
 import { setMaxListeners } from 'node:events';
 import type { Socket } from 'node:net';
+import { hasDemand, type Need } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
+import { hasCode } from '../../platform/errors/error.ts';
 import { beginRequest, endingSpan } from '../../platform/observability/tracing.ts';
 import { monotonicMs, setTimer } from '../../platform/runtime.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
@@ -25,7 +27,7 @@ export interface SessionOptions {
   readonly client: Socket;
   readonly server: Socket;
   readonly route: Route;
-  readonly level: Consistency;
+  readonly need: Need;
   readonly onWaited: (level: Consistency, tookMs: number) => void;
   readonly onRefused: () => void;
 }
@@ -48,12 +50,12 @@ export class Session {
   #ending: { readonly why: string; isLate: boolean } | undefined;
 
   constructor(options: SessionOptions) {
-    const { client, server, route, level, onRefused } = options;
+    const { client, server, route, need, onRefused } = options;
     this.route = route;
     this.#options = options;
     setMaxListeners(0, this.#over.signal);
     this.#answers = new Answers({
-      level,
+      need,
       onRefused,
       toServer: (bytes) => void server.write(bytes),
       toClient: (bytes) => void client.write(bytes),
@@ -110,11 +112,10 @@ export class Session {
     const [hold] = this.#waits.keys();
     if (hold === undefined || hold === this.#warnedOf || !this.#answers.isBetweenFrames) return;
     this.#warnedOf = hold;
-    const nodes = hold.level === 'all' ? 'all nodes' : 'a majority of the nodes';
     this.#options.client.write(
       reportFrame('WARNING', {
         condition: 'not_on_replicas',
-        message: `still waiting for ${this.route.waits.isForKafka ? 'the brokers of Kafka' : nodes}`,
+        message: `still waiting for ${this.route.waits.isForKafka ? 'the brokers of Kafka' : awaitedBy(hold.need)}`,
         detail: problemsOf(this.#waitsFor(hold)).join(' '),
         hint: 'This wait cannot be cancelled. If you close the connection, the outcome is unknown.',
       }),
@@ -127,22 +128,24 @@ export class Session {
   }
 
   async #wait(hold: Hold): Promise<void> {
+    const { level, ...demand } = hold.need;
     const beganMs = monotonicMs();
     this.#waits.set(hold, beganMs);
     try {
-      const about = { 'pgquorum.origin': this.route.node.name, 'pgquorum.consistency': hold.level };
+      const about = { 'pgquorum.origin': this.route.node.name, 'pgquorum.consistency': level };
       const span = beginRequest('SQL wait for replicas', about, {});
       await endingSpan(span, () =>
-        Promise.all(this.#waitsFor(hold).map((waits) => waits.wait(hold.level, this.#over.signal))),
+        Promise.all(this.#waitsFor(hold).map((waits) => waits.wait(level, this.#over.signal, demand))),
       );
     } catch (cause) {
-      if (!this.#over.signal.aborted) this.route.fail(connectionProblem(cause));
+      if (hasCode(cause, 'demand_impossible')) this.#terminate(cause.detail);
+      else if (!this.#over.signal.aborted) this.route.fail(connectionProblem(cause));
       return;
     } finally {
       this.#waits.delete(hold);
     }
     this.#step(() => this.#answers.release(hold));
-    this.#options.onWaited(hold.level, monotonicMs() - beganMs);
+    this.#options.onWaited(level, monotonicMs() - beganMs);
   }
 
   /** Each event of the session runs in here. Afterwards the session ends, or decides which sides it reads. */
@@ -191,6 +194,13 @@ export class Session {
     else server.destroy();
     this.#outcome.resolve(outcome);
   }
+}
+
+function awaitedBy(need: Need): string {
+  if (need.level === 'all') return 'all nodes';
+  const demand = `pgquorum.copies = ${need.copies} and pgquorum.zones = ${need.zones}`;
+  if (need.level === 'one') return `enough nodes for ${demand}`;
+  return `a majority of the nodes${hasDemand(need) ? `, with ${demand}` : ''}`;
 }
 
 function readWhile(socket: Socket, isWanted: boolean): void {

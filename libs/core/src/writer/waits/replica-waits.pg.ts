@@ -3,9 +3,9 @@
  * (sql-waits.pg.ts) use it.
  *
  * Callers share rounds. A round reads the WAL position of the node. Invariant: a caller is answered only by a round
- * that began after its call. A peer counts towards the consistency level if it has read the log up to that position,
- * has all values of these changes, and has flushed its WAL afterwards. The changes may be parked or dead letters: the
- * peer passes them on if the node is lost (replication/copy/set-aside.pg.ts).
+ * that began after its call. A peer counts towards the level, the copies and the zones if it has read the log up
+ * to that position, has all values of these changes, and has flushed its WAL afterwards. The changes may be parked or
+ * dead letters: the peer passes them on if the node is lost (replication/copy/set-aside.pg.ts).
  *
  * The query to a peer travels at the same time as the replicated commit, and waits on the peer until that commit is
  * applied. So a wait takes one round trip. No query is repeated: while somebody waits, further rounds begin.
@@ -18,6 +18,8 @@ import {
   skipFingerprintSql,
 } from '../../changelog/index.pg.ts';
 import { writerLease } from '../../tables/writers.ts';
+import type { Demand, Need } from '../../model/consistency.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { activeSpan, type Span } from '../../platform/observability/tracing.ts';
 import { PendingWork } from '../../platform/pending-work.ts';
@@ -34,8 +36,8 @@ import { edgesIndexSql } from '../../replication/apply/reached.ts';
 import { beatSql, expediteEveryMs, expediteSql } from '../../replication/index.pg.ts';
 import { ControlConnections, readTopology } from '../../topology/index.pg.ts';
 import type { Nodes } from '../../nodes/index.pg.ts';
-import { countedNodes, replicaSetsOf, type Topology } from '../../topology/index.ts';
-import { NearPeers, Tickets, waitLevels, type Round, type WaitLevel } from './tickets.ts';
+import { countedNodes, presentNodes, replicaSetsOf, type Topology } from '../../topology/index.ts';
+import { majority, NearPeers, needText, Tickets, type Round } from './tickets.ts';
 
 export interface ReplicaWaitsOptions {
   readonly node: ClusterNode;
@@ -156,6 +158,7 @@ interface Peer {
 }
 
 interface Waiter {
+  readonly need: Need;
   /** The first round that may answer. */
   readonly ticket: number;
   readonly sinceMs: number;
@@ -186,8 +189,8 @@ export class ReplicaWaits implements AsyncDisposable {
   readonly #tickets: Tickets;
   readonly #peers = new Map<string, Peer>();
   readonly #problems = new Map<string, string>();
-  /** Oldest first. */
-  readonly #waiters = { quorum: new Set<Waiter>(), all: new Set<Waiter>() };
+  /** By `needText`, oldest first. No set is empty. */
+  readonly #waiters = new Map<string, Set<Waiter>>();
   readonly #running = new PendingWork();
   /** Set while Kafka keeps the commits from all peers. */
   #unfed: string | null = null;
@@ -211,26 +214,30 @@ export class ReplicaWaits implements AsyncDisposable {
 
   /**
    * Resolves when enough replicas have on disk all that the node had committed before the call. There is no time limit.
-   * Rejects when the signal aborts, at disposal, or when no wait of this object can succeed any more.
+   * Rejects when the signal aborts, at disposal, or when no wait of this object can succeed any more. Rejects with
+   * `demand_impossible` if the replicas are too few for the demand.
    */
-  wait(level: WaitLevel, signal: AbortSignal): Promise<void> {
+  wait(level: Consistency, signal: AbortSignal, demand: Demand = {}): Promise<void> {
+    const need = { ...demand, level };
     return new Promise((resolve, reject) => {
       signal.throwIfAborted();
       if (this.#failure !== undefined) throw this.#failure;
       const onAbort = (): void => waiter.end(signal.reason as Error);
+      const alike = this.#waiters.get(needText(need)) ?? new Set();
       const waiter: Waiter = {
+        need,
         ticket: this.#lastRound.ticket + 1,
         sinceMs: monotonicMs(),
         span: activeSpan(),
         end: (error) => {
           signal.removeEventListener('abort', onAbort);
-          this.#waiters[level].delete(waiter);
+          if (alike.delete(waiter) && alike.size === 0) this.#waiters.delete(needText(need));
           if (error === undefined) resolve();
           else reject(error);
         },
       };
       signal.addEventListener('abort', onAbort);
-      this.#waiters[level].add(waiter);
+      this.#waiters.set(needText(need), alike.add(waiter));
       this.#wantedTicket = waiter.ticket;
       this.#schedule();
     });
@@ -255,7 +262,7 @@ export class ReplicaWaits implements AsyncDisposable {
   }
 
   get isWaiting(): boolean {
-    return this.#waiters.quorum.size + this.#waiters.all.size > 0;
+    return this.#waiters.size > 0;
   }
 
   /** Why waits do not end now, as sentences. */
@@ -276,7 +283,12 @@ export class ReplicaWaits implements AsyncDisposable {
 
   /** Undefined: all peers. */
   get #chosenPeers(): readonly string[] | undefined {
-    return this.#waiters.all.size > 0 ? undefined : this.#near.peers;
+    return this.#waiters.keys().every((text) => text === needText(majority)) ? this.#near.peers : undefined;
+  }
+
+  /** The oldest waiter of each need. */
+  get #oldest(): Waiter[] {
+    return [...this.#waiters.values()].map(([waiter]) => waiter!);
   }
 
   /** Begins a round if one is due, or sets the timer. */
@@ -289,8 +301,8 @@ export class ReplicaWaits implements AsyncDisposable {
     }
     const last = this.#lastRound;
     const isWanted = this.#wantedTicket > last.ticket && !this.#problems.has(this.#options.node.name);
-    const wantedMs = this.#tickets.isAnswered('quorum', last) ? 0 : this.#near.overlapMs;
-    const [oldest] = this.#waiters.quorum;
+    const wantedMs = this.#tickets.isAnswered(last) ? 0 : this.#near.overlapMs;
+    const [oldest] = this.#waiters.get(needText(majority)) ?? [];
     const nearForMs = this.#near.check(monotonicMs(), oldest?.sinceMs);
     const dueInMs = Math.min(last.beganMs + (isWanted ? wantedMs : repeatMs) - monotonicMs(), nearForMs);
     if (dueInMs > 0) {
@@ -330,9 +342,7 @@ export class ReplicaWaits implements AsyncDisposable {
     const ticket = (this.#lastRound.ticket += 1);
     const { beganMs } = this.#lastRound;
     const chosen = this.#chosenPeers;
-    const isSlow = waitLevels.some(
-      (level) => beganMs > (this.#waiters[level].values().next().value?.sinceMs ?? Infinity) + slowMs,
-    );
+    const isSlow = this.#oldest.some(({ sinceMs }) => beganMs > sinceMs + slowMs);
     const [begun] = await rowsOf<Begun>(client, 'round', roundSql, [
       generation,
       chosen !== undefined,
@@ -354,6 +364,7 @@ export class ReplicaWaits implements AsyncDisposable {
     const round = { ticket, position: BigInt(begun.position), beganMs };
     await this.#learnTopology(begun.index);
     this.#tickets.begin(round);
+    this.#refuseImpossible(ticket);
     for (const name of chosen ?? this.#tickets.peers) {
       const peer = this.#peer(name);
       const peerNode = nodes().find((candidate) => candidate.name === name);
@@ -434,22 +445,34 @@ export class ReplicaWaits implements AsyncDisposable {
     const sets = ignoresShards
       ? [countedNodes(topology).map(({ name }) => name)]
       : replicaSetsOf(topology, node.name);
-    this.#tickets.useSets(topology.index, sets);
+    const zones = new Map(presentNodes(topology).map(({ name, zone }) => [name, zone]));
+    this.#tickets.useSets(topology.index, sets, (name) => zones.get(name));
+  }
+
+  /** SQL has refused such a demand before the commit, unless the cluster has become smaller since. */
+  #refuseImpossible(ticket: number): void {
+    for (const { need } of this.#oldest) {
+      const shortfall = this.#tickets.whyImpossible(need);
+      if (shortfall === null) continue;
+      const error = new PgquorumError('demand_impossible', `all replicas give only ${shortfall}`);
+      for (const waiter of this.#waiters.get(needText(need))!) if (waiter.ticket <= ticket) waiter.end(error);
+    }
   }
 
   #answer(): void {
-    for (const level of waitLevels) {
-      const round = this.#tickets.advance(level);
+    // The majority comes first, and is followed even if nobody waits for it, because it chooses the near peers.
+    for (const need of [majority, ...this.#oldest.map((waiter) => waiter.need)]) {
+      const round = this.#tickets.advance(need);
       if (round === undefined) continue;
-      if (level === 'quorum')
+      if (need === majority)
         this.#near.noteAnswer(this.#tickets.peersWith(round), round.beganMs, monotonicMs());
-      for (const waiter of this.#waiters[level]) {
+      for (const waiter of this.#waiters.get(needText(need)) ?? []) {
         if (waiter.ticket > round.ticket) break;
         waiter.span?.note({ 'pgquorum.nodes': this.#tickets.peersWith(round) });
         waiter.end();
       }
     }
-    if (this.#waiters.all.size === 0) this.#tickets.forgetAnswered('quorum');
+    this.#tickets.forgetBefore(Math.min(...this.#oldest.map(({ ticket }) => ticket)));
   }
 
   #giveUp({ name }: ClusterNode, problem: string): string {
@@ -462,7 +485,7 @@ export class ReplicaWaits implements AsyncDisposable {
   #fail(error: Error): void {
     this.#failure ??= error;
     clearTimer(this.#timer);
-    for (const level of waitLevels) for (const waiter of this.#waiters[level]) waiter.end(this.#failure);
+    for (const alike of this.#waiters.values()) for (const waiter of alike) waiter.end(this.#failure);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

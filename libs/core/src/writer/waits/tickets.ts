@@ -1,11 +1,22 @@
 /**
  * Decides which tickets of callers are answered (replica-waits.pg.ts). A round assigns one WAL position to all tickets
- * up to `Round.ticket`. The round reaches a consistency level when enough replicas have that position on disk. Pure.
+ * up to `Round.ticket`. The round meets a need, which is a level with its copies and zones, when enough replicas have
+ * that position on disk. Pure.
  */
-import { everyReplica, isMet, type ReplicaLists } from '../../model/consistency.ts';
+import {
+  everyReplica,
+  isMet,
+  shortfallOf,
+  shortfallOfAll,
+  type Need,
+  type ReplicaLists,
+  type ZoneOf,
+} from '../../model/consistency.ts';
 
-export const waitLevels = ['quorum', 'all'] as const;
-export type WaitLevel = (typeof waitLevels)[number];
+/** Callers with the same text wait together. */
+export const needText = ({ level, copies = 1, zones = 1 }: Need): string => `${level} ${copies} ${zones}`;
+
+export const majority: Need = { level: 'quorum' };
 
 export interface Round {
   readonly ticket: number;
@@ -24,9 +35,10 @@ export class Tickets {
   /** Oldest first. */
   readonly #rounds: Round[] = [];
   readonly #positions = new Map<string, bigint>();
-  readonly #answered = { quorum: 0, all: 0 };
+  /** The last answered ticket, by `needText`. */
+  readonly #answered = new Map<string, number>();
   /** Null until the first topology. */
-  #known: { readonly index: number; readonly sets: ReplicaLists } | null = null;
+  #known: { readonly index: number; readonly sets: ReplicaLists; readonly zoneOf: ZoneOf } | null = null;
 
   constructor(own: string) {
     this.#own = own;
@@ -42,8 +54,13 @@ export class Tickets {
   }
 
   /** Takes the replica sets of the topology at `index`. Ignores them if a newer topology is known. */
-  useSets(index: number, sets: ReplicaLists): void {
-    if (index > this.index) this.#known = { index, sets };
+  useSets(index: number, sets: ReplicaLists, zoneOf: ZoneOf): void {
+    if (index > this.index) this.#known = { index, sets, zoneOf };
+  }
+
+  /** Returns null unless even all replicas are too few for the copies or zones. */
+  whyImpossible(need: Need): string | null {
+    return this.#known && shortfallOfAll(need, this.#known.sets, this.#known.zoneOf);
   }
 
   /** Adds a round. Its position must be on the disk of this node. */
@@ -65,34 +82,32 @@ export class Tickets {
     return this.peers.filter((name) => (this.#positions.get(name) ?? -1n) >= position);
   }
 
-  isAnswered(level: WaitLevel, { ticket }: Pick<Round, 'ticket'>): boolean {
-    return this.#answered[level] >= ticket;
+  /** Whether the round has met any need. */
+  isAnswered({ ticket }: Pick<Round, 'ticket'>): boolean {
+    return this.#answered.values().some((answered) => answered >= ticket);
   }
 
-  /** Returns the newest round that has reached the level since the last call. */
-  advance(level: WaitLevel): Round | undefined {
-    const sets = this.#known?.sets;
+  /** Returns the newest round that has met the need since the last call. */
+  advance(need: Need): Round | undefined {
+    if (this.#known === null) return undefined;
+    const { sets, zoneOf } = this.#known;
+    const answered = this.#answered.get(needText(need)) ?? 0;
     let newest: Round | undefined;
     for (const round of this.#rounds) {
-      if (this.isAnswered(level, round)) continue;
-      const having = [...this.#positions].flatMap(([name, position]) =>
-        position >= round.position ? name : [],
+      if (round.ticket <= answered) continue;
+      const having = new Set(
+        [...this.#positions].flatMap(([name, position]) => (position >= round.position ? name : [])),
       );
-      if (sets === undefined || !isMet(level, sets, new Set(having))) break;
+      if (!isMet(need.level, sets, having) || shortfallOf(need, sets, having, zoneOf) !== null) break;
       newest = round;
     }
-    if (newest !== undefined) this.#answered[level] = newest.ticket;
-    while (
-      this.#rounds[0] !== undefined &&
-      waitLevels.every((waitLevel) => this.isAnswered(waitLevel, this.#rounds[0]!))
-    )
-      this.#rounds.shift();
+    if (newest !== undefined) this.#answered.set(needText(need), newest.ticket);
     return newest;
   }
 
-  /** Drops the rounds that have reached this level. Call it if nobody waits for a higher one. */
-  forgetAnswered(level: WaitLevel): void {
-    while (this.#rounds[0] !== undefined && this.isAnswered(level, this.#rounds[0])) this.#rounds.shift();
+  /** Drops the rounds that cannot answer this ticket or a later one. */
+  forgetBefore(ticket: number): void {
+    while (this.#rounds[0] !== undefined && this.#rounds[0].ticket < ticket) this.#rounds.shift();
   }
 }
 
