@@ -75,11 +75,11 @@ export type ConflictWriteOptions = IfMatch & Fenceable & Omit<WriteQuery, 'coord
 
 const decisionOptions = (
   request: Request,
-  { ifMatch, lease, consistency, timeoutMs, onTimeout }: ConflictWriteOptions,
+  { ifMatch, lease, consistency, copies, zones, timeoutMs, onTimeout }: ConflictWriteOptions,
 ): Request => ({
   ...request,
   headers: { 'if-match': ifMatch, lease: leaseHeader(lease) },
-  query: { consistency, timeoutMs, onTimeout },
+  query: { consistency, copies, zones, timeoutMs, onTimeout },
 });
 
 export class Conflicts extends ConflictsCalls {

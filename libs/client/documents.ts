@@ -60,8 +60,18 @@ export class Documents extends DocumentsCalls {
   }
 
   #write(request: Request, options: DocumentOptions): Promise<WrittenDocument> {
-    const { consistency, timeoutMs, onTimeout, coordinator, lease, onProgress: _, ...call } = options;
-    const query = { ...request.query, consistency, timeoutMs, onTimeout, coordinator };
+    const {
+      consistency,
+      copies,
+      zones,
+      timeoutMs,
+      onTimeout,
+      coordinator,
+      lease,
+      onProgress: _,
+      ...call
+    } = options;
+    const query = { ...request.query, consistency, copies, zones, timeoutMs, onTimeout, coordinator };
     return this.transport.json(
       { ...request, query, headers: { lease: leaseHeader(lease) } },
       { deadlineMs: (timeoutMs ?? timeoutMsDefault) + retryingMs, ...call },

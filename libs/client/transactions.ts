@@ -48,8 +48,15 @@ export function sentOperation(operation: TransactionOperation): object {
   return withEmbedding(operation);
 }
 
-const commitParts = (options: CommitOptions): Partial<Request> => ({
-  query: { consistency: options.consistency, timeoutMs: options.timeoutMs, onTimeout: options.onTimeout },
+const commitParts = ({
+  consistency,
+  copies,
+  zones,
+  timeoutMs,
+  onTimeout,
+  ...options
+}: CommitOptions): Partial<Request> => ({
+  query: { consistency, copies, zones, timeoutMs, onTimeout },
   headers: { 'idempotency-key': options.idempotencyKey, lease: leaseHeader(options.lease) },
 });
 

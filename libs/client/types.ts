@@ -28,6 +28,8 @@ export interface CollectionDefinition {
   readonly partitioning?: { readonly type: 'range'; readonly splitPoints: readonly string[] };
   readonly replicationFactor?: number;
   readonly consistency?: Consistency;
+  readonly copies?: number;
+  readonly zones?: number;
   readonly coordinator?: 'primary';
   readonly readOnly?: true;
   readonly writes: 'any' | 'leased';
@@ -188,6 +190,10 @@ export interface CollectionRequest {
   readonly replicationFactor?: number;
   readonly partitioning?: { readonly type: 'hash' | 'range'; readonly splitPoints?: readonly string[] };
   readonly consistency?: Consistency;
+  /** By default, a write waits for this many replicas. */
+  readonly copies?: number;
+  /** By default, a write waits for this many zones. */
+  readonly zones?: number;
   /** Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`. */
   readonly coordinator?: 'nearest' | 'primary';
   /** `leased`: each shard has one node that writes it. */
@@ -289,6 +295,10 @@ export interface CollectionChange {
   /** A job then adds or removes replicas. A collection that was on all nodes becomes sharded for good. */
   readonly replicationFactor?: number;
   readonly consistency?: Consistency;
+  /** By default, a write waits for this many replicas. */
+  readonly copies?: number;
+  /** By default, a write waits for this many zones. */
+  readonly zones?: number;
   readonly conflicts?: ConflictRules;
   /** Replaces the whole index definition. The index is then rebuilt. */
   readonly index?: IndexRequest;
@@ -374,6 +384,10 @@ export interface WriteQuery {
   /** How long the gateway tries before it fails with timeout. */
   readonly timeoutMs?: number;
   readonly onTimeout?: 'fail' | 'degrade';
+  /** The write also waits until this many replicas have it. Default: that of the collection, or else 1. */
+  readonly copies?: number;
+  /** The write also waits until it is in this many zones. Default: that of the collection, or else 1. */
+  readonly zones?: number;
   readonly coordinator?: 'primary' | 'nearest';
 }
 
@@ -1599,6 +1613,7 @@ export interface HealthProblem {
     | 'nodes_differ'
     | 'collection_paused'
     | 'collection_behind'
+    | 'demand_impossible'
     | 'no_writer'
     | 'shards_without_writer'
     | 'transaction_in_doubt'

@@ -326,9 +326,18 @@ export class Vectors extends Calls {
     items: Iterable<ImportItem> | AsyncIterable<ImportItem>,
     options: ImportOptions = {},
   ): AsyncGenerator<ImportReport, void> {
-    const { consistency, timeoutMs, coordinator, onTimeout, from = 0, idempotencyKey } = options;
+    const {
+      consistency,
+      copies,
+      zones,
+      timeoutMs,
+      coordinator,
+      onTimeout,
+      from = 0,
+      idempotencyKey,
+    } = options;
     const key = idempotencyKey ?? randomKey();
-    const query = { consistency, timeoutMs, coordinator, onTimeout };
+    const query = { consistency, copies, zones, timeoutMs, coordinator, onTimeout };
     return importItems(
       this.transport,
       items,
@@ -371,12 +380,12 @@ export class Vectors extends Calls {
   }
 
   #write<T>(request: Request, options: WriteOptions = {}): Promise<T> {
-    const { consistency, timeoutMs, coordinator, onTimeout } = options;
+    const { consistency, copies, zones, timeoutMs, coordinator, onTimeout } = options;
     const key = options.idempotencyKey ?? randomKey();
     return this.transport.json(
       {
         ...request,
-        query: { consistency, timeoutMs, coordinator, onTimeout },
+        query: { consistency, copies, zones, timeoutMs, coordinator, onTimeout },
         headers: {
           ...request.headers,
           'idempotency-key': key,

@@ -175,7 +175,7 @@ async function storedDocuments(client: PgquorumClient, collection: string): Prom
   return found;
 }
 
-export interface DocumentOptions extends Pick<WriteQuery, 'consistency'> {
+export interface DocumentOptions extends Pick<WriteQuery, 'consistency' | 'copies' | 'zones'> {
   readonly signal?: AbortSignal;
   /** Called after each document. */
   readonly onReport: (report: DocumentReport) => void;
@@ -190,7 +190,7 @@ export async function importDocuments(
   client: PgquorumClient,
   { name, definition }: Collection,
   { files, unlisted, gone }: Selection & Pick<Plan, 'gone'>,
-  { onReport, onProgress, consistency, signal }: DocumentOptions,
+  { onReport, onProgress, signal, ...waits }: DocumentOptions,
 ): Promise<DocumentReport> {
   let report = noDocuments;
   let done = 0;
@@ -221,7 +221,7 @@ export async function importDocuments(
     const request = { ...read, source: file.source, metadata: { importedFrom: file.root.from } };
     try {
       const { passages, written, embedded, removed } = await client.documents.put(name, request, {
-        consistency,
+        ...waits,
         signal: stop,
         onProgress: (sum) =>
           total === 1 && onProgress({ done: sum.written, total: sum.passages, unit: 'passages' }),
@@ -239,7 +239,7 @@ export async function importDocuments(
   if (total > 1) onProgress({ done, total, unit: 'documents' });
   await inTurns(files, signal, async (file, stop) => finish(await put(file, stop)));
   await inTurns(gone, signal, async (source, stop) => {
-    const { removed } = await client.documents.delete(name, { source, consistency, signal: stop });
+    const { removed } = await client.documents.delete(name, { source, ...waits, signal: stop });
     finish({ removed });
   });
   return report;

@@ -30,6 +30,8 @@ export interface PortChoice {
   readonly gateway?: number;
   readonly route?: string;
   readonly consistency?: string;
+  readonly copies?: number | undefined;
+  readonly zones?: number | undefined;
 }
 
 export function portUrl(cluster: Cluster, { gateway = 0, ...settings }: PortChoice = {}): string {

@@ -35,6 +35,9 @@ export interface VectorEntry {
 export interface WriteOptions {
   readonly collection: string;
   readonly consistency?: 'one' | 'quorum' | 'all';
+  /** The write also waits until this many replicas have it, and until it is in this many zones. */
+  readonly copies?: number;
+  readonly zones?: number;
   readonly timeoutMs?: number;
   readonly coordinator?: 'primary' | 'nearest';
   /** Writes with the same idempotency key count as one write, even if different processes send them. */

@@ -57,8 +57,16 @@ function checked(operation: TransactionOperation): object {
 }
 
 function commitCall({ input }: Operations, options: CommitOptions): CommitCall {
-  const { consistency, timeoutMs, onTimeout, idempotencyKey, lease } = options;
-  const fields = { consistency, timeoutMs, onTimeout, idempotencyKey, lease: lease && fenceText(lease) };
+  const { consistency, copies, zones, timeoutMs, onTimeout, idempotencyKey, lease } = options;
+  const fields = {
+    consistency,
+    copies,
+    zones,
+    timeoutMs,
+    onTimeout,
+    idempotencyKey,
+    lease: lease && fenceText(lease),
+  };
   return { ...input('commitTransaction', fields), ...caller };
 }
 

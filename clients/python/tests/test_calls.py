@@ -40,6 +40,19 @@ def test_arrays_go_in_and_come_out_exactly_and_metadata_stays_as_it_is(client, d
         assert row["metadata"] == {"embedding": [1, 2], "n": 2**62 + 1, "snake_case": None}
 
 
+def test_each_kind_of_write_sends_its_copies_and_zones(direct, docs):
+    items = [{"id": "a", "embedding": [1, 2]}]
+    for demand in [{"copies": 64}, {"zones": 64}]:
+        with pytest.raises(errors.DemandImpossible):
+            direct.vectors.upsert(docs, items, **demand)
+        with pytest.raises(errors.DemandImpossible):
+            direct.vectors.import_(docs, items, **demand)
+        with pytest.raises(errors.DemandImpossible):
+            direct.documents.delete(docs, source="a", **demand)
+        with pytest.raises(errors.DemandImpossible), direct.transaction(**demand) as transaction:
+            transaction.upsert(docs, items)
+
+
 def test_bits_and_sparse_vectors_take_arrays_too(direct, name):
     direct.collections.put(f"{name}_bits", 3, vector_type="bit")
     bits = np.array([[True, False, True]])

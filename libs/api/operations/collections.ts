@@ -43,6 +43,8 @@ export const definition = shows<CollectionDefinition>()(
       partitioning: z.object({ type: z.literal('range'), splitPoints: z.array(z.string()) }).optional(),
       replicationFactor: z.int().optional(),
       consistency: consistencySchema.optional(),
+      copies: z.int().optional(),
+      zones: z.int().optional(),
       coordinator: z.literal('primary').optional(),
       readOnly: z.literal(true).optional(),
       writes: z.enum(['any', 'leased']),

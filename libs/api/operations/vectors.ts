@@ -1,6 +1,7 @@
 /** Writes, reads and searches of vectors. These are the hot paths, so their methods parse the requests themselves. */
 import { z } from 'zod';
 import { fieldsMax } from '#core/rows/index.ts';
+import { replicasMax } from '#core/model/consistency.ts';
 import { keyBytesMax, type ItemResult, type StoredVector } from '#core/quorum/index.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { choice } from '#core/platform/requests/fields.ts';
@@ -37,6 +38,16 @@ export const levelQuery = z.strictObject({
   consistency,
   timeoutMs,
   onTimeout: choice(['fail', 'degrade']).optional(),
+  copies: integer(1, replicasMax)
+    .optional()
+    .describe(
+      'The write also waits until this many replicas have it. Default: that of the collection, or else 1.',
+    ),
+  zones: integer(1, replicasMax)
+    .optional()
+    .describe(
+      'The write also waits until it is in this many zones. Default: that of the collection, or else 1.',
+    ),
 });
 export const writeQuery = levelQuery
   .extend({ coordinator: z.enum(['primary', 'nearest']).optional() })

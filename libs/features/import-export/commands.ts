@@ -2,7 +2,7 @@ import type { Stats } from 'node:fs';
 import { command, type Catalog } from '#host/cli/command.ts';
 import { CommandError, exitCodes, usageError } from '#host/cli/exit.ts';
 import type { Cli } from '#host/cli/cli.ts';
-import { choice, consistency, flag, names, text, type Given } from '#host/cli/options.ts';
+import { choice, flag, names, text, waitOptions, waitsOf, type Given } from '#host/cli/options.ts';
 import { counted, countText, oneLine } from '#host/cli/text.ts';
 import { filter, patient } from '#host/cli/shared-options.ts';
 import type { Collection } from '../../client/index.ts';
@@ -34,7 +34,7 @@ const options = {
   metadata: names('Only these columns become metadata (default: all others)'),
   with: text('file', 'For a .npy file: a file with the ids and further columns'),
   dryRun: flag('Show what would be imported, and write nothing'),
-  consistency,
+  ...waitOptions,
 };
 
 type ImportOptions = Given<typeof options> & {
@@ -223,7 +223,7 @@ async function write(args: ImportOptions, files: readonly DataFile[], cli: Cli):
       bar.update({ done: 0, total: source.total, unit: 'rows' });
       const onProgress = (rows: Pick<FileProgress, 'done' | 'total'>) =>
         bar.update({ ...rows, unit: 'rows' });
-      const sent = { before: last, consistency: args.consistency, onProgress };
+      const sent = { before: last, ...waitsOf(args), onProgress };
       for await (const progress of importSource(cli.client, collection, source, sent)) {
         const { failures } = progress;
         for (const failure of cli.options.json ? [] : failures.slice(last?.failures.length))

@@ -2,7 +2,7 @@ import { parseLossless, repetitionIn } from '#core/platform/requests/lossless-js
 import type { TransactionOperation } from '../../client/index.ts';
 import { command, group, type Catalog } from '#host/cli/command.ts';
 import { usageError } from '#host/cli/exit.ts';
-import { choice, consistency, readIndirect, text } from '#host/cli/options.ts';
+import { choice, readIndirect, text, waitOptions, waitsOf } from '#host/cli/options.ts';
 import { bold, counted, durationText, oneLine } from '#host/cli/text.ts';
 
 const list = command({
@@ -81,15 +81,15 @@ const run = command({
     'The file has a JSON list of operations, or one operation on each line. Write - for standard input. Only --json ' +
     'shows the rows that were read.',
   options: {
-    consistency,
+    ...waitOptions,
     onTimeout: choice('If too few replicas confirm the commit in time', ['fail', 'degrade']),
     idempotencyKey: text('key', 'With the same key, a second run only repeats the answer of the first'),
   },
   examples: ['pgquorum transactions run replace-document.json --idempotency-key document-17-v2'],
-  run: async ({ file, onTimeout, idempotencyKey, consistency: level }, cli) => {
+  run: async ({ file, onTimeout, idempotencyKey, ...args }, cli) => {
     const operations = operationsIn(readIndirect(`@${file}`));
     const answer = await cli.client.transactions.run(operations, {
-      consistency: level,
+      ...waitsOf(args),
       onTimeout,
       idempotencyKey,
     });

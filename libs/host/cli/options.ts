@@ -154,6 +154,18 @@ export const repeated = <Value>(base: Optional<Value>): Optional<Value[]> => ({
 
 export const consistency = choice('How many replicas must answer', ['one', 'quorum', 'all']);
 
+/** The options of a command that writes. */
+export const waitOptions = {
+  consistency,
+  copies: integer('Also wait until this many replicas have the write', 1),
+  zones: integer('Also wait until the write is in this many zones', 1),
+};
+export const waitsOf = ({ consistency: level, copies, zones }: Partial<Given<typeof waitOptions>>) => ({
+  consistency: level,
+  copies,
+  zones,
+});
+
 export const pageOptions = {
   limit: withDefault(integer('How many', 1, 1000), '20'),
   cursor: text('cursor', 'Continue an earlier list'),

@@ -16,11 +16,7 @@ import { bytesText, counted, fieldsText } from '#host/cli/text.ts';
 import { endpoint, merging, mergingOf, metric, strategy } from '#host/cli/shared-options.ts';
 
 const changeable = {
-  index: choice('Default: async, or hnsw for sparse vectors. Plain SQL uses only hnsw', [
-    'async',
-    'hnsw',
-    'none',
-  ]),
+  index: choice('Default: async, or hnsw if sparse. Plain SQL uses only hnsw', ['async', 'hnsw', 'none']),
   quantization: choice('Makes the vector index smaller. halfvec needs hnsw', ['none', 'halfvec', 'binary']),
   textSearch: names('The fields of the metadata that search --text uses'),
   metadataIndex: flag('Index the metadata, for filters (default with async and hnsw)'),
@@ -28,8 +24,13 @@ const changeable = {
   rangeFields: names('The fields of the metadata that get an index for ranges'),
   conflicts: strategy,
   consistency: { ...consistency, about: 'The default level of writes' },
+  copies: integer('By default, a write waits for this many replicas', 1),
+  zones: integer('By default, a write waits for this many zones', 1),
   writes: choice('leased: one node writes each shard', ['any', 'leased']),
-  coordinator: choice('Where a gateway with a zone writes and reads', ['nearest', 'primary']),
+  coordinator: {
+    ...choice('nearest or primary: where a gateway with a zone writes and reads', ['nearest', 'primary']),
+    value: 'replica',
+  },
   definition: json<Partial<CollectionRequest>>('Any other fields of the definition, or @file'),
 };
 
@@ -51,6 +52,8 @@ function changeOf(args: Given<typeof changeable>): Partial<CollectionRequest> {
     ...(args.noMetadataIndex && { metadataIndex: false }),
     ...(rangeFields && { rangeFields }),
     ...(args.consistency && { consistency: args.consistency }),
+    ...(args.copies && { copies: args.copies }),
+    ...(args.zones && { zones: args.zones }),
     ...(writes && { writes }),
     ...(coordinator && { coordinator }),
   };
@@ -133,6 +136,8 @@ const show = command({
       'read-only': definition.readOnly,
       coordinator: definition.coordinator,
       consistency: definition.consistency,
+      copies: definition.copies,
+      zones: definition.zones,
       conflicts: partsText(definition.conflicts),
       attached: definition.attached && partsText(definition.attached),
       created: found.createdAt,

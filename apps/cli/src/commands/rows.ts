@@ -4,11 +4,12 @@ import type { Cli } from '#host/cli/cli.ts';
 import { command, group } from '#host/cli/command.ts';
 import { usageError } from '#host/cli/exit.ts';
 import {
-  consistency,
   flag,
   integer,
   pageOptions,
   required,
+  waitOptions,
+  waitsOf,
   withDefault,
   type Given,
 } from '#host/cli/options.ts';
@@ -16,7 +17,7 @@ import { counted } from '#host/cli/text.ts';
 import { contentText, fields, filter, patient } from '#host/cli/shared-options.ts';
 import { metadata } from './vectors.ts';
 
-const changeOptions = { filter, all: flag('All rows of the collection'), consistency };
+const changeOptions = { filter, all: flag('All rows of the collection'), ...waitOptions };
 
 const list = command({
   use: 'list <collection>',
@@ -111,7 +112,7 @@ const remove = command({
   ],
   run: (args, cli) =>
     change(args, cli, 'deleted', (chosen) =>
-      cli.client.vectors.deleteWhere(args.collection, chosen, { consistency: args.consistency }),
+      cli.client.vectors.deleteWhere(args.collection, chosen, waitsOf(args)),
     ),
 });
 
@@ -127,11 +128,7 @@ const patch = command({
   examples: [`pgquorum rows patch docs --filter '{"year": {"$lt": 2020}}' --metadata '{"archived": true}'`],
   run: (args, cli) =>
     change(args, cli, 'patched', (chosen) =>
-      cli.client.vectors.patchWhere(
-        args.collection,
-        { ...chosen, metadata: args.metadata },
-        { consistency: args.consistency },
-      ),
+      cli.client.vectors.patchWhere(args.collection, { ...chosen, metadata: args.metadata }, waitsOf(args)),
     ),
 });
 

@@ -11,7 +11,7 @@ import type { Cli } from '#host/cli/cli.ts';
 import { command } from '#host/cli/command.ts';
 import { CommandError, exitCodes, usageError } from '#host/cli/exit.ts';
 import { exitCodeOf, sentenceOf } from '#host/cli/failure.ts';
-import { consistency, flag, json, text } from '#host/cli/options.ts';
+import { consistency, flag, json, text, waitOptions, waitsOf } from '#host/cli/options.ts';
 import { fieldsText, oneLine } from '#host/cli/text.ts';
 import { embedding } from '#host/cli/shared-options.ts';
 
@@ -45,7 +45,7 @@ export const put = command({
   use: 'put <collection> <id>',
   about: 'Write a row, or replace it',
   details: 'A collection with an embedder needs no --embedding. It embeds the text in the metadata.',
-  options: { embedding, metadata, consistency },
+  options: { embedding, metadata, ...waitOptions },
   examples: [
     `pgquorum put docs a --embedding '[1, 0, 0]' --metadata '{"title": "Apples"}'`,
     `pgquorum put articles a --metadata '{"body": "Apples ripen in autumn."}'`,
@@ -54,9 +54,7 @@ export const put = command({
     if (args.embedding === undefined && args.metadata === undefined)
       throw usageError('--embedding is missing', 'With an embedder, give the text in --metadata instead.');
     const item = { id: args.id, embedding: args.embedding, metadata: args.metadata };
-    const answer = await cli.client.vectors.upsert(args.collection, [item], {
-      consistency: args.consistency,
-    });
+    const answer = await cli.client.vectors.upsert(args.collection, [item], waitsOf(args));
     cli.print(answer, writtenText('written', answer.results[0] as WrittenItem));
   },
 });
@@ -69,7 +67,7 @@ export const patch = command({
     embedding,
     crdt: json<VectorPatch['crdt']>('Operations on CRDT fields'),
     ifMatch: text('version', 'Only if this is the current version'),
-    consistency,
+    ...waitOptions,
   },
   examples: [
     `pgquorum patch docs a --metadata '{"year": 2024}'`,
@@ -80,7 +78,7 @@ export const patch = command({
     const request = { crdt, metadata: args.metadata, embedding: args.embedding };
     const written = await cli.client.vectors.patch(collection, id, request, {
       ifMatch,
-      consistency: args.consistency,
+      ...waitsOf(args),
     });
     cli.print(written, writtenText('changed', written));
   },
@@ -124,10 +122,10 @@ export const get = command({
 export const deleteRows = command({
   use: 'delete <collection> <ids...>',
   about: 'Delete rows by their ids',
-  options: { consistency },
+  options: waitOptions,
   examples: ['pgquorum delete docs a b'],
-  run: async ({ collection, ids, consistency: level }, cli) => {
-    const answer = await cli.client.vectors.deleteAll(collection, ids, { consistency: level });
+  run: async ({ collection, ids, ...args }, cli) => {
+    const answer = await cli.client.vectors.deleteAll(collection, ids, waitsOf(args));
     const [deleted, exitCode] = sorted<WrittenItem>(answer.results, cli);
     cli.print(answer, deleted.map((row) => writtenText('deleted', row)).join('\n'));
     return exitCode;

@@ -12,7 +12,12 @@ import { readWriters } from '#core/writer/index.pg.ts';
 import { Nodes } from '#core/nodes/index.pg.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import type { CollectionDefinition } from '#core/tables/definition.ts';
-import { defaultTimeoutMs, probeWithinMs, type TextEmbedder } from '#core/quorum/index.ts';
+import {
+  checkDefinedDemand,
+  defaultTimeoutMs,
+  probeWithinMs,
+  type TextEmbedder,
+} from '#core/quorum/index.ts';
 import { parseRowFilter } from '#core/rows/index.ts';
 import { JobBoard } from '#core/health/index.pg.ts';
 import { ReplicaRouter } from '#core/quorum/index.pg.ts';
@@ -72,6 +77,7 @@ export class CollectionsController {
       ...(embeddingColumn !== undefined && { embeddingColumn }),
       ...(spareColumn !== undefined && { spareColumn }),
     };
+    if (there === null) checkDefinedDemand(name, definition, this.nodes);
     const { created } = await this.directory.create(name, {
       definition,
       place: (topology) => newReplicas(topology, { name, definition }, this.settings),
@@ -148,7 +154,14 @@ export class CollectionsController {
       parseChange({ ...change, embedder }, definition!);
       await this.#tried({ embedder, dimension: definition!.dimension }, definition);
     }
-    await this.directory.change(name, (before) => parseChange({ ...change, embedder }, before), {
+    const changed = (before: CollectionDefinition): CollectionDefinition => {
+      const after = parseChange({ ...change, embedder }, before);
+      // Other changes stay possible after the cluster has become too small for the demand.
+      if ((change.copies ?? change.zones ?? change.replicationFactor) !== undefined)
+        checkDefinedDemand(name, after, this.nodes);
+      return after;
+    };
+    await this.directory.change(name, changed, {
       by: principal,
       order: (definition) => this.#everywhere(name, definition),
       ...((change.readOnly === true || change.replicationFactor !== undefined) && {

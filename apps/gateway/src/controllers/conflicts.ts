@@ -157,13 +157,14 @@ async function decided<T extends { readonly key: string }>(
 }
 
 const decisionCall = (
-  { id, ifMatch, lease, consistency, timeoutMs, onTimeout = 'fail' }: Input<'restoreConflict'>,
+  { id, ifMatch, lease, consistency, copies, zones, timeoutMs, onTimeout = 'fail' }: Input<'restoreConflict'>,
   call: Call,
 ) => ({
   id,
   ifMatch: ifMatch ?? null,
   deadline: deadlineOf(call, timeoutMs ?? call.timeoutMs ?? defaultTimeoutMs),
   level: consistency,
+  demand: { copies, zones },
   onTimeout,
   fence: lease === undefined ? undefined : parseFence(lease),
 });

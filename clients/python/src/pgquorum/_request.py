@@ -39,6 +39,8 @@ Fence: TypeAlias = HeldLease | tuple[str, str]
 
 class CommitOptions(TypedDict, total=False):
     consistency: api.Consistency | None
+    copies: int | None
+    zones: int | None
     timeout_ms: int | None
     on_timeout: Literal["fail", "degrade"] | None
     lease: Fence | None

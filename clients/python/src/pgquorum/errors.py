@@ -707,6 +707,15 @@ class WriterElsewhere(PgquorumError):
     code = "writer_elsewhere"
 
 
+class DemandImpossible(PgquorumError):
+    """There are too few replicas or zones for the copies and zones that are asked for. This try has written
+    nothing. Ask for fewer copies or zones, in the request or in the definition of the collection. Or add nodes, or
+    raise the replication factor. `pgquorum nodes` shows the zone of each node.
+    """
+
+    code = "demand_impossible"
+
+
 class ReplicasUnavailable(PgquorumError):
     """Too few replicas are available. Nothing was written. `pgquorum nodes` shows which nodes are down. Try again."""
 

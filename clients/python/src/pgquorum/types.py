@@ -149,6 +149,8 @@ class CollectionDefinition(TypedDict):
     partitioning: NotRequired[CollectionDefinitionPartitioning]
     replicationFactor: NotRequired[int]
     consistency: NotRequired[Consistency]
+    copies: NotRequired[int]
+    zones: NotRequired[int]
     coordinator: NotRequired[Literal["primary"]]
     readOnly: NotRequired[Literal[True]]
     writes: Literal["any", "leased"]
@@ -362,6 +364,10 @@ class CollectionRequest(TypedDict):
     """How many nodes hold each shard. Default: all."""
     partitioning: NotRequired[CollectionRequestPartitioning]
     consistency: NotRequired[Consistency]
+    copies: NotRequired[int]
+    """By default, a write waits for this many replicas."""
+    zones: NotRequired[int]
+    """By default, a write waits for this many zones."""
     coordinator: NotRequired[Literal["nearest", "primary"]]
     """Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`."""
     writes: NotRequired[Literal["any", "leased"]]
@@ -386,6 +392,10 @@ class CollectionChange(TypedDict):
     replicationFactor: NotRequired[int]
     """A job then adds or removes replicas. A collection that was on all nodes becomes sharded for good."""
     consistency: NotRequired[Consistency]
+    copies: NotRequired[int]
+    """By default, a write waits for this many replicas."""
+    zones: NotRequired[int]
+    """By default, a write waits for this many zones."""
     conflicts: NotRequired[ConflictRules]
     index: NotRequired[IndexRequest]
     """Replaces the whole index definition. The index is then rebuilt."""
@@ -491,6 +501,10 @@ class WriteQuery(TypedDict):
     timeoutMs: NotRequired[int]
     """How long the gateway tries before it fails with timeout."""
     onTimeout: NotRequired[Literal["fail", "degrade"]]
+    copies: NotRequired[int]
+    """The write also waits until this many replicas have it. Default: that of the collection, or else 1."""
+    zones: NotRequired[int]
+    """The write also waits until it is in this many zones. Default: that of the collection, or else 1."""
     coordinator: NotRequired[Literal["primary", "nearest"]]
 
 
@@ -559,15 +573,16 @@ class ItemProblem(TypedDict):
         "late_transaction_not_found", "conflict_not_found", "position_expired", "not_resolvable", "ddl_failed",
         "job_not_found", "backup_not_found", "pg_dump_missing", "pg_dump_failed", "job_not_cancellable",
         "job_cancelled", "job_abandoned", "lease_held", "lease_lost", "fenced", "lease_holder_unknown",
-        "lease_ttl_too_short", "lease_unsupported", "writer_elsewhere", "replicas_unavailable", "stale_shard_map",
-        "timeout", "transaction_aborted", "transaction_not_found", "transaction_committed", "patch_contested",
-        "transaction_too_large", "too_many_transactions", "condition_failed", "write_not_repeatable",
-        "write_outcome_unknown", "overloaded", "not_ready", "shutting_down", "settings_invalid", "program_too_old",
-        "upgrade_unfinished", "migration_changed", "migration_failed", "node_cannot_serve", "node_unreachable",
-        "node_misfit", "preflight_failed", "position_lost", "slot_in_use", "lock_lost", "schema_drift",
-        "backup_target_not_allowed", "backup_target_refused", "backup_target_unreachable", "backup_target_full",
-        "backup_file_missing", "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed",
-        "not_embedded", "majority_needed", "already_running", "invariant_broken", "internal"]
+        "lease_ttl_too_short", "lease_unsupported", "writer_elsewhere", "demand_impossible", "replicas_unavailable",
+        "stale_shard_map", "timeout", "transaction_aborted", "transaction_not_found", "transaction_committed",
+        "patch_contested", "transaction_too_large", "too_many_transactions", "condition_failed",
+        "write_not_repeatable", "write_outcome_unknown", "overloaded", "not_ready", "shutting_down",
+        "settings_invalid", "program_too_old", "upgrade_unfinished", "migration_changed", "migration_failed",
+        "node_cannot_serve", "node_unreachable", "node_misfit", "preflight_failed", "position_lost", "slot_in_use",
+        "lock_lost", "schema_drift", "backup_target_not_allowed", "backup_target_refused",
+        "backup_target_unreachable", "backup_target_full", "backup_file_missing", "backup_damaged",
+        "backup_key_missing", "postgres_missing", "embedded_failed", "not_embedded", "majority_needed",
+        "already_running", "invariant_broken", "internal"]
     )
     detail: str
     hint: str
@@ -1863,13 +1878,13 @@ class HealthProblem(TypedDict):
         "kafka_unavailable", "log_moving", "edge_down", "edge_starting", "edge_lagging", "edge_resync",
         "changes_parked", "wal_over_budget", "late_schema_change", "late_transactions", "late_transactions_unknown",
         "writes_lost", "unique_clash", "rows_orphaned", "dead_letters", "nodes_differ", "collection_paused",
-        "collection_behind", "no_writer", "shards_without_writer", "transaction_in_doubt", "sql_commits_wait",
-        "sql_port_full", "jwks_unavailable", "login_failed", "secret_not_reloaded", "certificate_expires",
-        "node_closed", "table_changed", "table_inherited", "local_rows", "views_outdated", "large_objects",
-        "merge_unfit", "schemas_differ", "rows_unversioned", "index_broken", "index_failed", "index_invalid",
-        "sql_needs_index", "search_memory_full", "codes_unreadable", "embedding_behind", "embedding_failed",
-        "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind",
-        "archive_broken", "table_topic_behind", "table_topic_broken"]
+        "collection_behind", "demand_impossible", "no_writer", "shards_without_writer", "transaction_in_doubt",
+        "sql_commits_wait", "sql_port_full", "jwks_unavailable", "login_failed", "secret_not_reloaded",
+        "certificate_expires", "node_closed", "table_changed", "table_inherited", "local_rows", "views_outdated",
+        "large_objects", "merge_unfit", "schemas_differ", "rows_unversioned", "index_broken", "index_failed",
+        "index_invalid", "sql_needs_index", "search_memory_full", "codes_unreadable", "embedding_behind",
+        "embedding_failed", "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue",
+        "archive_behind", "archive_broken", "table_topic_behind", "table_topic_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""

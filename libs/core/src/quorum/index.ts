@@ -45,6 +45,7 @@ export { Router, usualReplica, type Assignment, type Routed, type RouteState } f
 export type { CommittedWrite, LevelContext, LevelOptions, Receipt } from './writes/acknowledgement.ts';
 export { checkPatched, checkVerb, shapeOf, storedIds, type TableVerb } from './writes/attached.ts';
 export { catchUpAll, keysBehind, laggingOf, needsCatchUp } from './writes/catch-up.ts';
+export { checkDefinedDemand, demandOf, noDemand } from './writes/demands.ts';
 export {
   embeddingBytes,
   embeddingOfText,

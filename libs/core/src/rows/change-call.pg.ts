@@ -72,6 +72,8 @@ export class ChangeCalls {
 
   async run(context: WriteContext, change: RowChange): Promise<ChangedRows | { readonly job: JobView }> {
     const { replicator, changer, jobs } = this.#parts;
+    const impossible = replicator.whyImpossible(context);
+    if (impossible !== null) throw impossible;
     await replicator.checkFence(context);
     const write = (ids: readonly string[]) => changer.write(asRetry(context), change, ids);
     if (context.keyed === null) {

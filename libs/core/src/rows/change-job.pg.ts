@@ -25,7 +25,7 @@ import type { RowChange } from './row-change.ts';
 import { RowScanner } from './scanner.pg.ts';
 
 interface RowsJob {
-  readonly arguments: Pick<WriteContext, 'onTimeout'> & {
+  readonly arguments: Pick<WriteContext, 'demand' | 'onTimeout'> & {
     readonly collection: string;
     /** The epoch of the collection, so that the job does not touch a later collection with the same name. */
     readonly epoch: number;
@@ -48,7 +48,7 @@ export const deleteRowsJob = defineJob<RowsJob>({ kind: 'delete-rows', unit: 'ro
 export const patchRowsJob = defineJob<RowsJob>({ kind: 'patch-rows', unit: 'rows' });
 
 export const changeJobRequest = (
-  { collection: { name, epoch }, level, onTimeout, fence, deadline: { caller } }: WriteContext,
+  { collection: { name, epoch }, level, demand, onTimeout, fence, deadline: { caller } }: WriteContext,
   change: RowChange,
 ): JobRequest =>
   (change.metadata === null ? deleteRowsJob : patchRowsJob).request(
@@ -56,6 +56,7 @@ export const changeJobRequest = (
       collection: name,
       epoch,
       consistency: level,
+      ...(Object.values(demand ?? {}).some(Boolean) && { demand }),
       onTimeout,
       tenant: splitTenant(change.filter).tenant ?? undefined,
     },
@@ -95,7 +96,7 @@ async function changeRows(
   { router, scanner, changer }: ReturnType<typeof openParts>,
   { onChanged }: WorkOptions,
 ): Promise<RowsJob['result']> {
-  const { collection: name, epoch, consistency: level, onTimeout } = job.arguments;
+  const { collection: name, epoch, consistency: level, demand, onTimeout } = job.arguments;
   const change = parseLossless(job.secret.change) as RowChange;
   const context = async (timeoutMs = batchTimeoutMs): Promise<WriteContext> => {
     const deadline = deadlineIn(timeoutMs, job.signal);
@@ -106,6 +107,7 @@ async function changeRows(
       collection,
       deadline,
       level,
+      demand,
       onTimeout,
       keyed: null,
       coordinator: 'primary',

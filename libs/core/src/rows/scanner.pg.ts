@@ -9,7 +9,8 @@
 import type pg from 'pg';
 import { onFirst, type Node } from '../nodes/index.pg.ts';
 import type { CollectionRow } from '../tables/catalog.pg.ts';
-import { isMet } from '../model/consistency.ts';
+import { hasDemand, isMet, shortfallOf, type Demand } from '../model/consistency.ts';
+import { zonesIn } from '../nodes/index.ts';
 import { shardOf, shardsFrom } from '../model/placement/partitioning.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import type { Consistency } from '../platform/config/choices.ts';
@@ -62,6 +63,8 @@ export interface Scan extends Pick<Selection, 'filter'> {
    * any of them. The values of a row may come from an outdated replica.
    */
   readonly level?: Consistency;
+  /** Beyond ONE: the replicas that are read must also be this many, and in this many zones. */
+  readonly demand?: Demand | undefined;
   /** At ONE, this is called for each part of the result that comes from a stale replica. */
   readonly onStale?: (staleMs: number) => void;
 }
@@ -134,10 +137,17 @@ export class RowScanner {
    * replica has the writes of the token.
    */
   async #ask<T>(scan: Scan, read: Read<T>): Promise<Answer<T>[]> {
-    const { collection, deadline, level = 'one', shards = shardsFrom(collection.table, 0) } = scan;
+    const {
+      collection,
+      deadline,
+      level = 'one',
+      demand = {},
+      shards = shardsFrom(collection.table, 0),
+    } = scan;
     const { nodes } = this.#router;
     const answers: Answer<T>[] = [];
     const answered = new Map(shards.map((shard) => [shard, new Set<string>()]));
+    const zoneOf = zonesIn(nodes);
     const routed = shards.map((shard) => ({ shard }));
     await this.#router.run(routed, {
       collection,
@@ -151,17 +161,14 @@ export class RowScanner {
         answers.push({ node, found });
         // Only the current replicas of a shard count for the level. The nodes that the shard is moving to do not have
         // all of its rows yet.
-        return items.filter(
-          ({ shard }) =>
-            !isMet(
-              level,
-              replicaLists(current, shard, nodes).slice(0, 1),
-              answered.get(shard)!.add(node.name),
-            ),
-        );
+        return items.filter(({ shard }) => {
+          const sets = replicaLists(current, shard, nodes).slice(0, 1);
+          const names = answered.get(shard)!.add(node.name);
+          return !isMet(level, sets, names) || shortfallOf(demand, sets, names, zoneOf) !== null;
+        });
       },
       failed: (_items, cause) => {
-        throw cause === null ? tooFew(level) : requestError(cause, collection.name);
+        throw cause === null ? tooFew(level, demand) : requestError(cause, collection.name);
       },
     });
     return answers;
@@ -210,10 +217,11 @@ export class RowScanner {
   }
 }
 
-const tooFew = (level: Consistency): PgquorumError =>
+const tooFew = (level: Consistency, demand: Demand): PgquorumError =>
   new PgquorumError(
     'replicas_unavailable',
-    `a shard has fewer available replicas than consistency=${level} needs to find its rows`,
+    `a shard has fewer available replicas than consistency=${level} needs to find its rows` +
+      (hasDemand(demand) ? ', with the copies and zones that are asked for' : ''),
   );
 
 /**

@@ -58,6 +58,9 @@ export interface CollectionDefinition {
   readonly replicationFactor?: number;
   /** The consistency level of writes that do not name one. */
   readonly consistency?: Consistency;
+  /** The number of replicas, and of zones, that must have a write that names no such number. Above 1. */
+  readonly copies?: number;
+  readonly zones?: number;
   /** Gateways write and read on the primary of a shard, even if another replica is in their zone. */
   readonly coordinator?: 'primary';
   /** Every node refuses writes. Changes that other nodes have committed before are still applied. */

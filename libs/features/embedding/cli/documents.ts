@@ -1,7 +1,7 @@
 /** The commands for the documents of a collection. `pgquorum import` writes them. */
 import { command, group } from '#host/cli/command.ts';
 import { CommandError } from '#host/cli/exit.ts';
-import { consistency, pageOptions, text } from '#host/cli/options.ts';
+import { pageOptions, text, waitOptions, waitsOf } from '#host/cli/options.ts';
 import { counted, oneLine } from '#host/cli/text.ts';
 
 const list = command({
@@ -21,10 +21,10 @@ const list = command({
 const remove = command({
   use: 'delete <collection> <source>',
   about: 'Remove the passages of a document',
-  options: { consistency },
+  options: waitOptions,
   examples: ['pgquorum documents delete docs manual/backup.html'],
   run: async ({ collection, source, ...args }, cli) => {
-    const answer = await cli.client.documents.delete(collection, { source, consistency: args.consistency });
+    const answer = await cli.client.documents.delete(collection, { source, ...waitsOf(args) });
     if (answer.removed === 0)
       throw new CommandError('document_not_found', oneLine(`${collection} has no document ${source}`), {
         hint: `pgquorum documents list ${collection} lists all.`,

@@ -13,15 +13,19 @@ import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import type { TextSource } from '#core/tables/embedder.ts';
 import { checkTenant, plainId } from '#core/tables/tenants.ts';
 import type { LeaseStore, WriterLease } from '#core/leases/index.ts';
+import { hasDemand } from '#core/model/consistency.ts';
+import { dotOf, type VersionView } from '#core/model/versioning/version-view.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { mapInSlices, TimeSlice } from '#core/platform/event-loop/time-slices.ts';
+import { until } from '#core/platform/loops.ts';
 import { invalid, isObject } from '#core/platform/requests/fields.ts';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { isOver, remainingMs, timeOver, within, type Deadline } from '#core/postgres/deadline.ts';
 import { notHeldText } from '#core/topology/index.ts';
 import {
+  demandOf,
   embeddingBytes,
   embedItems,
   fitsInToken,
@@ -36,7 +40,9 @@ import {
   storedIds,
   textIn,
   tokenText,
+  type CommittedWrite,
   type ParsedItem,
+  type QuorumReplicator,
   type Reader,
   type StoredVector,
   type Token,
@@ -104,6 +110,7 @@ export interface DocumentParts {
   readonly scanner: RowScanner;
   readonly reader: Reader;
   readonly executor: WriteExecutor;
+  readonly replicator: QuorumReplicator;
   readonly embedders: Embedders;
 }
 
@@ -125,7 +132,11 @@ interface Progress {
   removed: number;
   token: Token | null;
   readonly coordinators: Set<string>;
+  /** The last writes of the passages that were stored as they should be. */
+  readonly kept: CommittedWrite[];
 }
+
+const deletesPollMs = 100;
 
 export class Documents {
   readonly #parts: DocumentParts;
@@ -207,6 +218,8 @@ export class Documents {
 
   async #reconcile(asked: Context, source: string, rows: readonly Row[]): Promise<WrittenDocument> {
     const { collection, deadline, level: consistency } = asked;
+    const impossible = this.#parts.replicator.whyImpossible(asked);
+    if (impossible !== null) throw impossible;
     await this.#checkCallersLease(asked, 'nothing was written');
     const lease = await this.#acquire(asked, source);
     const progress: Progress = {
@@ -215,11 +228,14 @@ export class Documents {
       removed: 0,
       token: { collection: collection.name, writes: [], positions: [] },
       coordinators: new Set(),
+      kept: [],
     };
     // The next request waits in line, so the answer need not wait for the release.
-    const done = await this.#replace({ ...asked, source, lease }, rows, progress).finally(
-      () => void lease.release(),
-    );
+    const done = await this.#replace(
+      { ...asked, demand: demandOf(asked), source, lease },
+      rows,
+      progress,
+    ).finally(() => void lease.release());
     await this.#checkCallersLease(asked, 'the document may have been changed before');
 
     const { written, embedded, removed } = progress;
@@ -272,7 +288,7 @@ export class Documents {
       const beganMs = monotonicMs();
       const items = await this.#embed(
         turn,
-        await this.#changed(turn, waiting.splice(0, size), stored),
+        await this.#changed(turn, waiting.splice(0, size), stored, progress),
         progress,
       );
       collected.push(...items.filter(({ ok }) => ok));
@@ -289,7 +305,41 @@ export class Documents {
     const wanted = new Set(rows.map(({ id }) => id));
     const gone = waiting.length > 0 ? [] : [...stored].filter((id) => !wanted.has(id));
     await this.#write(turn, collected, progress, gone);
-    return waiting.length === 0;
+    if (waiting.length > 0) return false;
+    if (hasDemand(demandOf(turn))) await this.#awaitEarlierPuts(turn, progress, gone);
+    return true;
+  }
+
+  /**
+   * A put that has failed for lack of copies or zones leaves its writes on a majority, so its repeat finds them done.
+   * The repeat must still wait for them. The scan reads enough replicas for the demand, so it shows a deleted passage
+   * until these replicas have the delete.
+   */
+  async #awaitEarlierPuts(turn: Turn, { kept, removed }: Progress, gone: readonly string[]): Promise<void> {
+    const { source, deadline } = turn;
+    const tooFew = (what: string): PgquorumError =>
+      new PgquorumError(
+        'consistency_not_met',
+        `the document ${source} has reached ${what} in time; repeat the request`,
+      );
+    const acknowledgements = await this.#parts.replicator.awaitLog({ ...turn, level: 'one' }, kept, {
+      checksLeases: false,
+    });
+    for (const { shortfall } of acknowledgements.values())
+      if (shortfall !== undefined) throw tooFew(`only ${shortfall}`);
+    if (removed === gone.length) return;
+    const deleted = new Set(gone);
+    const areGone = async (): Promise<boolean> => {
+      try {
+        for await (const id of this.#ids(turn, idPrefixOf(source))) if (deleted.has(id)) return false;
+        return true;
+      } catch (cause) {
+        if (hasCode(cause, 'timeout')) return false;
+        throw cause;
+      }
+    };
+    if (!(await until(areGone, { everyMs: deletesPollMs, deadline })))
+      throw tooFew('too few copies or zones');
   }
 
   /** Upserts the items, and then deletes the passages that are `gone`. */
@@ -347,7 +397,12 @@ export class Documents {
   }
 
   /** The items for those of the rows that are not stored as they should be. Unchanged texts keep their embeddings. */
-  async #changed(context: Context, rows: readonly Row[], stored: ReadonlySet<string>): Promise<WriteItem[]> {
+  async #changed(
+    context: Context,
+    rows: readonly Row[],
+    stored: ReadonlySet<string>,
+    { kept }: Progress,
+  ): Promise<WriteItem[]> {
     const { collection, deadline, level, tenant } = context;
     const { embedder } = collection.definition;
     const shape = shapeOf(collection, tenant);
@@ -376,7 +431,10 @@ export class Documents {
       if (row === undefined) return item;
       const metadata = row.metadata?.parse();
       const lacksEmbedding = row.embedding === null && embedder !== undefined && !embedder.isPending;
-      if (!lacksEmbedding && isDeepStrictEqual(metadata, parseLossless(item.metadata!))) return null;
+      if (!lacksEmbedding && isDeepStrictEqual(metadata, parseLossless(item.metadata!))) {
+        if (row.version != null) kept.push(foundWrite(item, row.version));
+        return null;
+      }
       const { text, ...moved } = item;
       if (row.embedding === null || textIn(metadata, embedder) !== text) return item;
       return { ...moved, embedding: embeddingBytes(row.embedding.parse(), shape) };
@@ -411,6 +469,14 @@ export class Documents {
     return positions && { ...token, writes: [], positions };
   }
 }
+
+const foundWrite = ({ id, shard }: WriteItem, { text, origin, counter }: VersionView): CommittedWrite => ({
+  kind: 'found',
+  id,
+  shard,
+  dots: [dotOf({ origin: Number.parseInt(text), counter })],
+  coordinator: origin,
+});
 
 function checkCollection({ collection, tenant }: Pick<Context, 'collection' | 'tenant'>): void {
   const { name, definition } = collection;

@@ -57,12 +57,19 @@ export class DocumentsController {
     call: Call,
     write: (context: WriteContext & Pick<Call, 'tenant'>) => Promise<WrittenDocument>,
   ): Promise<WrittenDocument> {
-    const { consistency, coordinator, onTimeout, timeoutMs = call.timeoutMs ?? documentTimeoutMs } = input;
+    const {
+      consistency,
+      copies,
+      zones,
+      coordinator,
+      onTimeout,
+      timeoutMs = call.timeoutMs ?? documentTimeoutMs,
+    } = input;
     const { settings, directory } = this;
     const contextAt = (level: typeof consistency): Promise<WriteContext> =>
       writeContextOf({ settings, directory }, input.collection, 'upsert', {
         caller: call,
-        options: given({ consistency: level, coordinator, onTimeout, timeoutMs }),
+        options: given({ consistency: level, copies, zones, coordinator, onTimeout, timeoutMs }),
         idempotencyKey: null,
         lease: input.lease,
         body: input.text ?? '',

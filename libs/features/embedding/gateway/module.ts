@@ -4,7 +4,7 @@ import { OFFERED_EMBEDDER, provide, SETTINGS } from '#host/gateway/core.module.t
 import { RenewedLeases } from '#core/leases/index.ts';
 import { RowScanner } from '#core/rows/index.pg.ts';
 import { ReplicaRouter } from '#core/quorum/index.pg.ts';
-import { Reader, WriteExecutor } from '#core/quorum/index.ts';
+import { QuorumReplicator, Reader, WriteExecutor } from '#core/quorum/index.ts';
 import { GatewayMetrics } from '#host/gateway/metrics.ts';
 import { DocumentsController } from './documents.ts';
 import { EmbeddersController } from './embedders.ts';
@@ -27,9 +27,9 @@ import { Embedders } from '../embedders/embedders.ts';
     { provide: OFFERED_EMBEDDER, useExisting: Embedders },
     provide(
       Documents,
-      [ReplicaRouter, RenewedLeases, RowScanner, Reader, WriteExecutor, Embedders],
-      (router, { own: leases }, scanner, reader, executor, embedders) =>
-        new Documents({ router, leases, scanner, reader, executor, embedders }),
+      [ReplicaRouter, RenewedLeases, RowScanner, Reader, WriteExecutor, QuorumReplicator, Embedders],
+      (router, { own: leases }, scanner, reader, executor, replicator, embedders) =>
+        new Documents({ router, leases, scanner, reader, executor, replicator, embedders }),
     ),
   ],
   exports: [OFFERED_EMBEDDER],

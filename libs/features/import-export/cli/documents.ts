@@ -31,7 +31,7 @@ import { failureOf } from '#host/cli/failure.ts';
 import { counted, oneLine } from '#host/cli/text.ts';
 
 export interface DocumentArguments
-  extends Pick<DocumentOptions, 'consistency'>, Pick<CollectionRequest, 'metric'> {
+  extends Pick<DocumentOptions, 'consistency' | 'copies' | 'zones'>, Pick<CollectionRequest, 'metric'> {
   readonly collection: string;
   readonly file: readonly string[];
   readonly endpoint?: string;
@@ -170,7 +170,7 @@ async function setLanguage(collection: Collection, language: string | undefined,
 }
 
 async function write(
-  { consistency }: DocumentArguments,
+  { consistency, copies, zones }: DocumentArguments,
   work: Selection & Plan,
   collection: Collection,
   cli: Cli,
@@ -184,6 +184,8 @@ async function write(
   try {
     return await importDocuments(cli.client, collection, work, {
       consistency,
+      copies,
+      zones,
       signal: AbortSignal.any([cli.signal, interrupted.signal]),
       onProgress: (progress) => bar.update(progress),
       onReport: (report) => {

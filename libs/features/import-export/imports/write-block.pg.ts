@@ -196,4 +196,10 @@ async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Pr
 const isForAll = ({ code, entry }: PgquorumError): boolean =>
   entry.retry ||
   entry.http >= 500 ||
-  ['collection_not_found', 'idempotency_key_reused', 'fenced', 'write_not_repeatable'].includes(code);
+  [
+    'collection_not_found',
+    'idempotency_key_reused',
+    'fenced',
+    'write_not_repeatable',
+    'demand_impossible',
+  ].includes(code);

@@ -18,6 +18,7 @@ import {
   type TransactionPart,
 } from '#core/topology/index.ts';
 import { generationOf, leaseOfShard } from '#core/tables/writers.ts';
+import { hasDemand, type Demand } from '#core/model/consistency.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { failpoint } from '#core/platform/faults/failpoint.ts';
@@ -27,10 +28,11 @@ import type { Deadline } from '#core/postgres/deadline.ts';
 import { awaitAll } from '#core/postgres/await-all.ts';
 import { hasCondition } from '#core/postgres/sqlstate.ts';
 import type { CommitProgress } from '#core/postgres/transaction.pg.ts';
+import { demandOf } from '#core/quorum/index.ts';
 import { aborted, cannotPrepare, noRoomToPrepare, outcomeUnknown, preparingDisabled } from './errors.ts';
 import type { CommittedRows, OperationResult } from './operations.ts';
 import { commitContent, findCommitted, type Committed, type KeyAtLevel } from './outcome.ts';
-import type { Participant } from './participant.ts';
+import type { Participant, Use } from './participant.ts';
 import type { CollectionKeys, Marker } from './port.ts';
 import { hasSeveralReplicas, levelOf, type Transaction, type TransactionParts } from './transaction.ts';
 
@@ -39,6 +41,7 @@ export interface CommitPlan {
   readonly id: string;
   readonly uuid: string;
   readonly level: Consistency | undefined;
+  readonly demand: Demand;
   /** Has no abort signal: a commit continues even if its caller disconnects. */
   readonly deadline: Deadline;
   readonly fence: Fence | undefined;
@@ -123,6 +126,7 @@ class Commit {
   }
 
   async run(): Promise<Committed> {
+    await this.#requireDemands();
     // Check that the nodes that have only read are still connected. A lost connection means that their locks are gone.
     await awaitAll(this.#readers.map(({ transaction }) => transaction.ping()));
     const [writer, ...others] = this.#writers;
@@ -136,6 +140,25 @@ class Commit {
     if (writer === undefined) return { ...this.#committed, visibleOn: [] };
     await this.#inOnePhase(writer);
     return { ...this.#committed, visibleOn: [writer.node.name] };
+  }
+
+  /** The written collections whose rows must reach several copies or zones. */
+  #demanding(): Use[] {
+    const { demand } = this.#plan;
+    const uses = this.#writers.flatMap(({ writtenUses }) => writtenUses);
+    return uses.filter(({ collection }) => hasDemand(demandOf({ collection, demand })));
+  }
+
+  /** Nothing is committed if too few replicas are up for the demand. The operations have checked the level. */
+  async #requireDemands(): Promise<void> {
+    const { demand, deadline } = this.#plan;
+    for (const { collection, written } of this.#demanding()) {
+      const context = { collection, deadline, demand, level: 'one', onTimeout: 'fail' } as const;
+      for (const shard of new Set(written.values().map((write) => write.shard))) {
+        const error = await this.#parts.replicator.whyUnreachable(context, shard);
+        if (error !== null) throw error;
+      }
+    }
   }
 
   /**
@@ -199,6 +222,7 @@ class Commit {
     // Until then, the dots of the node's versions may still change.
     const isShown =
       this.#writers.length > 1 ||
+      this.#demanding().length > 0 ||
       writtenUses.some(({ collection }) => levelOf(collection, level, this.#parts.settings) !== 'one');
     const [first] = writtenUses[0]?.written.values() ?? [];
     return {
@@ -232,9 +256,10 @@ class Commit {
     this.inDoubt = 'the cluster has not decided in time, because it has no leader or no majority';
     const basedOn = Math.max(...read.map(([index]) => index));
     const command = { kind: 'commit-transaction', id, basedOn, key, parts, leases: this.#leases() } as const;
-    // After a redo, the rows need no wait, but the patches still need their votes.
-    const forRedo = this.#committed.patches && {
-      redoAnswer: commitContent({ ...this.#committed, rows: [], results: undefined }),
+    // After a redo, the rows need no wait for their level. But patches still need votes, and copies must be counted.
+    const redone = this.#demanding().length > 0 ? this.#committed.rows : [];
+    const forRedo = (this.#committed.patches !== undefined || redone.length > 0) && {
+      redoAnswer: commitContent({ ...this.#committed, rows: [], redone, results: undefined }),
     };
     const verdict = await decideTransaction(
       this.#parts.replicas.decisions,

@@ -64,7 +64,9 @@ function committedOf(records: readonly RequestRecord[], key: KeyAtLevel): Commit
   const answers = records.flatMap(contentOf);
   const answered = answers.find(isComplete) ?? answers[0];
   const record = records.find(({ kind }) => kind === 'commit');
-  return answered ?? (record ? { id: record.name.split(' ')[0]!, level: null, rows: [], key } : null);
+  return (
+    answered ?? (record ? { id: record.name.split(' ')[0]!, level: null, rows: [], redone: [], key } : null)
+  );
 }
 
 /** Finds the transaction that has committed with this key. */

@@ -5,7 +5,7 @@
  */
 import type { Fence, TransactionKey } from '#core/topology/index.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
-import { weakest } from '#core/model/consistency.ts';
+import { hasDemand, weakest, type Demand } from '#core/model/consistency.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
 import { hasRetryCode, PgquorumError } from '#core/platform/errors/error.ts';
@@ -35,6 +35,8 @@ export interface Committed {
   /** The level that the transaction has asked for. */
   readonly level: Consistency | null;
   readonly rows: readonly CommittedRows[];
+  /** Set instead of `rows` after a redo from the Raft log. It has the rows only if the commit had a demand. */
+  readonly redone?: readonly CommittedRows[];
   readonly patches?: readonly ClaimedPatch[];
   readonly key?: KeyAtLevel;
   readonly results?: readonly OperationResult[] | undefined;
@@ -47,8 +49,9 @@ export interface Committed {
 export const commitContent = (committed: Committed): string =>
   JSON.stringify({ ...committed, visibleOn: undefined });
 
-/** False for the answer that a redo from the Raft log stores. It has only the patches. */
-export const isComplete = ({ rows, patches }: Committed): boolean => rows.length > 0 || patches === undefined;
+/** False for the answer that a redo from the Raft log stores. It lacks the results. */
+export const isComplete = ({ rows, patches, redone = [] }: Committed): boolean =>
+  rows.length > 0 || (patches === undefined && redone.length === 0);
 
 export interface CommitAnswer {
   readonly id: string;
@@ -93,7 +96,7 @@ export async function findCommitted(
   if (answers.length === 0) return null;
   // If a replicator has redone a commit without patches, the marker has no answer.
   const commits = answers.flatMap((answer) => (answer === null ? [] : (parseLossless(answer) as Committed)));
-  return commits.find(isComplete) ?? commits[0] ?? { id: uuid, level: null, rows: [] };
+  return commits.find(isComplete) ?? commits[0] ?? { id: uuid, level: null, rows: [], redone: [] };
 }
 
 /** The clock of the gateway that began a transaction may be ahead by this much. */
@@ -146,8 +149,15 @@ export const notYetReached = (id: string, why: string): PgquorumError =>
     },
   );
 
+/** For a repeated commit that asks for more than waiting can give. */
+const cannotRaise = (id: string, why: string, how: string): PgquorumError =>
+  new PgquorumError('not_supported', `transaction ${id} ${why}; repeat the commit ${how}`, {
+    extra: { transaction: id, committed: true },
+  });
+
 export interface AcknowledgeOptions extends Pick<LevelOptions, 'onTimeout'> {
   readonly level: Consistency | undefined;
+  readonly demand: Demand;
   readonly deadline: Deadline;
   readonly fence: Fence | undefined;
 }
@@ -164,7 +174,14 @@ export async function acknowledge(
   committed: Committed,
   options: AcknowledgeOptions,
 ): Promise<CommitAnswer> {
-  const { id, rows, patches = [] } = committed;
+  const { id, redone, patches = [] } = committed;
+  if (redone?.length === 0 && hasDemand(options.demand))
+    throw cannotRaise(
+      id,
+      'was redone from the Raft log, which has no list of its rows',
+      'without copies and zones',
+    );
+  const rows = redone ?? committed.rows;
   const nodes = [...new Set(rows.map(({ node }) => node))];
   const level = options.level ?? committed.level ?? undefined;
   const reached = await Promise.all(
@@ -196,19 +213,18 @@ async function acknowledgeIn(
   { id, rows, patches = [], level: committedLevel, hasTwoPhases, visibleOn = [] }: Committed,
   options: AcknowledgeOptions,
 ): Promise<{ name: string; level: Consistency; token: string | null }> {
-  const { deadline, onTimeout } = options;
+  const { deadline, demand, onTimeout } = options;
   const collection = await router.directory.get(name, deadline);
   const level = levelOf(collection, options.level, settings);
   // Only two phases keep a transaction whole when the writer of a shard fails (commit.ts). Waiting cannot replace them.
   const isRaised = level !== 'one' && levelOf(collection, committedLevel ?? undefined, settings) === 'one';
   if (isRaised && !hasTwoPhases && collection.writers !== undefined && hasSeveralReplicas(collection, router))
-    throw new PgquorumError(
-      'not_supported',
-      `transaction ${id} is committed at consistency=one, which cannot be raised afterwards in the leased ` +
-        `collection ${name}; repeat the commit with consistency=one`,
-      { extra: { transaction: id, committed: true } },
+    throw cannotRaise(
+      id,
+      `is committed at consistency=one, which cannot be raised afterwards in the leased collection ${name}`,
+      'with consistency=one',
     );
-  const context = { collection, deadline, level, onTimeout, fence: options.fence };
+  const context = { collection, deadline, level, demand, onTimeout, fence: options.fence };
   const writes = rows.flatMap(({ node, keys, generations }) =>
     keys.map(([key, origin, counter]): CommittedWrite => {
       const shard = shardOf(key, collection.definition);
@@ -224,6 +240,9 @@ async function acknowledgeIn(
       };
     }),
   );
+  const impossible = replicator.whyImpossible(context, [...new Set(writes.map(({ shard }) => shard))]);
+  if (impossible !== null)
+    throw cannotRaise(id, `is committed, but ${impossible.detail}`, 'with fewer copies or zones');
   const votes = new PatchVotes(
     { router, collection, deadline, request: { id: id.split('.')[0]! } },
     patches,
@@ -239,8 +258,12 @@ async function acknowledgeIn(
   const refusal = all.find((acknowledgement) => acknowledgement.refusal !== undefined)?.refusal;
   if (refusal !== undefined) throw refusal;
   const late = all.find(({ kind }) => kind === 'not-met');
-  if (late !== undefined && onTimeout === 'fail') {
-    const tooFew = `fewer than the ${late.required} replicas that consistency=${level} needs had it in time`;
+  const shortfall = all.find((acknowledgement) => acknowledgement.shortfall !== undefined)?.shortfall;
+  if (shortfall !== undefined || (late !== undefined && onTimeout === 'fail')) {
+    const tooFew =
+      shortfall === undefined
+        ? `fewer than the ${late!.required} replicas that consistency=${level} needs had it in time`
+        : `it has reached only ${shortfall} in time`;
     throw notYetReached(id, (await replicator.whyNotInKafka(rows[0]!.node)) ?? tooFew);
   }
   const answer = {

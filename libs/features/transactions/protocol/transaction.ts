@@ -27,6 +27,7 @@ import {
   expectInTransaction,
   keysBehind,
   needsCatchUp,
+  noDemand,
   patchesRow,
   resultOf,
   type KeyItem,
@@ -411,8 +412,9 @@ export class Transaction {
     return levelOf(collection, this.#plan.level, this.#parts.settings);
   }
 
+  /** Only the commit knows the demand, because it may replace that of the collection. */
   #context(collection: CollectionRow, deadline: Deadline): LevelContext {
-    return { collection, deadline, level: this.#levelOf(collection), onTimeout: 'fail' };
+    return { collection, deadline, level: this.#levelOf(collection), demand: noDemand, onTimeout: 'fail' };
   }
 
   async #run(node: RoutedNode, step: Step, deadline: Deadline): Promise<OperationResult> {

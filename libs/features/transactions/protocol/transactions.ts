@@ -9,7 +9,7 @@ import { createHash } from 'node:crypto';
 import { markersKeptMs } from '#core/two-phase/index.ts';
 import { parseFence } from '#core/topology/index.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
-import { strongest, weakest } from '#core/model/consistency.ts';
+import { strongest, weakest, type Demand } from '#core/model/consistency.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
@@ -60,7 +60,7 @@ export interface BeginCall extends TransactionCall {
   readonly consistency?: Consistency | undefined;
 }
 
-export interface CommitCall extends BeginCall {
+export interface CommitCall extends BeginCall, Demand {
   readonly onTimeout?: 'fail' | 'degrade' | undefined;
   readonly idempotencyKey?: string | undefined;
   /** A lease that the caller must hold, as `<resource>;<epoch>`. */
@@ -632,6 +632,8 @@ type CommitOptions = ReturnType<typeof commitOptions>;
 
 function commitOptions({
   consistency,
+  copies,
+  zones,
   timeoutMs = defaultTimeoutMs,
   onTimeout = 'fail',
   lease,
@@ -639,7 +641,7 @@ function commitOptions({
 }: CommitCall) {
   checkIdempotencyKey(idempotencyKey ?? null);
   const fence = lease === undefined ? undefined : parseFence(lease);
-  return { level: consistency, deadline: deadlineIn(timeoutMs), onTimeout, fence };
+  return { level: consistency, demand: { copies, zones }, deadline: deadlineIn(timeoutMs), onTimeout, fence };
 }
 
 const shuttingDown = () => new PgquorumError('shutting_down', 'this process begins no more transactions');

@@ -10,6 +10,8 @@ import { problemOf } from '../http/problem.ts';
 
 export interface WriteOptionsMessage {
   readonly consistency?: string;
+  readonly copies?: number;
+  readonly zones?: number;
   readonly coordinator?: string;
   readonly idempotencyKey?: string;
   readonly idempotencyRetry?: boolean;

@@ -50,7 +50,7 @@ export const waitMsOf = (requestedMs: number | undefined, { timeoutMs = Infinity
 
 export interface WriteCall {
   readonly caller: Caller;
-  /** The options consistency, timeoutMs, coordinator and onTimeout. */
+  /** The options consistency, copies, zones, timeoutMs, coordinator and onTimeout. */
   readonly options: Readonly<Record<string, unknown>>;
   readonly idempotencyKey: string | null;
   /** Whether the request may have been sent before with this idempotency key. Undefined if the caller has not said. */

@@ -5,10 +5,12 @@ import type { CollectionDirectory } from '#core/ddl/index.pg.ts';
 import {
   checkIdempotencyKey,
   checkVerb,
+  demandOf,
   parseWriteOptions,
   usualReplica,
   type WriteContext,
 } from '#core/quorum/index.ts';
+import { needsPeers } from '#core/model/consistency.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { ownerOf } from '#core/platform/requests/shares.ts';
 import { deadlineOf, type WriteCall } from './caller.ts';
@@ -24,7 +26,7 @@ export async function writeContextOf(
   verb: 'upsert' | 'patch' | 'delete' | 'by filter',
   { options, caller, idempotencyKey, isRetry, lease, body, rows = 1 }: WriteCall & { readonly rows?: number },
 ): Promise<WriteContext> {
-  const { timeoutMs, coordinator: chosen, level: asked, onTimeout } = parseWriteOptions(options);
+  const { timeoutMs, coordinator: chosen, level: asked, demand, onTimeout } = parseWriteOptions(options);
   let deadline = deadlineOf(caller, timeoutMs);
   checkIdempotencyKey(idempotencyKey);
   const collection = await directory.getToWrite(name, deadline);
@@ -36,7 +38,8 @@ export async function writeContextOf(
   const isForPrimary = verb === 'patch' || (verb === 'by filter' && level !== 'one');
   const coordinator = chosen ?? (isForPrimary ? 'primary' : usualReplica(collection));
   const mayAskAll = idempotencyKey !== null && (verb === 'by filter' || (isRetry ?? verb === 'patch'));
-  if (level !== 'one' || coordinator === 'primary' || collection.writers !== undefined || mayAskAll) {
+  const waits = needsPeers({ level, ...demandOf({ collection, demand }) });
+  if (waits || coordinator === 'primary' || collection.writers !== undefined || mayAskAll) {
     await caller.slot?.moveAside({ bytes: body.length, rows }, caller.signal);
     deadline = deadlineOf(caller, timeoutMs);
   }
@@ -49,6 +52,7 @@ export async function writeContextOf(
         ? null
         : { principal: ownerOf(caller.principal, caller.tenant), idempotencyKey, verb, body, isRetry },
     level,
+    demand,
     onTimeout,
     fence: lease === undefined ? undefined : parseFence(lease),
   };

@@ -191,6 +191,8 @@ function Definition({ collection: { definition, createdAt } }: { readonly collec
           : writesLabels[definition.writes],
         Coordinator: definition.coordinator && coordinatorLabels[definition.coordinator],
         Consistency: definition.consistency ?? 'The default of the gateway',
+        Copies: definition.copies,
+        Zones: definition.zones,
         Conflicts: strategyLabels[conflicts.strategy],
         'CRDT fields':
           conflicts.crdt &&

@@ -114,12 +114,12 @@ async function digestOf({ vectors = [], crdt, ...rest }: WriteMessage): Promise<
 }
 
 async function writeCall(request: WriteMessage, { caller, timeoutMs }: CallContext): Promise<WriteCall> {
-  const { consistency, coordinator, idempotencyKey, idempotencyRetry, onTimeout, lease } =
+  const { consistency, copies, zones, coordinator, idempotencyKey, idempotencyRetry, onTimeout, lease } =
     request.options ?? {};
   const key = idempotencyKey === undefined || idempotencyKey === '' ? null : idempotencyKey;
   return {
     caller,
-    options: given({ consistency, coordinator, onTimeout, timeoutMs }),
+    options: given({ consistency, copies, zones, coordinator, onTimeout, timeoutMs }),
     idempotencyKey: key,
     isRetry: idempotencyRetry,
     lease: readFence(lease),

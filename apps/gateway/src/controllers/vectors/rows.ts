@@ -55,11 +55,11 @@ export class RowsController {
   @Serves(api.patchVectors)
   patch(input: Input<'patchVectors'>, call: Call): Promise<Result<'patchVectors'>> {
     const { collection, filter, all, metadata, idempotencyKey = null, lease } = input;
-    const { consistency, coordinator, onTimeout, timeoutMs = call.timeoutMs } = input;
+    const { consistency, copies, zones, coordinator, onTimeout, timeoutMs = call.timeoutMs } = input;
     const request = { filter, all, metadata };
     return this.vectors.changeWhere(collection, request, {
       caller: call,
-      options: given({ consistency, coordinator, onTimeout, timeoutMs }),
+      options: given({ consistency, copies, zones, coordinator, onTimeout, timeoutMs }),
       idempotencyKey,
       lease,
     });

@@ -132,6 +132,8 @@ class AsyncVectors(AsyncVectorsCalls):
             params={"collection": collection},
             query={
                 "consistency": options.get("consistency"),
+                "copies": options.get("copies"),
+                "zones": options.get("zones"),
                 "timeoutMs": options.get("timeout_ms"),
                 "onTimeout": options.get("on_timeout"),
                 "coordinator": options.get("coordinator"),

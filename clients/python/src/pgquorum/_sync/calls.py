@@ -51,6 +51,8 @@ class CollectionsCalls(Calls):
         replication_factor: int | None = None,
         partitioning: api.CollectionRequestPartitioning | None = None,
         consistency: api.Consistency | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         coordinator: Literal["nearest", "primary"] | None = None,
         writes: Literal["any", "leased"] | None = None,
         conflicts: api.ConflictRules | None = None,
@@ -67,6 +69,8 @@ class CollectionsCalls(Calls):
         Args:
             dimension: Required, unless there is an embedder. Its model then gives the dimension.
             replication_factor: How many nodes hold each shard. Default: all.
+            copies: By default, a write waits for this many replicas.
+            zones: By default, a write waits for this many zones.
             coordinator: Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default:
                 `nearest`.
             writes: `leased`: each shard has one node that writes it.
@@ -89,6 +93,8 @@ class CollectionsCalls(Calls):
                 "replicationFactor": replication_factor,
                 "partitioning": partitioning,
                 "consistency": consistency,
+                "copies": copies,
+                "zones": zones,
                 "coordinator": coordinator,
                 "writes": writes,
                 "conflicts": conflicts,
@@ -110,6 +116,8 @@ class CollectionsCalls(Calls):
         *,
         replication_factor: int | None = None,
         consistency: api.Consistency | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         conflicts: api.ConflictRules | None = None,
         index: api.IndexRequest | None = None,
         quantization: api.Quantization | None = None,
@@ -126,6 +134,8 @@ class CollectionsCalls(Calls):
         Args:
             replication_factor: A job then adds or removes replicas. A collection that was on all nodes becomes
                 sharded for good.
+            copies: By default, a write waits for this many replicas.
+            zones: By default, a write waits for this many zones.
             index: Replaces the whole index definition. The index is then rebuilt.
             quantization: The vector index is then rebuilt.
             metadata_index: An index on the metadata, for filters.
@@ -145,6 +155,8 @@ class CollectionsCalls(Calls):
             body={
                 "replicationFactor": replication_factor,
                 "consistency": consistency,
+                "copies": copies,
+                "zones": zones,
                 "conflicts": conflicts,
                 "index": index,
                 "quantization": quantization,
@@ -457,6 +469,8 @@ class VectorsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         coordinator: Literal["primary", "nearest"] | None = None,
         lease: Fence | None = None,
         idempotency_key: str | None = None,
@@ -466,6 +480,10 @@ class VectorsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             lease: The write fails with `fenced` unless this lease is still held.
             idempotency_key: A repeated request with the same key and body writes nothing again, and gets the
                 first answer.
@@ -479,6 +497,8 @@ class VectorsCalls(Calls):
                 "consistency": consistency,
                 "timeoutMs": timeout_ms,
                 "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
                 "coordinator": coordinator,
             },
             headers={"Lease": lease, "Idempotency-Key": idempotency_key, "Idempotency-Retry": is_retry},
@@ -495,6 +515,8 @@ class VectorsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         coordinator: Literal["primary", "nearest"] | None = None,
         ids: Sequence[api.Id] | None = None,
         filter: Mapping[str, Any] | None | Unset = UNSET,
@@ -507,6 +529,10 @@ class VectorsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             all: Allows a filter that is missing or empty, and so means all rows.
             lease: The write fails with `fenced` unless this lease is still held.
             idempotency_key: A repeated request with the same key and body writes nothing again, and gets the
@@ -521,6 +547,8 @@ class VectorsCalls(Calls):
                 "consistency": consistency,
                 "timeoutMs": timeout_ms,
                 "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
                 "coordinator": coordinator,
             },
             headers={"Lease": lease, "Idempotency-Key": idempotency_key, "Idempotency-Retry": is_retry},
@@ -593,6 +621,8 @@ class VectorsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         coordinator: Literal["primary", "nearest"] | None = None,
         metadata: api.Metadata | None = None,
         embedding: api.EmbeddingInput | None | Unset = UNSET,
@@ -606,6 +636,10 @@ class VectorsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             metadata: A JSON merge patch.
             lease: The write fails with `fenced` unless this lease is still held.
             idempotency_key: A repeated request with the same key and body writes nothing again, and gets the
@@ -621,6 +655,8 @@ class VectorsCalls(Calls):
                 "consistency": consistency,
                 "timeoutMs": timeout_ms,
                 "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
                 "coordinator": coordinator,
             },
             headers={
@@ -643,6 +679,8 @@ class VectorsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         coordinator: Literal["primary", "nearest"] | None = None,
         lease: Fence | None = None,
         idempotency_key: str | None = None,
@@ -652,6 +690,10 @@ class VectorsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             lease: The write fails with `fenced` unless this lease is still held.
             idempotency_key: A repeated request with the same key and body writes nothing again, and gets the
                 first answer.
@@ -665,6 +707,8 @@ class VectorsCalls(Calls):
                 "consistency": consistency,
                 "timeoutMs": timeout_ms,
                 "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
                 "coordinator": coordinator,
             },
             headers={"Lease": lease, "Idempotency-Key": idempotency_key, "Idempotency-Retry": is_retry},
@@ -804,6 +848,8 @@ class VectorsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         coordinator: Literal["primary", "nearest"] | None = None,
         filter: Mapping[str, Any] | None | Unset = UNSET,
         all: bool | None = None,
@@ -814,6 +860,10 @@ class VectorsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             all: Allows a filter that is missing or empty, and so means all rows.
             metadata: A JSON merge patch.
             lease: The write fails with `fenced` unless this lease is still held.
@@ -828,6 +878,8 @@ class VectorsCalls(Calls):
                 "consistency": consistency,
                 "timeoutMs": timeout_ms,
                 "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
                 "coordinator": coordinator,
             },
             headers={"Lease": lease, "Idempotency-Key": idempotency_key},
@@ -1144,6 +1196,8 @@ class ConflictsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         if_match: str | None = None,
         lease: Fence | None = None,
     ) -> api.RestoredConflict:
@@ -1152,6 +1206,10 @@ class ConflictsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             if_match: The version that the vector must have: `<origin>.<counter>`, as in `ETag`.
             lease: The write fails with `fenced` unless this lease is still held.
         """
@@ -1159,7 +1217,13 @@ class ConflictsCalls(Calls):
             "POST",
             "/v1/conflicts/{id}/restore",
             params={"id": id},
-            query={"consistency": consistency, "timeoutMs": timeout_ms, "onTimeout": on_timeout},
+            query={
+                "consistency": consistency,
+                "timeoutMs": timeout_ms,
+                "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
+            },
             headers={"If-Match": if_match, "Lease": lease},
         )
         return cast(api.RestoredConflict, self._transport.json(request))
@@ -1171,6 +1235,8 @@ class ConflictsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         metadata: api.Metadata | None = None,
         embedding: api.EmbeddingInput | None | Unset = UNSET,
         deleted: bool | None = None,
@@ -1181,6 +1247,10 @@ class ConflictsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             deleted: Deletes the key. Then the other fields must be left out.
             if_match: The version that the vector must have: `<origin>.<counter>`, as in `ETag`.
             lease: The write fails with `fenced` unless this lease is still held.
@@ -1189,7 +1259,13 @@ class ConflictsCalls(Calls):
             "POST",
             "/v1/conflicts/{id}/resolve",
             params={"id": id},
-            query={"consistency": consistency, "timeoutMs": timeout_ms, "onTimeout": on_timeout},
+            query={
+                "consistency": consistency,
+                "timeoutMs": timeout_ms,
+                "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
+            },
             headers={"If-Match": if_match, "Lease": lease},
             body={"metadata": metadata, "embedding": embedding, "deleted": deleted},
             nullable=["embedding"],
@@ -2430,6 +2506,8 @@ class DocumentsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         coordinator: Literal["primary", "nearest"] | None = None,
         format: Literal["markdown", "text"] | None = None,
         title: str | None = None,
@@ -2442,6 +2520,10 @@ class DocumentsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             source: The name of the document, such as its path or its URL.
             text: An empty text removes the passages.
             format: Default: `markdown`. In both formats, a form feed begins a new page.
@@ -2458,6 +2540,8 @@ class DocumentsCalls(Calls):
                 "consistency": consistency,
                 "timeoutMs": timeout_ms,
                 "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
                 "coordinator": coordinator,
             },
             headers={"Lease": lease},
@@ -2535,6 +2619,8 @@ class DocumentsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         coordinator: Literal["primary", "nearest"] | None = None,
         lease: Fence | None = None,
     ) -> api.WrittenDocument:
@@ -2543,6 +2629,10 @@ class DocumentsCalls(Calls):
         Args:
             source: The name of the document, such as its path or its URL.
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             lease: The write fails with `fenced` unless this lease is still held.
         """
         request = Request(
@@ -2554,6 +2644,8 @@ class DocumentsCalls(Calls):
                 "consistency": consistency,
                 "timeoutMs": timeout_ms,
                 "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
                 "coordinator": coordinator,
             },
             headers={"Lease": lease},
@@ -2648,6 +2740,8 @@ class TransactionsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         lease: Fence | None = None,
         idempotency_key: str | None = None,
     ) -> api.CommittedTransaction:
@@ -2655,6 +2749,10 @@ class TransactionsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             lease: The write fails with `fenced` unless this lease is still held.
             idempotency_key: A repeated request with the same key and body writes nothing again, and gets the
                 first answer.
@@ -2663,7 +2761,13 @@ class TransactionsCalls(Calls):
             "POST",
             "/v1/transactions/{transaction}/commit",
             params={"transaction": transaction},
-            query={"consistency": consistency, "timeoutMs": timeout_ms, "onTimeout": on_timeout},
+            query={
+                "consistency": consistency,
+                "timeoutMs": timeout_ms,
+                "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
+            },
             headers={"Lease": lease, "Idempotency-Key": idempotency_key},
             repeat="always",
         )
@@ -2691,6 +2795,8 @@ class TransactionsCalls(Calls):
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
+        copies: int | None = None,
+        zones: int | None = None,
         lease: Fence | None = None,
         idempotency_key: str | None = None,
     ) -> api.TransactionResults:
@@ -2698,6 +2804,10 @@ class TransactionsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
+            copies: The write also waits until this many replicas have it. Default: that of the collection, or
+                else 1.
+            zones: The write also waits until it is in this many zones. Default: that of the collection, or else
+                1.
             lease: The write fails with `fenced` unless this lease is still held.
             idempotency_key: A repeated request with the same key and body writes nothing again, and gets the
                 first answer.
@@ -2705,7 +2815,13 @@ class TransactionsCalls(Calls):
         request = Request(
             "POST",
             "/v1/transactions/run",
-            query={"consistency": consistency, "timeoutMs": timeout_ms, "onTimeout": on_timeout},
+            query={
+                "consistency": consistency,
+                "timeoutMs": timeout_ms,
+                "onTimeout": on_timeout,
+                "copies": copies,
+                "zones": zones,
+            },
             headers={"Lease": lease, "Idempotency-Key": idempotency_key},
             body={"operations": operations},
             sends=["operations.vectors.embedding", "operations.embedding"],

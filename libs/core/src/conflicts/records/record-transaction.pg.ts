@@ -58,6 +58,7 @@ export interface RecordCall {
   readonly deadline: Deadline;
   /** The consistency level. If undefined, the collection's level applies, or else the configured default. */
   readonly level: Consistency | undefined;
+  readonly demand?: LevelContext['demand'];
   readonly onTimeout: LevelOptions['onTimeout'];
   readonly fence?: LevelContext['fence'];
 }
@@ -108,12 +109,13 @@ export class RecordTransactions {
     const { executor, router } = this.#parts;
     const { collection, shard, key } = place;
     router.nodes.checkTables(collection.name);
-    const { deadline, onTimeout, fence } = call;
+    const { deadline, demand, onTimeout, fence } = call;
     const level = call.level ?? collection.definition.consistency ?? this.#parts.level;
     const context = {
       collection,
       deadline,
       level,
+      demand,
       onTimeout,
       fence,
       keyed: null,

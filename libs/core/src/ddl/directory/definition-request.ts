@@ -3,6 +3,7 @@
  * this version cannot do. Pure.
  */
 import { z } from 'zod';
+import { replicasMax, type Demand } from '../../model/consistency.ts';
 import { whyNoCodes } from '../../tables/vector-index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { choice, invalid, notSupported } from '../../platform/requests/fields.ts';
@@ -129,6 +130,17 @@ const coordinatorRequest = choice(['nearest', 'primary']).describe(
   'Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`.',
 );
 
+const demandRequest = {
+  copies: integer(1, replicasMax).optional().describe('By default, a write waits for this many replicas.'),
+  zones: integer(1, replicasMax).optional().describe('By default, a write waits for this many zones.'),
+};
+
+/** The default of 1 is not stored, so that two definitions do not differ only in naming it. */
+const storedDemand = ({ copies = 1, zones = 1 }: Demand): Pick<CollectionDefinition, 'copies' | 'zones'> => ({
+  ...(copies > 1 && { copies }),
+  ...(zones > 1 && { zones }),
+});
+
 export const definitionRequest = z.strictObject({
   dimension: integer(1, Math.max(...Object.values(dimensionMax)))
     .optional()
@@ -136,11 +148,14 @@ export const definitionRequest = z.strictObject({
   metric: metricSchema.optional(),
   vectorType: vectorTypeSchema.default('vector'),
   shards: integer(1, shardsMax).optional(),
-  replicationFactor: integer(1, 64).optional().describe('How many nodes hold each shard. Default: all.'),
+  replicationFactor: integer(1, replicasMax)
+    .optional()
+    .describe('How many nodes hold each shard. Default: all.'),
   partitioning: z
     .strictObject({ type: choice(['hash', 'range']), splitPoints: z.array(z.string()).optional() })
     .optional(),
   consistency: consistencySchema.optional(),
+  ...demandRequest,
   coordinator: coordinatorRequest.optional(),
   writes: writesRequest.default('any'),
   conflicts: conflictRulesSchema.optional(),
@@ -185,6 +200,7 @@ export function parseDefinition(
     ...(partitioning === undefined ? {} : { partitioning }),
     ...heldBy(value, defaults),
     ...(value.consistency === undefined ? {} : { consistency: value.consistency }),
+    ...storedDemand(value),
     ...(value.coordinator === 'primary' ? { coordinator: 'primary' as const } : {}),
     writes: value.writes,
     conflicts: conflictRules(value.conflicts, defaults.strategy),
@@ -268,12 +284,13 @@ function heldAfter(
 }
 
 export const changeRequest = z.strictObject({
-  replicationFactor: integer(1, 64)
+  replicationFactor: integer(1, replicasMax)
     .optional()
     .describe(
       'A job then adds or removes replicas. A collection that was on all nodes becomes sharded for good.',
     ),
   consistency: consistencySchema.optional(),
+  ...demandRequest,
   conflicts: conflictRulesSchema.optional(),
   index: indexRequest.optional().describe('Replaces the whole index definition. The index is then rebuilt.'),
   quantization: quantizationSchema.optional().describe('The vector index is then rebuilt.'),
@@ -306,6 +323,8 @@ export function parseChange(
     metadataIndex: hadIndex,
     rangeFields,
     textSearch: searched,
+    copies,
+    zones,
     coordinator,
     readOnly,
     embedder: _,
@@ -325,6 +344,7 @@ export function parseChange(
     ...rangesOf(change.rangeFields ?? rangeFields),
     ...(textSearch === undefined ? {} : { textSearch }),
     ...(change.consistency === undefined ? {} : { consistency: change.consistency }),
+    ...storedDemand({ copies: change.copies ?? copies, zones: change.zones ?? zones }),
     ...((change.coordinator ?? coordinator) === 'primary' ? { coordinator: 'primary' as const } : {}),
     ...((change.readOnly ?? readOnly) === true ? { readOnly: true as const } : {}),
     writes: change.writes ?? before.writes,

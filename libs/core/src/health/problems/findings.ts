@@ -15,7 +15,7 @@ import { schemaNodeFindings } from './schema-node-problems.ts';
 import { schemaFindings } from './schema-problems.ts';
 import { secretFindings } from './secret-problems.ts';
 import { transactionFindings } from './transaction-problems.ts';
-import { findUnavailable } from './unavailable.ts';
+import { demandFindings, findUnavailable } from './unavailable.ts';
 import { writerFindings, writerOf } from './writer-problems.ts';
 import { localTablesOf } from '../../ddl/existing/local-tables.ts';
 import { joinVersions, upgradeOf } from '../../nodes/versions/versions.ts';
@@ -40,6 +40,7 @@ export function findProblems(evidence: Evidence, checks: Checks = new Map()): Fi
     ...schemaNodeFindings(evidence),
     ...schemaFindings(evidence.schemas ?? []),
     ...writerFindings(evidence, ofControl),
+    ...demandFindings(evidence),
     ...localTableFindings(evidence),
     ...lostWriteFindings(evidence),
     ...sqlPortFindings(evidence),

@@ -47,6 +47,7 @@ export const problemCodes = [
   'nodes_differ',
   'collection_paused',
   'collection_behind',
+  'demand_impossible',
   'no_writer',
   'shards_without_writer',
   'transaction_in_doubt',

@@ -71,3 +71,11 @@ test('a paused collection has old rows on its node', () => {
     'searches, SQL and reads at one of docs on b may miss the writes of other nodes',
   ]);
 });
+
+test('writes fail while the replicas that are up are too few for the zones of the collection', () => {
+  const near = ['n1', 'n2'].map((name) => ({ ...up(name, { demand: { zones: 2 } }), zone: 'eu' }));
+  expect(said([...near, { ...down('n3'), zone: 'us' }])).toEqual([
+    'writes to docs fail in all shards: too few replicas accept writes for the copies and zones of the collection',
+  ]);
+  expect(said([near[0]!, { ...down('n2'), zone: 'eu' }, { ...up('n3'), zone: 'us' }])).toEqual([]);
+});

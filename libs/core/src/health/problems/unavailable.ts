@@ -3,10 +3,12 @@
  * the same rules that a gateway uses to refuse a request (quorum/writes/quorum-replicator.ts, model/shards/cover.ts).
  * Pure.
  */
-import { isMet } from '../../model/consistency.ts';
+import { isMet, shortfallOf, shortfallOfAll, type ZoneOf } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
+import { actions, advise } from '../../platform/errors/actions.ts';
 import type { PlacedFacts } from '../status/report.ts';
 import { failingEdges } from '../status/status.ts';
+import { otherwise } from './causes.ts';
 import { whyNoDecisions } from './control-problems.ts';
 import type { Evidence, ExaminedNode } from './evidence.ts';
 import type { Finding, Unavailable } from './problem.ts';
@@ -25,6 +27,7 @@ const reasons = {
   no_writable_replica: 'no replica accepts writes',
   no_writer: 'no node is the writer',
   too_few_replicas: 'too few replicas accept writes',
+  below_demand: 'too few replicas accept writes for the copies and zones of the collection',
 } as const;
 type Reason = keyof typeof reasons;
 
@@ -100,6 +103,7 @@ function outagesOf(evidence: Evidence): Outage[] {
     nodes.flatMap(({ details }) => details?.changedTables ?? []).map((table) => table.collection),
   );
   const everyNode = [nodes.filter(({ facts }) => facts?.joining !== true).map(({ name }) => name)];
+  const zoneOf = zonesOf(nodes);
   const copies = nodes.flatMap((node) =>
     (node.placed ?? []).map((placement): Copy => ({ ...placement, node })),
   );
@@ -122,7 +126,8 @@ function outagesOf(evidence: Evidence): Outage[] {
       if (changed.has(collection)) return 'table_changed';
       if (!replicas.some((name) => writable.has(name))) return 'no_writable_replica';
       if (closed.get(collection)?.has(shard) === true) return 'no_writer';
-      return isMet(level, sets, writable) ? undefined : 'too_few_replicas';
+      if (!isMet(level, sets, writable)) return 'too_few_replicas';
+      return shortfallOf(newest.demand ?? {}, sets, writable, zoneOf) === null ? undefined : 'below_demand';
     };
     const total = newest.shards;
     return [...Map.groupBy(Array(total).keys(), reasonOf)].flatMap(([reason, shards]) => {
@@ -130,6 +135,33 @@ function outagesOf(evidence: Evidence): Outage[] {
       return reason === undefined ? [] : { reason, collection, shards, total, consistency };
     });
   });
+}
+
+/** Finds the collections whose writes fail even while all nodes are up, for example after a node was removed. */
+export function demandFindings({ nodes }: Evidence): Finding[] {
+  const counted = [nodes.filter(({ facts }) => facts?.joining !== true).map(({ name }) => name)];
+  const copies = nodes.flatMap(
+    (node) => node.details?.demanding?.map((placed) => ({ ...placed, node })) ?? [],
+  );
+  return [...Map.groupBy(copies, ({ collection }) => collection)].flatMap(([collection, all]): Finding[] => {
+    const { demand = {} } = all.reduce((a, b) => (b.revision > a.revision ? b : a));
+    const sets = [...entriesOf(all).values()].flat();
+    const shortfall = shortfallOfAll(demand, sets.length > 0 ? sets : counted, zonesOf(nodes));
+    if (shortfall === null) return [];
+    const explanation = otherwise(
+      `all replicas of one of its shards give only ${shortfall} that its definition asks for`,
+      advise`run ${actions.collection(collection)} to see the definition; lower its copies or zones, or add nodes or
+        replicas`,
+    );
+    return [
+      { code: 'demand_impossible', collection, what: `writes to ${collection} are refused`, ...explanation },
+    ];
+  });
+}
+
+function zonesOf(nodes: readonly ExaminedNode[]): ZoneOf {
+  const zones = new Map(nodes.map(({ name, zone }) => [name, zone]));
+  return (name) => zones.get(name);
 }
 
 const namesOf = (nodes: readonly ExaminedNode[]): Set<string> => new Set(nodes.map(({ name }) => name));

@@ -188,9 +188,11 @@ const writerSql = `(select json_build_object('index', t.lease_index, 'holder', l
 
 const placedSql = `select c.name as collection, coalesce(o.revision, 0) as revision, c.shards,
     c.definition ->> 'consistency' as consistency, c.definition @> '{"readOnly": true}' as "isReadOnly",
+    jsonb_build_object('copies', coalesce(c.definition -> 'copies', '1'),
+      'zones', coalesce(c.definition -> 'zones', '1')) as demand,
     ${rowsSql(`select m.shard, m.epoch, m.replicas, m.next from pgquorum.shard_map m
       where m.collection = c.name`)} as map
-  from pgquorum.collection c left join pgquorum.reconciled o on o.collection = c.name order by c.name`;
+  from pgquorum.collection c left join pgquorum.reconciled o on o.collection = c.name`;
 
 const lostCountedMax = 5000;
 
@@ -296,6 +298,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby", ${rowsSql(movesSq
     where problem is not null order by collection`)} as behind,
   ${changedTablesSql} as "changedTables", ${childTablesSql} as children,
   ${localTablesSql} as local,
+  ${rowsSql(`${placedSql} where c.definition ?| '{copies,zones}' order by c.name`)} as demanding,
   ${ownsLargeObjectsSql} as "ownsLargeObjects",
   ${rowsSql(largeObjectsSql)} as "largeObjects",
   ${rowsSql(leasedSql)} as leased, ${schemasSql} as schemas, ${rowsSql(lostWritesSql)} as "lostWrites",
@@ -336,7 +339,7 @@ const sectionsSql = (furtherDetails: readonly string[]): Readonly<Record<keyof R
   member: memberStatusSql,
   versions: versionsSql,
   details: `(select to_json(details) from (${[detailsSql, ...furtherDetails].join(', ')}) details)`,
-  placed: rowsSql(placedSql),
+  placed: rowsSql(`${placedSql} order by c.name`),
   jobs: rowsSql(`select j.id, j.kind from pgquorum.job j
     where j.state in ('waiting', 'running') and j.kind in (${jobKinds.map(quoteText).join(', ')})`),
 });

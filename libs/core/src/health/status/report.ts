@@ -11,6 +11,7 @@ import type { ChangedTable } from '../../tables/changed-table.ts';
 import type { ChildTable } from '../../tables/unversioned-writes.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
+import type { Demand } from '../../model/consistency.ts';
 import type { ShardEntry } from '../../model/shards/entry.ts';
 import type { InDoubtFacts } from './in-doubt.ts';
 import type { LocalTableFacts } from '../../ddl/existing/local-tables.ts';
@@ -151,6 +152,8 @@ export interface PlacedFacts {
   readonly revision: number;
   readonly shards: number;
   readonly consistency: Consistency | null;
+  /** The defaults of its writes. */
+  readonly demand?: Demand;
   readonly isReadOnly: boolean;
   /** Empty if every node holds every shard. */
   readonly map: readonly Pick<ShardEntry, 'shard' | 'epoch' | 'replicas' | 'next'>[];
@@ -181,6 +184,8 @@ export interface ResyncFacts {
 
 /** The section that is read only when somebody asks for health. */
 export interface NodeDetails {
+  /** The collections whose writes ask for several copies or zones. */
+  readonly demanding?: readonly PlacedFacts[];
   readonly isStandby: boolean;
   /** A commit waits for a synchronous standby. */
   readonly awaitsStandby?: boolean;

@@ -7,9 +7,8 @@ import type { RoutedNodes } from '../../nodes/index.ts';
 import type { Fence } from '../../topology/index.ts';
 import type { CollectionRow } from '../../tables/catalog.pg.ts';
 import { generationOf } from '../../tables/writers.ts';
-import type { ReplicaLists } from '../../model/consistency.ts';
+import { needsPeers, type Need, type ReplicaLists } from '../../model/consistency.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { Consistency } from '../../platform/config/choices.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 
 export type ExpectedTopology =
@@ -55,22 +54,18 @@ export const expectedKeys = <T extends { readonly shard: ShardNumber }>(
 ) => ({ collection, items, deadline, expected: expectAssigned(collection, items, nodes) });
 
 /**
- * The expectation for the coordinator of a write. At ONE, the list of nodes is not checked for a collection without a
- * shard map.
+ * The expectation for the coordinator of a write. If the write waits for no peer, the list of nodes is not checked for
+ * a collection without a shard map.
  */
 export function expectWriting(
   collection: CollectionRow,
   items: readonly { readonly shard: ShardNumber }[],
-  {
-    level,
-    nodes,
-    fence,
-  }: { readonly level: Consistency; readonly nodes: RoutedNodes; readonly fence: Fence | undefined },
+  { nodes, fence, ...need }: Need & { readonly nodes: RoutedNodes; readonly fence: Fence | undefined },
 ): ExpectedTopology[] {
   const { name, map, writers } = collection;
   const expected: ExpectedTopology[] = [];
   if (map !== undefined) expected.push(shardsOf(collection, items, 'replicas'));
-  else if (level !== 'one') expected.push(allNodes(collection, nodes));
+  else if (needsPeers(need)) expected.push(allNodes(collection, nodes));
   if (writers !== undefined) {
     const shards = [...new Set(items.map(({ shard }) => shard))];
     const epochs = shards.map((shard) => generationOf(collection, { shard }) ?? -1);
@@ -88,7 +83,7 @@ export function expectInTransaction(
   ...[collection, items, context]: Parameters<typeof expectWriting>
 ): ExpectedTopology[] {
   const expected = expectWriting(collection, items, context);
-  const isUnchecked = collection.map === undefined && context.level === 'one';
+  const isUnchecked = collection.map === undefined && !needsPeers(context);
   return isUnchecked
     ? [...expected, { kind: 'members', collection: collection.name, names: null }]
     : expected;

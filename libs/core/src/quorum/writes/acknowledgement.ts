@@ -3,7 +3,6 @@
  * level. The answer is made after quorum-replicator.ts has sent the write to the replicas. Pure.
  */
 import type { Fence } from '../../topology/index.ts';
-import type { CollectionRow } from '../../tables/catalog.pg.ts';
 import type { WriteChange } from '../../model/changes/change.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
@@ -15,6 +14,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import type { AwaitedKey, Winner } from '../replica/port.ts';
 import type { Unchanged } from '../replica/writes.ts';
+import type { DemandCheck, DemandContext } from './demands.ts';
 
 export interface LevelOptions {
   readonly level: Consistency;
@@ -23,13 +23,15 @@ export interface LevelOptions {
 }
 
 export interface Acknowledgement {
-  /** Whether enough replicas have the write. */
+  /** Whether enough replicas for the level have the write. */
   readonly kind: 'met' | 'not-met';
   /** Names of the nodes that have the write. */
   readonly acks: readonly string[];
   /** The level that was reached, never higher than the requested one. */
   readonly reached: Consistency;
   readonly required: number;
+  /** Set if the write must not be acknowledged, because it has too few copies or zones: see `shortfallOf`. */
+  readonly shortfall?: string | undefined;
   /** Set if the write must not be acknowledged, because its lease is over. */
   readonly refusal?: PgquorumError;
   /** One message for each node that could not send or receive the write because a table was locked. */
@@ -46,6 +48,7 @@ export function acknowledgementOf(key: PendingKey, level: Consistency, coordinat
     acks: acked.size > 0 ? [...acked] : [coordinator],
     reached: kind === 'not-met' ? (reachedBy(sets, acked) ?? 'one') : level,
     required: requiredOf(level, sets),
+    shortfall: key.checkDemand?.(sets, acked) ?? undefined,
     locks: [...(locks?.values() ?? [])].map(({ detail }) => detail),
     winners,
   };
@@ -68,18 +71,20 @@ interface Reached {
 }
 
 /**
- * Adds the acknowledging nodes to the result. If there are too few, returns an error with a receipt instead, unless
- * `onTimeout` is `degrade`.
+ * Adds the acknowledging nodes to the result. If there are too few, returns an error with a receipt instead. With
+ * `onTimeout: degrade`, they may be too few for the level, but not for the demand.
  */
 export function withAcks<T extends Pick<Receipt, 'id' | 'version'>>(
   { level, onTimeout, keyed }: LevelOptions & { readonly keyed: object | null },
   result: T,
-  { kind, acks, reached, required, refusal, locks }: Acknowledgement,
+  { kind, acks, reached, required, shortfall, refusal, locks }: Acknowledgement,
   isRepeatable = true,
 ): (T & Reached) | { readonly id: string; readonly error: PgquorumError } {
   if (refusal !== undefined) return { id: result.id, error: refusal };
-  if (kind !== 'not-met') return { ...result, acks };
-  if (onTimeout === 'degrade') return { ...result, acks, reached };
+  if (shortfall === undefined) {
+    if (kind !== 'not-met') return { ...result, acks };
+    if (onTimeout === 'degrade') return { ...result, acks, reached };
+  }
   const { id, version } = result;
   const receipt: Receipt = {
     id,
@@ -89,10 +94,13 @@ export function withAcks<T extends Pick<Receipt, 'id' | 'version'>>(
     stands: true,
     retrySafe: isRepeatable || keyed !== null,
   };
+  const tooFew =
+    shortfall === undefined
+      ? `only ${acks.length} of the ${required} replicas that consistency=${level} needs acknowledged the write`
+      : `the write has reached only ${shortfall}`;
   const error = new PgquorumError(
     'consistency_not_met',
-    `only ${acks.length} of the ${required} replicas that consistency=${level} needs acknowledged the write in ` +
-      ['time; the write is kept, and reaches the other replicas later', ...locks].join('; '),
+    [`${tooFew} in time; the write is kept, and reaches the other replicas later`, ...locks].join('; '),
     { extra: { receipt } },
   );
   return { id, error };
@@ -124,6 +132,8 @@ export interface PendingKey extends AwaitedKey {
   /** Names of the nodes that have the writes in `dots`. */
   readonly acked: Set<string>;
   sets: ReplicaLists;
+  /** Set if the write has a demand. */
+  readonly checkDemand?: DemandCheck | undefined;
   /** If set, collects the winning version on each node where this write does not win, by node name. */
   readonly winners?: Map<string, Winner> | undefined;
   /** These obstacles have kept nodes from sending or receiving the key's state in the current round. */
@@ -142,11 +152,17 @@ export function addAck(key: PendingKey, node: string, winner: Winner | null | un
   if (winner != null) key.winners?.set(node, winner);
 }
 
-export const keysBelowLevel = <K extends PendingKey>(level: Consistency, keys: readonly K[]): K[] =>
-  keys.filter(({ sets, acked }) => !isMet(level, sets, acked));
+export type Acks = Pick<PendingKey, 'sets' | 'acked' | 'checkDemand'>;
 
-export interface LevelContext extends LevelOptions {
-  readonly collection: CollectionRow;
+/** Whether the acks meet the level and the demand. */
+export const areEnough = (level: Consistency, { sets, acked, checkDemand }: Acks): boolean =>
+  isMet(level, sets, acked) && checkDemand?.(sets, acked) == null;
+
+/** The keys that are below their level, or below their demand. */
+export const keysBelowLevel = <K extends PendingKey>(level: Consistency, keys: readonly K[]): K[] =>
+  keys.filter((key) => !areEnough(level, key));
+
+export interface LevelContext extends LevelOptions, DemandContext {
   readonly deadline: Deadline;
   /** The lease that the request names. */
   readonly fence?: Fence | undefined;

@@ -19,6 +19,7 @@
  * patch-votes.ts, and counting-triggers.ts. docs/internals/quorum-write.md says why they are right together.
  */
 import type { RoutedNode } from '../../nodes/index.ts';
+import { hasDemand } from '../../model/consistency.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { requestError } from '../../postgres/request-error.ts';
@@ -26,8 +27,9 @@ import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { expectWriting } from '../replica/expected-topology.ts';
 import type { Token } from '../replica/token.ts';
 import type { KeyItem, UnchangedKey } from '../replica/writes.ts';
-import type { Acknowledgement } from './acknowledgement.ts';
+import { withAcks, type Acknowledgement } from './acknowledgement.ts';
 import { commitCountingOnce } from './counting-triggers.ts';
+import { demandOf } from './demands.ts';
 import {
   afterEarlierTries,
   findEarlierTries,
@@ -37,7 +39,7 @@ import {
   requestToRemember,
 } from './earlier-tries.ts';
 import type { GroupWrite } from './group-commit.ts';
-import { ItemStates, outcomeUnknown } from './item-states.ts';
+import { isRecorded, ItemStates, outcomeUnknown } from './item-states.ts';
 import { verifyTries } from './lost-writes.ts';
 import { replicateWithVotes } from './patch-votes.ts';
 import type { ItemResult } from './request.ts';
@@ -74,6 +76,7 @@ export async function coordinate<T extends KeyItem>(
     await outlastHiddenTries(states); // 4
     [, token] = await Promise.all([replicateAndVerify(states), makeToken(states)]); // 4, 5
   } while (states.uncommitted().length > 0);
+  await replicateRecorded(states);
 
   const check = checkAfterCommit(states);
   if (check !== null && states.itemsIn('contested').length > 0) {
@@ -151,7 +154,12 @@ async function sendCommit(
   const { router, node, collection, level, fence } = attempt;
   // Record the expected topology before `commit` fetches missing writes, so that the node refuses the commit if the
   // topology changes meanwhile.
-  const expected = expectWriting(collection, items, { level, fence, nodes: router.nodes });
+  const expected = expectWriting(collection, items, {
+    level,
+    ...demandOf(attempt),
+    fence,
+    nodes: router.nodes,
+  });
   const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
   try {
     const outcomes = await states.writeKind.commit(
@@ -230,6 +238,27 @@ function replicateItems(states: ItemStates): Promise<Map<string, Acknowledgement
     // The replicas must remember the request for step 2 of a retry. An operation on CRDT fields names it anyway.
     request: areOperations ? undefined : requestToRemember(request),
   });
+}
+
+/**
+ * An item with a request record has skipped step 4, because an earlier try has brought it to its level. But this try
+ * may ask for more copies or zones than that one.
+ */
+async function replicateRecorded(states: ItemStates): Promise<void> {
+  if (!hasDemand(demandOf(states.attempt))) return;
+  const recorded = states.itemsIn('acknowledged').filter(({ state }) => isRecorded(state.commit));
+  const writes = recorded.map(({ state }) => state.commit.write);
+  const acknowledgements = await states.attempt.replicator.replicate(
+    { ...states.attempt, level: 'one' },
+    writes,
+  );
+  for (const { item, state } of recorded) {
+    const result = withAcks(states.attempt, state.result, acknowledgements.get(item.id)!);
+    states.set(
+      item.id,
+      'error' in result ? { ...state, kind: 'failed', error: result.error } : { ...state, result },
+    );
+  }
 }
 
 function makeToken(states: ItemStates): Promise<Token | null> {

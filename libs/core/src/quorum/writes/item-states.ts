@@ -120,7 +120,7 @@ export class ItemStates<T extends KeyItem = KeyItem> {
         // The commit that is in doubt may itself have caused the refusal, for example by deleting the row.
         const isCertain = this.get(id).kind === 'unwritten' || outcome.isRecorded === true;
         this.refuse(id, isCertain ? outcome.error : outcomeUnknown(outcome.error));
-      } else if (outcome.write.kind === 'found' && outcome.record !== undefined) {
+      } else if (isRecorded(outcome)) {
         // A request record is stored only after the row has reached the consistency level.
         this.set(id, { kind: 'acknowledged', commit: outcome, result: outcome.result });
       } else {
@@ -186,6 +186,10 @@ export class ItemStates<T extends KeyItem = KeyItem> {
       : { kind: 'failed', commit, error };
   }
 }
+
+/** Whether the write is from an earlier try, and has a request record. */
+export const isRecorded = ({ write, record }: Committed): boolean =>
+  write.kind === 'found' && record !== undefined;
 
 /** Another write has fulfilled the request. It may be replaced before a retry comes, so a record must say so. */
 export function withRequestRecord(commit: Committed): Committed {

@@ -1,6 +1,7 @@
 /** Parses the query options of writes and reads. Pure. */
 import { integerParameter, invalid, oneOf, unknownField } from '../../platform/requests/fields.ts';
 import { decodeToken, type Token } from '../replica/token.ts';
+import { replicasMax, type Demand } from '../../model/consistency.ts';
 import { levels, type Consistency } from '../../platform/config/choices.ts';
 
 export const defaultTimeoutMs = 10_000;
@@ -14,6 +15,7 @@ export interface LevelCallOptions {
   readonly timeoutMs: number;
   /** Undefined if the request names no level. */
   readonly level: Consistency | undefined;
+  readonly demand: Demand;
   readonly onTimeout: 'fail' | 'degrade';
 }
 
@@ -40,6 +42,11 @@ function checkParameters(query: QueryParameters, known: readonly string[]): void
 const parseLevel = (value: unknown): Consistency | undefined =>
   value === undefined ? undefined : oneOf('consistency', value, levels);
 
+const parseCount = (query: QueryParameters, field: keyof Demand): number | undefined =>
+  query[field] === undefined
+    ? undefined
+    : integerParameter(field, query[field], { min: 1, max: replicasMax });
+
 export const parseTimeout = (value: unknown): number =>
   value === undefined
     ? defaultTimeoutMs
@@ -54,9 +61,10 @@ export const parseToken = (value: unknown): Token | null => (value === undefined
 
 /** `more`: names of further parameters, which the caller parses. */
 export function parseLevelOptions(query: QueryParameters, more: readonly string[] = []): LevelCallOptions {
-  checkParameters(query, ['consistency', 'timeoutMs', 'onTimeout', ...more]);
+  checkParameters(query, ['consistency', 'copies', 'zones', 'timeoutMs', 'onTimeout', ...more]);
   return {
     level: parseLevel(query['consistency']),
+    demand: { copies: parseCount(query, 'copies'), zones: parseCount(query, 'zones') },
     onTimeout:
       query['onTimeout'] === undefined ? 'fail' : oneOf('onTimeout', query['onTimeout'], ['fail', 'degrade']),
     timeoutMs: parseTimeout(query['timeoutMs']),

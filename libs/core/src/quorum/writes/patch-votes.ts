@@ -86,8 +86,11 @@ function candidatesOf({ write: { id, shard, dots }, onLoss, result }: Committed)
 }
 
 /** Whether the caller will be told that the write has reached QUORUM or ALL. */
-const promisesQuorum = ({ onTimeout }: Attempt, { kind, reached, refusal }: Acknowledgement): boolean =>
-  reached !== 'one' && refusal === undefined && (kind === 'met' || onTimeout === 'degrade');
+const promisesQuorum = (
+  { onTimeout }: Attempt,
+  { kind, reached, refusal, shortfall }: Acknowledgement,
+): boolean =>
+  reached !== 'one' && (refusal ?? shortfall) === undefined && (kind === 'met' || onTimeout === 'degrade');
 
 /** Step 5 for an outvoted patch. */
 async function stateAfterSeal(

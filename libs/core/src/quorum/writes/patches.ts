@@ -33,6 +33,7 @@ import {
 } from '../replica/writes.ts';
 import { catchUp, baseReplicas, needsCatchUp, seenByOthers } from './catch-up.ts';
 import { commitInGroup, coordinate } from './coordination.ts';
+import { noDemand } from './demands.ts';
 import { replicasToAsk } from './earlier-tries.ts';
 import type { GroupWrite } from './group-commit.ts';
 import { askAboutRequest } from './idempotency.ts';
@@ -294,7 +295,13 @@ async function doubtRefusal(
     coordinator: node.name,
     generation,
   } as const;
-  const confirming = { ...attempt, level: 'quorum', onTimeout: 'fail', fence: undefined } as const;
+  const confirming = {
+    ...attempt,
+    level: 'quorum',
+    demand: noDemand,
+    onTimeout: 'fail',
+    fence: undefined,
+  } as const;
   const { kind, refusal } = (await replicator.replicate(confirming, [write])).get(id)!;
   const met = kind !== 'not-met';
   if (met && refusal === undefined) return null;

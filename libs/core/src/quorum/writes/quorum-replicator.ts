@@ -4,6 +4,8 @@
  * While a shard moves, it has two sets of replicas, and the level must be met in both. coordination.ts calls
  * `replicate`, transactions call `awaitLog`, and reads that repair replicas call `replicateFrom`.
  *
+ * A write with a demand for copies or zones (demands.ts) waits here in the same way, also at ONE.
+ *
  * A replica that counts towards the level has "acked" the write. Invariant: its state of the key includes the write and
  * is on disk, and it has checked in its own transaction that it expects the same replicas as the gateway. (The
  * state of a key is its row, its version and its conflicts. Merging a state twice does no harm.)
@@ -24,7 +26,8 @@ import { roundTripTo, type RoutedNode } from '../../nodes/index.ts';
 import type { CollectionRow } from '../../tables/catalog.pg.ts';
 import { leaseOfShard, shardLease } from '../../tables/writers.ts';
 import { keyText } from '../../model/changes/change.ts';
-import { isMet, everyReplica, requiredOf, type ReplicaLists } from '../../model/consistency.ts';
+import { shardsFrom } from '../../model/placement/partitioning.ts';
+import { everyReplica, requiredOf, type ReplicaLists } from '../../model/consistency.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -39,13 +42,16 @@ import { enough, type Router } from '../routing/router.ts';
 import {
   acknowledgementOf,
   addAck,
+  areEnough,
   keysBelowLevel,
   type Acknowledgement,
+  type Acks,
   type CommittedWrite,
   type LevelContext,
   type Obstacle,
   type PendingKey,
 } from './acknowledgement.ts';
+import { demandCheckOf, demandImpossible } from './demands.ts';
 import type { Fencing } from './fencing.ts';
 import { StateTransfer, type StateSource, type TransferContext } from './state-transfer.ts';
 
@@ -127,20 +133,20 @@ export class QuorumReplicator {
   }
 
   /**
-   * Returns why the level cannot be reached, or null if enough replicas are up. If a needed node was marked as down
-   * only a moment ago, waits until it is clear whether that node is really down.
+   * Returns why the level or the demand cannot be reached, or null if enough replicas are up. If a needed node was
+   * marked as down only a moment ago, waits until it is clear whether that node is really down.
    */
-  async whyUnreachable(
-    { collection, level, deadline }: LevelContext,
-    shard: ShardNumber,
-  ): Promise<PgquorumError | null> {
-    if (level === 'one') return null;
+  async whyUnreachable(context: LevelContext, shard: ShardNumber): Promise<PgquorumError | null> {
+    const { collection, level, deadline } = context;
+    const checkDemand = demandCheckOf(context, this.#router.nodes);
+    if (level === 'one' && checkDemand === undefined) return null;
+    const impossible = this.whyImpossible(context, [shard]);
+    if (impossible !== null) return impossible;
     const currentSets = (): ReplicaLists => replicaLists(collection, shard, this.#router.nodes);
-    const areEnoughUp = (): boolean => {
-      const sets = currentSets();
-      const writable = this.#nodesOf(sets).filter((node) => node.takesWrites);
-      return isMet(level, sets, new Set(writable.map((node) => node.name)));
-    };
+    const writable = (): Set<string> =>
+      new Set(this.#nodesOf(currentSets()).flatMap((node) => (node.takesWrites ? node.name : [])));
+    const areEnoughUp = (): boolean =>
+      areEnough(level, { sets: currentSets(), acked: writable(), checkDemand });
     const isAvailabilityKnown = (): boolean =>
       areEnoughUp() || !this.#nodesOf(currentSets()).some((node) => node.isInDoubt);
     if (!isAvailabilityKnown()) {
@@ -148,35 +154,54 @@ export class QuorumReplicator {
       await until(isAvailabilityKnown, patience).catch(() => undefined); // the caller is gone
     }
     if (areEnoughUp()) return null;
-    const required = requiredOf(level, currentSets());
-    return new PgquorumError(
-      'replicas_unavailable',
-      `fewer replicas of the shard are available than the ${required} that consistency=${level} ` +
-        'needs; this try has written nothing',
-    );
+    const sets = currentSets();
+    const shortfall = checkDemand?.(sets, writable());
+    const tooFew =
+      shortfall == null
+        ? `fewer replicas of the shard are available than the ${requiredOf(level, sets)} that ` +
+          `consistency=${level} needs`
+        : `the available replicas of the shard give only ${shortfall}`;
+    return new PgquorumError('replicas_unavailable', `${tooFew}; this try has written nothing`);
+  }
+
+  /** Returns an error if even all replicas of one of the shards cannot meet the demand. Default: all shards. */
+  whyImpossible(context: LevelContext, shards?: readonly ShardNumber[]): PgquorumError | null {
+    const { collection } = context;
+    const checkDemand = demandCheckOf(context, this.#router.nodes);
+    if (checkDemand === undefined) return null;
+    for (const shard of shards ?? shardsFrom(collection.table, 0)) {
+      const sets = replicaLists(collection, shard, this.#router.nodes);
+      const shortfall = checkDemand(sets, new Set(everyReplica(sets)));
+      if (shortfall !== null) return demandImpossible(collection.name, shortfall);
+    }
+    return null;
   }
 
   /** Whether a commit on this node should return the states of its keys, because the change log is slow. */
-  needsCommittedState({ collection, level }: LevelContext, node: RoutedNode, shard: ShardNumber): boolean {
-    if (level === 'one') return false;
+  needsCommittedState(context: LevelContext, node: RoutedNode, shard: ShardNumber): boolean {
+    const { collection, level } = context;
+    const checkDemand = demandCheckOf(context, this.#router.nodes);
+    if (level === 'one' && checkDemand === undefined) return false;
     const sets = replicaLists(collection, shard, this.#router.nodes);
-    const acked = new Set([node.name]);
-    return !isMet(level, sets, acked) && this.#replicasToAwait(node, { sets, acked }, level).length === 0;
+    const acks = { sets, acked: new Set([node.name]), checkDemand };
+    return !areEnough(level, acks) && this.#replicasToAwait(node, acks, level).length === 0;
   }
 
   // After the commit.
 
-  /** Brings writes to as many replicas as the level needs. Returns how far each write has come, by id. */
+  /** Brings writes to as many replicas as the level and the demand need. Returns how far each has come, by id. */
   async replicate(
     context: LevelContext,
     writes: readonly CommittedWrite[],
     { wantsWinners, request }: ReplicateOptions = {},
   ): Promise<Map<string, Acknowledgement>> {
     const { collection, level } = context;
+    const checkDemand = demandCheckOf(context, this.#router.nodes);
+    const waits = level !== 'one' || checkDemand !== undefined;
     const keys = new Map<string, PendingKey>();
     for (const { kind, id, shard, dots, coordinator } of writes) {
-      // The coordinator of a write that was only found may no longer have it. Beyond ONE, it is asked like any replica.
-      const acked = new Set(kind === 'new' || level === 'one' ? [coordinator] : []);
+      // The coordinator of a write that was only found may no longer have it. So it is asked like any replica.
+      const acked = new Set(kind === 'new' || !waits ? [coordinator] : []);
       const sets = replicaLists(collection, shard, this.#router.nodes);
       keys.set(id, {
         id,
@@ -185,10 +210,11 @@ export class QuorumReplicator {
         request,
         acked,
         sets,
+        checkDemand,
         winners: wantsWinners ? new Map() : undefined,
       });
     }
-    if (level !== 'one') {
+    if (waits) {
       const groups = [...Map.groupBy(writes, groupNameOf).values()];
       await Promise.all(groups.map((group) => this.#replicateGroup(context, group, keys)));
     }
@@ -207,16 +233,25 @@ export class QuorumReplicator {
     const { nodes } = this.#router;
     const { level, deadline } = context;
     let { collection } = context;
+    const checkDemand = demandCheckOf(context, nodes);
     const keys = writes.map(({ kind, id, shard, dots, coordinator }) => {
       const acked = new Set(kind === 'new' ? [coordinator] : []);
-      return { id, shard, dots, coordinator, acked, sets: replicaLists(collection, shard, nodes) };
+      return {
+        id,
+        shard,
+        dots,
+        coordinator,
+        acked,
+        checkDemand,
+        sets: replicaLists(collection, shard, nodes),
+      };
     });
     // Replicas with another shard map refuse to answer.
     const reloadSets = async (): Promise<void> => {
       collection = await this.#reloadCollection(collection, deadline);
       for (const key of keys) key.sets = replicaLists(collection, key.shard, nodes);
     };
-    const isEnough = (): boolean => keys.every(({ sets, acked }) => isMet(level, sets, acked));
+    const isEnough = (): boolean => keys.every((key) => areEnough(level, key));
     const runRound = async (round: number): Promise<boolean> => {
       if (round > 0) await reloadSets();
       if (isOver(deadline)) return true;
@@ -347,12 +382,12 @@ export class QuorumReplicator {
   }
 
   /**
-   * Returns the replicas that the coordinator's change log reaches soonest, as many as the level needs. Returns none if
-   * too few replicas get the log fast enough.
+   * Returns the replicas that the coordinator's change log reaches soonest, as many as the level and the demand need.
+   * Returns none if too few replicas get the log fast enough.
    */
   #replicasToAwait(
     coordinator: RoutedNode,
-    { sets, acked }: Pick<PendingKey, 'sets' | 'acked'>,
+    { sets, acked, checkDemand }: Acks,
     level: Consistency,
   ): RoutedNode[] {
     const latencyOf = (node: RoutedNode): LogLatency =>
@@ -360,14 +395,14 @@ export class QuorumReplicator {
     const candidates = this.#nodesOf(sets)
       .filter((node) => !acked.has(node.name) && node.isUp && latencyOf(node).isFast(monotonicMs()))
       .toSorted((a, b) => latencyOf(a).usualMs - latencyOf(b).usualMs);
-    const chosen: RoutedNode[] = [];
-    const expectedAcks = new Set(acked);
-    for (const node of candidates) {
-      if (isMet(level, sets, expectedAcks)) break;
-      chosen.push(node);
-      expectedAcks.add(node.name);
+    const expected = { sets, acked: new Set([...acked, ...candidates.map(({ name }) => name)]), checkDemand };
+    if (!areEnough(level, expected)) return [];
+    // Leave out each replica that the others can replace, the slowest first. A slow one stays if its zone is needed.
+    for (const { name } of candidates.toReversed()) {
+      expected.acked.delete(name);
+      if (!areEnough(level, expected)) expected.acked.add(name);
     }
-    return isMet(level, sets, expectedAcks) ? chosen : [];
+    return candidates.filter(({ name }) => expected.acked.has(name));
   }
 
   // By the committed state, and by a state read later. They differ only in the source of the state.
