@@ -26,6 +26,11 @@ const simulatedTransactions = {
   test: 'under the same faults, transactions are atomic, lose no update, and commit once',
 };
 
+const simulatedDemands = {
+  ...simulated,
+  test: 'under these faults, a write is on as many disks and in as many zones as it has asked for',
+};
+
 const simulatedSets = {
   testFile: 'test/simulation/sets.test.ts',
   test: 'while 12 nodes join, leave, fail and are restored, every write reaches the replicas of its shard',
@@ -37,6 +42,31 @@ const lateCommit = {
 };
 
 export const mistakes = [
+  {
+    guarantee: 'Copies and zones',
+    name: 'each-node-is-a-zone',
+    file: `${core}/model/consistency.ts`,
+    text: 'having.flatMap((name) => zoneOf(name) ?? [])',
+    replacement: 'having',
+    ...simulatedDemands,
+  },
+  {
+    guarantee: 'Copies and zones',
+    name: 'degrade-lowers-the-demand',
+    file: `${core}/quorum/writes/acknowledgement.ts`,
+    text: '  if (shortfall === undefined) {',
+    replacement: "  if (shortfall === undefined || onTimeout === 'degrade') {",
+    ...simulatedDemands,
+  },
+  {
+    guarantee: 'Copies and zones',
+    name: 'sql-waits-only-for-its-level',
+    file: `${core}/writer/waits/tickets.ts`,
+    text: ' || shortfallOf(need, sets, having, zoneOf) !== null',
+    replacement: ' || shortfallOf({}, sets, having, zoneOf) !== null',
+    testFile: `${core}/writer/waits/tickets.test.ts`,
+    test: 'copies and zones add to a level, and each need has its own answer',
+  },
   {
     guarantee: 'Fresh, or marked',
     name: 'cut-off-region-counts-as-fresh',

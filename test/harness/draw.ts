@@ -24,8 +24,8 @@ export const writerNames = ['sql', 'reinserts', 'upserts', 'patches', 'transacti
  * A delay between the zones, a schedule of backups, a node that is busy when the embedders are switched on, the
  * workload `searches`, schema changes from all nodes during each fault, and a move from the WAL to Kafka, which is half
  * done during the first faults. With `writer waits`, no node opens as the writer without the log of the last one.
- * Conditions are drawn last, so a new one at the end changes nothing else that a seed
- * draws.
+ * With `demands`, writes ask for copies and zones. Conditions are drawn last, so a new one at the end changes nothing
+ * else that a seed draws.
  */
 export const conditionNames = [
   'distance',
@@ -35,6 +35,7 @@ export const conditionNames = [
   'schema changes',
   'log moves',
   'writer waits',
+  'demands',
 ] as const;
 
 /** The weight of each fault. The fixed acts of the chaos run also play those with the weight 1. */

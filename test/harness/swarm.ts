@@ -35,6 +35,7 @@ import { raisePriority } from './priority.ts';
 import { Findings, Run, surely, type Checker, type Fault } from './run.ts';
 import { createPortRole, sqlPortEnv } from './sql-port.ts';
 import { archiveHas } from './workloads/backups.ts';
+import { demands } from './workloads/demands.ts';
 import { hasLateEmbedder, makeTables, type Table } from './workloads/drawn-tables.ts';
 import { hasty, Writers } from './workloads/drawn.ts';
 import { SchemaChangers } from './workloads/schema-changes.ts';
@@ -201,6 +202,8 @@ async function startStage(
   const workloads = [...configuration.writers, 'notes' as const].map((name) => writers.workload(name));
   if (configuration.conditions.includes('searches'))
     workloads.push((run) => searches(run, { hasRestores: configuration.faults.includes('node restored') }));
+  if (configuration.conditions.includes('demands'))
+    workloads.push((run) => demands(run, { hasPort: configuration.writers.includes('port') }));
   if (changesSchema) workloads.push(changers.workload);
   if (changesSchema && hasFault(/^clock/)) workloads.push(changers.sleepersCancelled);
   const faults: Partial<Record<FaultName, Fault>> = {

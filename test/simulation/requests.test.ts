@@ -17,6 +17,7 @@ import {
   type Configuration,
 } from '../harness/draw.ts';
 import { Bank } from './requests/bank.ts';
+import { Demands } from './requests/demands.ts';
 import { Fields } from './requests/fields.ts';
 import { playHistory, type WorkloadClass } from './requests/history.ts';
 import { Rows } from './requests/rows.ts';
@@ -25,11 +26,16 @@ import { ruleOf } from './shrink.ts';
 const firstSeed = seedOr(1);
 
 /** Plays the histories of a workload. Each event in `hard` must occur in at least one of them. */
-async function play(workload: WorkloadClass, usualRuns: number, hard: readonly string[]): Promise<void> {
+async function play(
+  workload: WorkloadClass,
+  usualRuns: number,
+  hard: readonly string[],
+  drawn?: Configuration,
+): Promise<void> {
   const runs = askedRuns ?? (isLong ? 10_000 : usualRuns);
   const happened = new Set<string>();
   for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
-    const { violations, counts, trace } = await playHistory(workload, seed).catch((cause: unknown) => {
+    const { violations, counts, trace } = await playHistory(workload, seed, drawn).catch((cause: unknown) => {
       throw new Error(`PGQUORUM_TEST_SEED=${seed}: ${String(cause)}`, { cause });
     });
     if (violations.length > 0) process.stderr.write(`${trace.join('\n')}\n`);
@@ -58,6 +64,12 @@ test('under the same faults, transactions are atomic, lose no update, and commit
     'commit on several nodes',
     'repeated commit',
   ]);
+}, 36_000_000);
+
+test('under these faults, a write is on as many disks and in as many zones as it has asked for', async () => {
+  const faults = 'region cut off,server killed,replicator killed,connections reset';
+  const hard = ['consistency_not_met', 'replicas_unavailable', 'degraded', 'transaction'];
+  await play(Demands, 30, hard, parseConfiguration(`created/upserts/${faults}/demands`));
 }, 36_000_000);
 
 /** Another configuration changes the timing of a history, so it gets several seeds to break the same rule. */

@@ -193,7 +193,11 @@ export class Bank implements Workload {
         const { id, nodes, tokens } = await send(gateway.coordinator, key);
         history.say(`${name} is acknowledged as ${id} on ${nodes.join()}`);
         for (const [collection, token] of Object.entries(tokens))
-          history.checkDurable(history.cluster.collections.get(collection)!, 'quorum', decodeToken(token));
+          history.checkDurable(
+            history.cluster.collections.get(collection)!,
+            { level: 'quorum' },
+            decodeToken(token),
+          );
         if (nodes.length > 1) history.note('commit on several nodes');
         onAcknowledged?.();
         if (key === undefined || !history.prng.chance(35)) return;

@@ -1,6 +1,7 @@
 /** The writes of a client, and the way in which it repeats them. */
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { identify, type WriteContext, type ItemResult } from '#core/quorum/writes/request.ts';
+import { hasDemand } from '#core/model/consistency.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
 import { monotonicMs, sleep } from '#core/platform/runtime.ts';
@@ -73,12 +74,14 @@ export async function request(
 ) {
   const idempotencyKey = history.newName();
   const onTimeout = history.prng.chance(20) ? 'degrade' : 'fail';
+  const demand = history.drawDemand(collection);
   let ended = Infinity;
   for (let tries = 1; ; tries++) {
     const keyed = { principal: 'client', idempotencyKey, verb: 'write', body: id, isRetry: tries > 1 };
     const context = {
       collection,
       level,
+      demand,
       keyed,
       deadline: deadlineIn(4000),
       onTimeout,
@@ -94,9 +97,11 @@ export async function request(
     history.say(
       `${name}: ${'error' in result ? String(result.error) : `${result.version.text} on ${result.acks.join()}`}`,
     );
-    if ('reached' in result) history.note('degraded');
-    else if (!('error' in result)) {
-      history.checkDurable(collection, level, token!);
+    if ('reached' in result) {
+      history.note('degraded');
+      if (hasDemand(demand)) history.checkDurable(collection, { ...demand, level: 'one' }, token!);
+    } else if (!('error' in result)) {
+      history.checkDurable(collection, { ...demand, level }, token!);
       ended = Math.min(ended, monotonicMs());
       if (!history.prng.chance(35)) return { ended, tries, token };
       history.note('lost acknowledgement');

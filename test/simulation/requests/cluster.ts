@@ -52,6 +52,7 @@ export class MemoryCluster {
   /** The model of the control plane. Its background loop starts only when `run` is called. */
   readonly control: MemoryControl;
   readonly stores: readonly MemoryStore[];
+  readonly zoneOf: (name: string) => string;
   readonly collections = new Map<string, CollectionRow>();
   /** The links that drop all messages, as `<from> <to>`. Each end is a node or a gateway. */
   readonly cut = new Set<string>();
@@ -64,12 +65,14 @@ export class MemoryCluster {
   isClosed = false;
   readonly #placement: ShardPlacement;
 
-  constructor(count: number) {
+  /** By default, each node is in a zone of its own. */
+  constructor(count: number, zoneOf = (name: string): string => name) {
+    this.zoneOf = zoneOf;
     const names = Array.from({ length: count }, (_, at) => `n${at + 1}`);
     this.stores = names.map((_, at) => new MemoryStore(at + 1, names));
-    this.control = new MemoryControl(this.stores, this);
+    this.control = new MemoryControl(this.stores, this, zoneOf);
     this.#placement = new ShardPlacement(
-      this.stores.map(({ name, number }) => ({ name, number, address: { zone: name, weight: 1 } })),
+      this.stores.map(({ name, number }) => ({ name, number, address: { zone: zoneOf(name), weight: 1 } })),
       placementSettings,
     );
   }
@@ -213,7 +216,12 @@ class SeenNode implements RoutedNode, Link {
     this.#gateway = gateway;
     this.#store = store;
     this.name = store.name;
-    this.address = { name: store.name, url: `memory://${store.name}`, zone: store.name, weight: 1 };
+    this.address = {
+      name: store.name,
+      url: `memory://${store.name}`,
+      zone: cluster.zoneOf(store.name),
+      weight: 1,
+    };
     this.replica = new MemoryReplica(this, store, this);
     void this.#ask();
   }

@@ -48,14 +48,14 @@ export class MemoryControl {
   readonly #heardMs = new Map<string, number>();
   #generations = 0;
 
-  constructor(stores: readonly MemoryStore[], network: Network) {
+  constructor(stores: readonly MemoryStore[], network: Network, zoneOf: (name: string) => string) {
     const nodes = new Map(
       stores.map(({ name, number }) => {
         const node = {
           member: number,
           number,
           name,
-          zone: name,
+          zone: zoneOf(name),
           weight: 1,
           role: 'voter',
           votes: true,

@@ -3,8 +3,8 @@ import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { covers } from '#core/model/clocks/clock.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
 import { hlcMs } from '#core/model/clocks/hlc.ts';
-import { shardOf } from '#core/model/placement/partitioning.ts';
-import type { Consistency } from '#core/platform/config/choices.ts';
+import type { Demand, Need } from '#core/model/consistency.ts';
+import { shardOf, shardsFrom } from '#core/model/placement/partitioning.ts';
 import { until } from '#core/platform/loops.ts';
 import { monotonicMs, sleep } from '#core/platform/runtime.ts';
 import type { Token } from '#core/quorum/replica/token.ts';
@@ -56,6 +56,9 @@ const playedAs: Partial<Record<FaultName, Fault>> = {
 };
 const usualFaults: readonly Fault[] = ['partition', 'stalled log', 'crash', 'lost answers'];
 
+/** n1 and n2 share a zone, and so do n3 and n4. So a majority may be in one zone. */
+const zoneOfPair = (name: string): string => `z${Math.ceil(Number(name.slice(1)) / 2)}`;
+
 /** Without a drawn configuration, the history has the usual faults, and clocks that are wrong but do not step. */
 export function playHistory(workload: WorkloadClass, seed: number, drawn?: Configuration): Promise<Report> {
   const prng = new Prng(seed);
@@ -77,7 +80,10 @@ export class History {
   constructor(prng: Prng, drawn: Configuration | undefined) {
     this.drawn = drawn;
     this.prng = prng;
-    const cluster = (this.cluster = new MemoryCluster(prng.chance(75) ? 3 : 5));
+    const cluster = (this.cluster = new MemoryCluster(
+      prng.chance(75) ? 3 : 5,
+      this.#hasDemands ? zoneOfPair : undefined,
+    ));
     cluster.latencyMs = this.oneOf([1, 5, 40]);
     if (drawn) cluster.latencyMs = drawn.conditions.includes('distance') ? 40 : 2;
     else if (prng.chance(70)) for (const store of cluster.stores) store.skewMs = prng.between(0, 8000) - 4000;
@@ -96,6 +102,27 @@ export class History {
     await until(() => this.cluster.replicate(), { everyMs: 100 });
     await workload.check();
     return { violations: this.violations, counts: this.#counts, trace: this.#trace };
+  }
+
+  get #hasDemands(): boolean {
+    return this.drawn?.conditions.includes('demands') === true;
+  }
+
+  /** Draws copies and zones that each shard of the collections can give. None without the condition `demands`. */
+  drawDemand(...collections: readonly CollectionRow[]): Demand {
+    if (!this.#hasDemands) return {};
+    const { cluster, prng } = this;
+    const sets = collections.flatMap(({ name, table }) =>
+      shardsFrom(table, 0).map((shard) => cluster.assignedTo({ collection: name, shard })),
+    );
+    return {
+      copies: 1 + prng.below(Math.min(...sets.map(({ length }) => length))),
+      zones: 1 + prng.below(Math.min(...sets.map((stores) => this.#zonesOf(stores)))),
+    };
+  }
+
+  #zonesOf(stores: readonly { readonly name: string }[]): number {
+    return new Set(stores.map(({ name }) => this.cluster.zoneOf(name))).size;
   }
 
   oneOf<T>(choices: readonly T[]): T {
@@ -203,16 +230,16 @@ export class History {
   }
 
   /** Checks that the writes of the token are on enough disks. Call this when they have just been acknowledged. */
-  checkDurable(collection: CollectionRow, level: Consistency, { writes }: Token): void {
+  checkDurable(collection: CollectionRow, { level, copies = 1, zones = 1 }: Need, { writes }: Token): void {
     for (const { id, dot } of writes) {
       const holders = this.cluster.assignedTo({ collection: collection.name, ...itemOf(collection, id) });
-      const having = holders.filter((store) =>
-        covers(store.key(collection.name, id, 'disk').seen, dot),
-      ).length;
-      if (having < (level === 'all' ? holders.length : (holders.length + 1) / 2))
-        this.violations.push(
-          `durable: ${dotText(dot)} of ${id} is acknowledged at ${level}, and is on ${having} disks`,
-        );
+      const having = holders.filter((store) => covers(store.key(collection.name, id, 'disk').seen, dot));
+      const forLevel = { one: 1, quorum: (holders.length + 1) / 2, all: holders.length }[level];
+      const found = `${dotText(dot)} of ${id} is on ${having.length} disks in ${this.#zonesOf(having)} zones`;
+      if (having.length < forLevel)
+        this.violations.push(`durable: ${found}, but is acknowledged at ${level}`);
+      if (having.length < copies || this.#zonesOf(having) < zones)
+        this.violations.push(`copies and zones: ${found}, but has asked for ${copies} in ${zones}`);
     }
   }
 
