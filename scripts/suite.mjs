@@ -29,6 +29,7 @@ const timed = pathsOf(
   'regions/local',
   'regions/quorum-writes',
   'regions/reads-and-patches',
+  'regions/two-regions',
   'gateway/breaker',
   'gateway/large-requests',
 );

@@ -51,6 +51,8 @@ const scales = new WeakMap<Cluster, number>();
 /** Sets the latency of each link to its value in `distances` times `factor`. */
 export function scale(cluster: Cluster, factor: number): void {
   scales.set(cluster, factor);
+  // A cluster of two regions has one distance.
+  if (!cluster.regions.has('n1')) return cluster.regions.shape({ roundTripMs: nearestMs * factor });
   for (const { between, ms } of [...distances, ...(cluster.regions.has('n4') ? toFourth : [])])
     cluster.regions.shape({ roundTripMs: ms * factor }, between);
 }
