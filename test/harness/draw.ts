@@ -25,7 +25,8 @@ export const writerNames = ['sql', 'reinserts', 'upserts', 'patches', 'transacti
  * workload `searches`, schema changes from all nodes during each fault, and a move from the WAL to Kafka, which is half
  * done during the first faults. With `writer waits`, no node opens as the writer without the log of the last one. A
  * `learner` is a further node, which is down or frozen during the faults, and is promoted and demoted after them.
- * Conditions are drawn last, so a new one at the end changes nothing else that a seed draws.
+ * With `demands`, writes ask for copies and zones. Conditions are drawn last, so a new one at the end changes nothing
+ * else that a seed draws.
  */
 export const conditionNames = [
   'distance',
@@ -35,6 +36,7 @@ export const conditionNames = [
   'schema changes',
   'log moves',
   'writer waits',
+  'demands',
   'learner',
 ] as const;
 

@@ -85,5 +85,6 @@ const topics = command({
 });
 
 export const commands: Catalog = {
-  Data: [tail, topics],
+  Data: [tail],
+  Cluster: [topics],
 };

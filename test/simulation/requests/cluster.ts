@@ -53,6 +53,7 @@ export class MemoryCluster {
   /** The model of the control plane. Its background loop starts only when `run` is called. */
   readonly control: MemoryControl;
   readonly stores: readonly MemoryStore[];
+  readonly zoneOf: (name: string) => string;
   readonly collections = new Map<string, CollectionRow>();
   /** The links that drop all messages, as `<from> <to>`. Each end is a node or a gateway. */
   readonly cut = new Set<string>();
@@ -65,20 +66,21 @@ export class MemoryCluster {
   isClosed = false;
   readonly #placement: ShardPlacement;
 
-  /** A learner comes after the `count` full nodes. */
-  constructor(count: number, { hasLearner = false } = {}) {
+  /** A learner comes after the `count` full nodes. By default, each node is in a zone of its own. */
+  constructor(count: number, { hasLearner = false, zoneOf = (name: string): string => name } = {}) {
+    this.zoneOf = zoneOf;
     const names = Array.from({ length: count }, (_, at) => `n${at + 1}`);
     this.stores = Array.from(
       { length: count + Number(hasLearner) },
       (_, at) => new MemoryStore(at + 1, names, `n${at + 1}`),
     );
-    this.control = new MemoryControl(this.stores, this);
+    this.control = new MemoryControl(this.stores, this, zoneOf);
     this.#placement = new ShardPlacement(
       this.stores.map(({ name, number, isLearner }) => ({
         name,
         number,
         isLearner,
-        address: { zone: name, weight: 1 },
+        address: { zone: zoneOf(name), weight: 1 },
       })),
       placementSettings,
     );
@@ -223,7 +225,12 @@ class SeenNode implements RoutedNode, Link {
     this.#gateway = gateway;
     this.#store = store;
     this.name = store.name;
-    this.address = { name: store.name, url: `memory://${store.name}`, zone: store.name, weight: 1 };
+    this.address = {
+      name: store.name,
+      url: `memory://${store.name}`,
+      zone: cluster.zoneOf(store.name),
+      weight: 1,
+    };
     this.replica = new MemoryReplica(this, store, this);
     void this.#ask();
   }
