@@ -1786,7 +1786,8 @@ begin
     execute format('delete from %s; delete from pgquorum.%I', one.relation::regclass, 'version_' || one.name);
     delete from pgquorum.horizon h where h.collection = one.name;
     insert into pgquorum.pause as p (collection, origin, missed, code, reason)
-      select one.name, s.origin, true, 'position_lost', format('its old rows did not fit schema change %s', change.number)
+      select one.name, s.origin, true, 'position_lost',
+        format('its old rows did not fit schema change %s', change.number)
       from pgquorum.full_source s on conflict (collection, origin, missed) do update set times = p.times + 1;
   end loop;
 end

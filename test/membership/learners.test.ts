@@ -136,8 +136,10 @@ describe('a learner far away', () => {
     const api = cluster.client();
     const tooFew = 'only 3 of the 4 copies';
     await expect(api.vectors.upsert('docs', [row('four times')], { copies: 4 })).rejects.toThrow(tooFew);
-    await expect(api.collections.update('docs', { copies: 4 })).rejects.toThrow(tooFew);
-    expect(await outcome(cluster.query(0, 'call pgquorum.await_replicas(copies => 4)'))).toMatch(/^22023 .* copies/);
+    await expect(api.collections.change('docs', { copies: 4 })).rejects.toThrow(tooFew);
+    expect(await outcome(cluster.query(0, 'call pgquorum.await_replicas(copies => 4)'))).toMatch(
+      /^22023 .* copies/,
+    );
   });
 
   test('it runs a migration only after the rows that other nodes wrote before it', async () => {
