@@ -178,8 +178,8 @@ test('gRPC has the same', async () => {
   const topology = await call('GetTopology', { since: Number(index) - 1 });
   expect(topology['nodes']).toMatchObject(['n1', 'n2', 'n3'].map((name) => ({ name, votes: true })));
   expect((topology['collections'] as object[])[0]).toMatchObject({ name: 'docs', map: [{ next: [] }, {}] });
-  await done(await call('AddLearner', { name: 'n2' }));
-  await done(await call('RemoveLearner', { name: 'n2' }));
+  await done({ job: await call('AddLearner', { name: 'n2' }) });
+  await done({ job: await call('RemoveLearner', { name: 'n2' }) });
   expect((await call('ListDecisions', { limit: 20 }))['items']).toContainEqual(
     expect.objectContaining({ by: 'key:ops', what: 'make node n2 a learner' }),
   );
