@@ -105,7 +105,8 @@ export class Fields implements Workload {
   }
 
   #updateOnNode(name: string): void {
-    const store = this.#history.oneOf(this.#assignedTo('mixed'));
+    // On a real learner, the trigger refuses the update.
+    const store = this.#history.oneOf(this.#assignedTo('mixed').filter(({ isLearner }) => !isLearner));
     const old = store.key('fields', 'mixed').winner?.row;
     if (!old || this.#history.cluster.down.has(store.name)) return;
     const item = itemOf(this.#collection, 'mixed');

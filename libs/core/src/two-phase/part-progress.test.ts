@@ -16,7 +16,7 @@ function topology({ first = {}, state = 'up', map = [['n1', 'n2'], null] as unkn
     ...[first, {}, {}, { role: 'witness' }].map((more, at) => ({
       kind: 'nodes' as const,
       name: String(at + 1),
-      value: { member: at + 1, name: `n${at + 1}`, ...more },
+      value: { member: at + 1, name: `n${at + 1}`, role: 'voter', ...more },
     })),
     { kind: 'liveness', name: '1', value: { state } },
     { kind: 'collections', name: 'docs', value: { live: map && { map: entries } } },
