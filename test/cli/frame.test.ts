@@ -9,6 +9,7 @@ import { fileURLToPath } from 'node:url';
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { settingsTable } from '#testing/settings.ts';
+import { eventually } from '#testing/wait.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 import { jsonOfCli, runCli, startCli } from './run.ts';
 
@@ -74,6 +75,23 @@ test('a gateway or a database that does not answer ends a command with 3', async
   });
   for (const result of [late, direct])
     expect(result).toEqual({ code: 3, stdout: '', stderr: 'pgquorum: not done after 100 ms\n' });
+});
+
+test('a command that waits says for what', async () => {
+  using hanging = await deadServer('hangs');
+  using request = startCli(['nodes'], { env: hanging.gateway, columns: 80 });
+  using migration = startCli(['migrate', '--', 'true'], { env: hanging.databases });
+  await eventually(
+    'both say so',
+    () =>
+      request.printed.stdout.includes('waiting for the gateway: GET /v1/') &&
+      migration.printed.stderr.includes('waiting for the databases'),
+  );
+});
+
+test('migrate says that it needs the URLs of the nodes', async () => {
+  const { stderr } = await runCli(['migrate', '--', 'true'], { env: { PGQUORUM_URL: 'http://127.0.0.1:1' } });
+  expect(stderr).toContain('needs their URLs: set PGQUORUM_NODES');
 });
 
 test('status says how to go on if the embedded cluster was killed', async () => {

@@ -281,6 +281,16 @@ test('the command runs another one, admits no second, and leaves nothing closed 
   expect(await outcome(asApp(cluster, 0, withoutAsking('alter table thing drop price')))).toMatch(/^PQ064/);
 });
 
+test('the command says which node it waits for', async () => {
+  await using writer = await cluster.session(appUrl(cluster, 1));
+  await writer.query('begin; insert into late values (gen_random_uuid())');
+  using running = startCli(['migrate', '--', 'true'], { env: cluster.env() });
+  const waits = new RegExp(`waiting for the other nodes to close: .*transaction.* ${node(1).name}`);
+  await eventually('it says so', () => waits.test(running.printed.stderr));
+  await writer.query('commit');
+  expect(await running.ended).toMatchObject({ code: 0 });
+});
+
 test('the command names the new tables without a key, and the command that replicates them', async () => {
   await asApp(cluster, 0, 'create table older (n int)');
   const sql = 'create table joined (a int, b int); insert into joined values (1, 2), (1, 2)';

@@ -11,7 +11,7 @@ import { dataFolderPaths } from '#local-cluster/data-folder.ts';
 import { PgquorumClient, type Job, type StartedJob } from '../../client/index.ts';
 import { CommandError, exitCodes, Finished, usageError } from './exit.ts';
 import type { Given, globalOptions } from './options.ts';
-import { eraseBar, Progress } from './progress.ts';
+import { eraseBar, Progress, Wait } from './progress.ts';
 import { readClusterFile } from './cluster-file.ts';
 import { colored, widthOfStream } from './terminal.ts';
 import {
@@ -102,9 +102,25 @@ export class Cli {
       apiKey,
       tenant: this.options.tenant,
       parseJson: parseLossless,
+      fetch: this.#fetchAloud,
       ...deadline,
       ...more,
     });
+  }
+
+  readonly #fetchAloud: typeof fetch = async (url, request) => {
+    using _ = this.waitingInTerminal(`the gateway: ${request?.method} ${new URL(url as string).pathname}`);
+    return await fetch(url, request);
+  };
+
+  /** Says what the command waits for, if that takes long: `using wait = cli.waiting('the databases')`. */
+  waiting(what: string): Wait {
+    return new Wait((text) => this.note(`waiting for ${text}`)).begin(what);
+  }
+
+  /** For waits that tell a log nothing new, such as the wait for the one request of a command. */
+  waitingInTerminal(what: string): Wait | undefined {
+    return process.stderr.isTTY ? this.waiting(what) : undefined;
   }
 
   /** Returns a `Cli` with the same options, for the gateway of another cluster. */

@@ -13,7 +13,8 @@ export async function nodesOf(settings: Settings): Promise<readonly NodeAddress[
   if (running === undefined)
     throw new PgquorumError(
       'settings_invalid',
-      'PGQUORUM_NODES is not set, and no embedded cluster is running: set PGQUORUM_NODES, or run pgquorum up first',
+      'this command connects to the databases, not to a gateway, and so needs their URLs: set PGQUORUM_NODES, or run ' +
+        'it in the folder in which pgquorum up runs',
     );
   return running.nodes.map((node) => ({ ...node, weight: 1 }));
 }

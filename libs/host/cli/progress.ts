@@ -1,6 +1,6 @@
 /** Shows progress on standard error: a bar on a terminal, otherwise a plain line now and then. */
 import { TimeLeft } from '#core/platform/time-left.ts';
-import { monotonicMs } from '#core/platform/runtime.ts';
+import { clearTimer, monotonicMs, setTimer, type Timer } from '#core/platform/runtime.ts';
 import type { JobProgress } from '../../client/index.ts';
 import { colored, widthOfStream } from './terminal.ts';
 import { dim, green, jsonLine, oneLine, progressText, shortened } from './text.ts';
@@ -8,6 +8,7 @@ import { dim, green, jsonLine, oneLine, progressText, shortened } from './text.t
 const barWidth = 20;
 const barEveryMs = 100;
 const lineEveryMs = 10_000;
+const patienceMs = 2000;
 const erase = '\r\u001B[K';
 
 let isBarShown = false;
@@ -59,6 +60,40 @@ export class Progress implements Disposable {
 
   [Symbol.dispose](): void {
     eraseBar();
+  }
+}
+
+/** Says what a command waits for, once it has waited for two seconds. Says each thing once. */
+export class Wait implements Disposable {
+  readonly #say: (what: string) => void;
+  readonly #said = new Set<string>();
+  #what = '';
+  #timer: Timer | undefined;
+
+  constructor(say: (what: string) => void) {
+    this.#say = say;
+  }
+
+  /** May be called often. A new text does not restart the two seconds, so that many short waits are reported too. */
+  begin(what: string): this {
+    this.#what = what;
+    this.#timer ??= setTimer(() => {
+      this.#timer = undefined;
+      // A bar already shows that the command goes on.
+      if (isBarShown || this.#said.has(this.#what)) return;
+      this.#said.add(this.#what);
+      this.#say(this.#what);
+    }, patienceMs);
+    return this;
+  }
+
+  end(): void {
+    clearTimer(this.#timer);
+    this.#timer = undefined;
+  }
+
+  [Symbol.dispose](): void {
+    this.end();
   }
 }
 

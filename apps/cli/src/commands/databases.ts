@@ -15,8 +15,8 @@ export const migrate = command({
   about: 'Close the other nodes once for a long migration, or migrate while a node is down',
   details:
     'Write -- before the command, and name the node to which it connects. Meanwhile writers on the other nodes wait. ' +
-    'The exit code is that of the command. This needs the databases, and no gateway. Without a command it updates ' +
-    'the schema pgquorum on every node, as every start does.',
+    'The exit code is that of the command. This needs the URLs of all nodes, in PGQUORUM_NODES or pgquorum.yaml, and ' +
+    'no gateway. Without a command it updates the schema pgquorum on every node, as every start does.',
   options: {
     node: text('name', 'The node to which the command connects (default: the present schema node)'),
     without: text('nodes', 'Go on although these nodes are down (with commas between them)'),

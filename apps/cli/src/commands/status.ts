@@ -50,7 +50,8 @@ async function read(cli: Cli): Promise<Status> {
       cli.warn(`the gateway at ${cli.url} ${what}; reading the databases`);
     }
   const { readStatus } = await import('../direct/status.ts');
-  return readStatus(cli.settings).catch((cause: unknown) => {
+  using _ = cli.waitingInTerminal('the databases');
+  return await readStatus(cli.settings).catch((cause: unknown) => {
     const failure = failureOf(cause);
     if (failure.code !== 'replicas_unavailable') throw cause;
     const hint =

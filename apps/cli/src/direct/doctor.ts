@@ -31,6 +31,7 @@ export const managerLines = ({ name, manager }: PreflightNode): string[] =>
 
 export async function doctor(cli: Cli): Promise<number> {
   const settings = withEmbeddedBroker(cli.settings);
+  using _ = cli.waitingInTerminal('the checks of the databases');
   const report = await preflight({ nodes: await nodesOf(settings), ...needsOf(settings) });
   cli.print(report, asText(report));
   return report.ok ? 0 : 1;

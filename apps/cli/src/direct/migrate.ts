@@ -8,7 +8,9 @@ import { jsonLine } from '#host/cli/text.ts';
 import { writableNodesOf } from '#host/cli/databases.ts';
 
 export async function migrateNodes(cli: Cli): Promise<void> {
+  using wait = cli.waiting('the databases');
   for (const node of await writableNodesOf(cli.settings)) {
+    wait.begin(`node ${node.name} to update its schema pgquorum`);
     const client = await connect(node, { application: 'pgquorum migrate' });
     try {
       const applied = await migrate(client);
@@ -28,10 +30,12 @@ export async function runMigration(
 ): Promise<number> {
   const print = (text: string, outcome: object): void =>
     void process.stderr.write(cli.options.json ? jsonLine(outcome) : `pgquorum: ${text}\n`);
+  using wait = cli.waiting('the databases');
   const { result, stillClosed, keyless } = await whileQuiesced(
     await writableNodesOf(cli.settings),
-    options,
+    { ...options, onWait: (what) => wait.begin(what) },
     (quiesced) => {
+      wait.end();
       const { schemaNode, closed } = quiesced;
       print(`the schema node is ${schemaNode}; writers wait on: ${closed.join(', ')}`, {
         schemaNode,

@@ -47,6 +47,8 @@ export interface QuiesceOptions {
    * Undefined: the statement is refused.
    */
   readonly merge?: string | undefined;
+  /** Called when a step begins, and while something is in its way. The text continues "waiting for". */
+  readonly onWait?: (what: string) => void;
 }
 
 export interface Quiesced {
@@ -87,15 +89,21 @@ export async function whileQuiesced<T>(
   options: QuiesceOptions,
   work: (quiesced: Quiesced) => Promise<T>,
 ): Promise<{ result: T; stillClosed: string[]; keyless: KeylessTable[] }> {
-  const { without, merge, waitMs } = options;
-  await using cluster = await SchemaCluster.open(nodes, { waiting: { withinMs: waitMs } });
+  const { without, merge, waitMs, onWait } = options;
+  let step = '';
+  const begin = (what: string): void => onWait?.((step = what));
+  // After a colon, an obstacle has the advice for a refusal.
+  const onObstacle = (text: string) => Promise.resolve(onWait?.(`${step}: ${text.split(': ')[0]}`));
+  await using cluster = await SchemaCluster.open(nodes, { waiting: { withinMs: waitMs, onObstacle } });
   const node = options.node ?? defaultSchemaNode(cluster);
   if (![undefined, 'all', `only:${node}`].includes(merge))
     throw invalid(`merge: must be all, or only:${node}, because the migration runs on that node`);
   for (const name of without)
     if (nodeNamed(cluster.topology, name) === undefined)
       throw new PgquorumError('node_not_found', `node ${name}`);
+  begin(`${node} to become the schema node`);
   await ensureSchemaNode(cluster, { node });
+  begin('the other nodes to close');
   const run: Run = { ...(await takingPart(cluster, node, without)), isAsked: false, merge };
   await cluster.place([run.origin, ...run.peers]);
   const keylessOn = (origin: NodeSession) => readKeyless(origin, schemaChangesOf(cluster.topology)!.schemas);
@@ -106,6 +114,7 @@ export async function whileQuiesced<T>(
   try {
     result = await quiesce(run, (permit) => work(Object.assign(permit, { schemaNode: node, closed })));
   } finally {
+    begin(`${closed.join(', ')} to catch up and open`);
     stillClosed = await endQuiesce(run, options);
   }
   const keyless = (await ifUp(cluster, run.origin, keylessOn)) ?? [];
