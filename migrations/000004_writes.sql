@@ -23,7 +23,7 @@ begin
     raise exception 'node % is a learner and only serves reads: write on node %', here.name, (
       select string_agg(distinct m.name, ' or ') from pgquorum.member m
       where not m.retired and m.name <> here.name and not here.learners ? m.name
-    ) using errcode = '25006', hint = 'The SQL port and the API of any gateway send writes to such a node.';
+    ) using errcode = '25006', hint = 'Use the API, or the SQL port without pgquorum.route=nearest.';
   end if;
 end
 $$;

@@ -57,7 +57,7 @@ export const mistakes = [
     file: `${core}/replication/purging/drop-purged.pg.ts`,
     text: 'only?.shards.includes(held.shard) === false',
     replacement: 'true',
-    testFile: 'test/membership/learners.test.ts',
+    testFile: 'test/membership/learners-away.test.ts',
     test: 'a learner that is away keeps no WAL and stops no purge, and loses the purged rows when it returns',
   },
   {

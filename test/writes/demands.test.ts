@@ -396,7 +396,7 @@ test('while a shard moves, each write is in two zones, and health reports a move
     { code: 'demand_impossible', collection: 'pairs' },
     async ({ says }) => {
       await expect(put(newId(), {}, 'pairs')).rejects.toMatchObject(impossible);
-      says(/lower its copies or zones/);
+      says(/lower its copies and its zones/);
       await client.collections.change('pairs', { zones: 1 });
     },
   );

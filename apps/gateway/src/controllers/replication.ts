@@ -5,9 +5,8 @@ import { Controller, Inject, Injectable, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import {
   addReplicaJob,
-  fullNodes,
+  checkDemotable,
   isWitness,
-  lastFullNode,
   nodeNamed,
   promoteJob,
   refuseLostName,
@@ -119,8 +118,9 @@ export class Replicas {
     const node = nodeNamed(topology, name);
     if (node === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
     if (node.role === 'witness') throw isWitness(node);
-    if (node.role === role) throw invalid(`name: node ${name} is a ${role} already`);
-    if (role === 'learner' && fullNodes(topology).length === 1) throw lastFullNode(node);
+    if (node.role === role)
+      throw invalid(`node ${name} is a ${role === 'voter' ? 'full node' : role} already`);
+    if (role === 'learner') checkDemotable(topology, node);
     const down = this.nodes.all.find((other) => !other.isUp && (other.name === name || !other.isLearner));
     if (down !== undefined)
       throw new PgquorumError(
@@ -158,14 +158,14 @@ export class Replicas {
         if (kind === promoteJob.kind)
           throw new PgquorumError(
             'membership_busy',
-            `job ${job.id}: node ${promoteJob.argumentsOf(job).node} is promoted`,
+            `job ${job.id}: node ${promoteJob.argumentsOf(job).node} is being promoted`,
           );
         const adds = kind === addReplicaJob.kind;
         const name = adds ? addReplicaJob.argumentsOf(job).name : removeReplicaJob.argumentsOf(job).node;
         if (!adds || name !== but)
           throw new PgquorumError(
             'membership_busy',
-            `job ${job.id}: node ${name} is ${adds ? 'added' : 'removed or demoted'}`,
+            `job ${job.id}: node ${name} is being ${adds ? 'added' : 'removed or demoted'}`,
           );
       }
     }

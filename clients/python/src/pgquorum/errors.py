@@ -381,9 +381,17 @@ class DiscoveryFailed(PgquorumError):
 
 
 class LastNode(PgquorumError):
-    """The last node cannot be removed. No node would hold the rows. Add another node first."""
+    """The last node cannot be removed. No node would take writes. First add another node, or promote a learner."""
 
     code = "last_node"
+
+
+class TooFewNodes(PgquorumError):
+    """Too few full nodes would remain for a collection. A learner holds no shard, and counts as no copy. First add
+    or promote another node, or lower these numbers with `pgquorum collections change`.
+    """
+
+    code = "too_few_nodes"
 
 
 class RebalanceRunning(PgquorumError):
@@ -710,7 +718,8 @@ class WriterElsewhere(PgquorumError):
 class DemandImpossible(PgquorumError):
     """There are too few replicas or zones for the copies and zones that are asked for. This try has written
     nothing. Ask for fewer copies or zones, in the request or in the definition of the collection. Or add nodes, or
-    raise the replication factor. `pgquorum nodes` shows the zone of each node.
+    raise the replication factor if it has one. `pgquorum nodes` shows the zone of each node. Learners do not count
+    until you promote them.
     """
 
     code = "demand_impossible"

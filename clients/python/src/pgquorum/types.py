@@ -565,7 +565,7 @@ class ItemProblem(TypedDict):
         "uninstalled", "table_busy", "resolver_missing", "embedder_misfit", "embedder_unavailable",
         "reranker_misfit", "reranker_unavailable", "text_refused", "document_busy", "change_refused",
         "not_supported", "node_not_found", "node_exists", "node_reachable", "node_answers", "node_removed",
-        "discovery_failed", "last_node", "rebalance_running", "membership_busy", "too_few_slots",
+        "discovery_failed", "last_node", "too_few_nodes", "rebalance_running", "membership_busy", "too_few_slots",
         "vector_not_found", "invalid_vector", "dimension_mismatch", "invalid_key", "invalid_metadata",
         "consistency_not_met", "invalid_token", "not_yet_visible", "constraint_violated", "version_mismatch",
         "idempotency_key_reused", "crdt_unknown_field", "crdt_wrong_operation", "crdt_bad_value", "crdt_overflow",
@@ -2111,6 +2111,13 @@ class OverviewNode(TypedDict):
     """Rows written on this node in the last seconds, also by SQL."""
 
 
+@final
+class GatewayPorts(TypedDict):
+    grpc: int
+    sql: int | None
+    """Null if the SQL port is closed."""
+
+
 OverviewEdge = TypedDict(
     "OverviewEdge",
     {
@@ -2142,6 +2149,8 @@ class Overview(TypedDict):
     """Their number. Null if no node answers."""
     nodes: Sequence[OverviewNode]
     """With the witnesses."""
+    ports: GatewayPorts
+    """The other ports on which this gateway listens."""
     sets: Sequence[ReplicaSet]
     """All replicas of a shard lie in one set. Each replication factor that is in use has its own sets."""
     edges: Sequence[OverviewEdge]

@@ -60,7 +60,7 @@ export { latestStatus, type MemberStatus } from './member-status.ts';
 export {
   checkRemovedBy,
   isWitness,
-  lastFullNode,
+  checkDemotable,
   newNode,
   placedNodes,
   refuseLostName,

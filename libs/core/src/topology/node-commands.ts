@@ -218,7 +218,28 @@ function demoted(topology: Topology, node: TopologyNode, { job }: Of<'demote-nod
 export const isWitness = ({ name }: TopologyNode): PgquorumError =>
   new PgquorumError('invalid_request', `${name} is a witness: it has no data, and always votes`);
 
-export const lastFullNode = ({ name }: TopologyNode): PgquorumError =>
+/** A demotion must leave enough full nodes for the replicas, the copies and the zones of each collection. */
+export function checkDemotable(topology: Topology, node: TopologyNode): void {
+  const left = new Map(fullNodes(topology).map(({ name, zone }) => [name, zone]));
+  left.delete(node.name);
+  if (left.size === 0) throw lastFullNode(node);
+  for (const { name, live } of topology.collections.values()) {
+    if (live === null) continue;
+    const { replicationFactor = 1, copies = 1, zones = 1 } = live.definition;
+    const tooHigh = Object.entries({
+      'replication factor': replicationFactor > left.size,
+      copies: copies > left.size,
+      zones: zones > new Set(left.values()).size,
+    }).flatMap(([what, isTooHigh]) => (isTooHigh ? what : []));
+    if (tooHigh.length > 0)
+      throw new PgquorumError(
+        'too_few_nodes',
+        `without ${node.name}, the full nodes are too few for the ${tooHigh.join(' and ')} of collection ${name}`,
+      );
+  }
+}
+
+const lastFullNode = ({ name }: TopologyNode): PgquorumError =>
   new PgquorumError('last_node', `node ${name} is the only node that takes writes`);
 
 /** If the last full node is lost, the oldest learner that is up takes its place, so that some node takes writes. */

@@ -156,8 +156,8 @@ export function demandFindings({ nodes }: Evidence): Finding[] {
     if (shortfall === null) return [];
     const explanation = otherwise(
       `all replicas of one of its shards give only ${shortfall} that its definition asks for`,
-      advise`run ${actions.collection(collection)} to see the definition; lower its copies or zones, or add nodes or
-        replicas`,
+      advise`run ${actions.collection(collection)} to see the definition; lower its copies and its zones in one
+        change, or add full nodes or replicas`,
     );
     return [
       { code: 'demand_impossible', collection, what: `writes to ${collection} are refused`, ...explanation },

@@ -157,8 +157,9 @@ async function otherNode(client: pg.Client, { joiner, needs }: JoinableOptions):
   if (node === undefined || (node.cluster === needs.cluster && node.name === joiner.name && !node.retired))
     return null;
   return (
-    `the database belongs to node ${node.name} of cluster ${node.cluster}: create another database, or remove ` +
-    'pgquorum from this one (drop publication if exists pgquorum, pgquorum_thin; drop schema pgquorum cascade)'
+    `the database belongs to node ${node.name} of cluster ${node.cluster}: check the URL, or create another ` +
+    `database. Only if ${node.name} is not part of any cluster that runs, remove pgquorum from this one (drop ` +
+    'publication if exists pgquorum, pgquorum_thin; drop schema pgquorum cascade)'
   );
 }
 

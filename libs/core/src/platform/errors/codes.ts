@@ -396,7 +396,15 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'The last node cannot be removed',
-    'No node would hold the rows. Add another node first.',
+    'No node would take writes. First add another node, or promote a learner.',
+  ),
+  too_few_nodes: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'Too few full nodes would remain for a collection',
+    'A learner holds no shard, and counts as no copy. First add or promote another node, or lower these numbers with ' +
+      '`pgquorum collections change`.',
   ),
   rebalance_running: entry(
     409,
@@ -728,7 +736,8 @@ export const errorCodes = {
     false,
     'There are too few replicas or zones for the copies and zones that are asked for',
     'This try has written nothing. Ask for fewer copies or zones, in the request or in the definition of the ' +
-      'collection. Or add nodes, or raise the replication factor. `pgquorum nodes` shows the zone of each node.',
+      'collection. Or add nodes, or raise the replication factor if it has one. `pgquorum nodes` shows the zone of ' +
+      'each node. Learners do not count until you promote them.',
   ),
   replicas_unavailable: entry(
     503,

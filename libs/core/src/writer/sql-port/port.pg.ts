@@ -185,7 +185,7 @@ export class SqlPort {
       throw new SessionError({
         condition: 'invalid_parameter_value',
         message: `all nodes give only ${shortfall} that this session asks for`,
-        hint: 'Lower pgquorum.copies or pgquorum.zones, or add nodes.',
+        hint: 'Lower pgquorum.copies or pgquorum.zones, or add nodes. Learners do not count.',
       });
     if (this.#admitted >= sqlSessionsMax)
       throw new SessionError({
