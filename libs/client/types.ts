@@ -1846,6 +1846,8 @@ export interface Overview {
   readonly collections: number | null;
   /** With the witnesses. */
   readonly nodes: readonly OverviewNode[];
+  /** The other ports on which this gateway listens. */
+  readonly ports: GatewayPorts;
   /** All replicas of a shard lie in one set. Each replication factor that is in use has its own sets. */
   readonly sets: readonly ReplicaSet[];
   readonly edges: readonly OverviewEdge[];
@@ -1861,6 +1863,12 @@ export interface OverviewNode {
   readonly deadLetters: number | null;
   /** Rows written on this node in the last seconds, also by SQL. */
   readonly writesPerSecond: number | null;
+}
+
+export interface GatewayPorts {
+  readonly grpc: number;
+  /** Null if the SQL port is closed. */
+  readonly sql: number | null;
 }
 
 export interface OverviewEdge {

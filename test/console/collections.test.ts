@@ -505,6 +505,37 @@ describeInBrowser('the collections', (open) => {
     });
   });
 
+  test('the table of an application shows its columns, filters by them, and links to its conflicts', async () => {
+    await cluster.query(
+      0,
+      `create table feeds (id bigint primary key, title text, errors int, checked_at timestamptz, disabled boolean);
+       insert into feeds values (1, 'Planet PostgreSQL', 0, '2026-03-01 08:00+00', false),
+         (2, 'Weather in Lima', 7, null, true)`,
+    );
+    await client.jobs.wait(await client.collections.attach('feeds', { table: 'public.feeds' }));
+    const { page, checkAppearance } = await visit('/feeds');
+    await page.getByRole('columnheader', { name: 'errors' }).waitFor();
+    await page.getByRole('cell', { name: 'Planet PostgreSQL' }).waitFor();
+    await checkAppearance('collection-table');
+    await labelled(page, 'Filter').fill('{"$columns.errors": {"$gt": 0}}');
+    await press(page, 'Apply');
+    await page.getByText('1 row', { exact: true }).waitFor();
+    await eventually('two updates conflict', async () => {
+      await Promise.all(
+        [0, 1].map((node) =>
+          cluster.query(node, `update feeds set errors = ${node + 1} where id = 2; select pg_sleep(0.3)`),
+        ),
+      );
+      return (await client.conflicts.list({ collection: 'feeds', state: 'open' })).items.length > 0;
+    });
+    await page.getByRole('button', { name: '2', exact: true }).click();
+    const row = page.getByRole('dialog', { name: '2' });
+    await row.getByText('"Weather in Lima"').waitFor();
+    await checkAppearance('collection-table-row');
+    await row.getByRole('link', { name: 'Show its open conflicts' }).click();
+    await page.getByRole('heading', { name: 'Conflicts', exact: true }).waitFor();
+  });
+
   test('the rows of an attached table without metadata are listed and searched', async () => {
     await cluster.query(
       0,

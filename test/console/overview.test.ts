@@ -91,7 +91,9 @@ describeInBrowser('the overview', (open) => {
     await create('docs');
     await page.reload();
     await isWell(page);
-    await drawing(page, /leader, is alive/).waitFor();
+    await drawing(page, /voter, is alive/).waitFor();
+    const addresses = page.getByRole('region', { name: 'Connect' });
+    await addresses.getByText(`127.0.0.1:${gateway.gateway.grpcPort}`).waitFor();
     const chart = page.getByRole('img', { name: /^Writes per second\. At most: n1 [1-9].*, n2 0,/ });
     await eventually(
       'the writes flow from n1 to each peer, and are charted',
@@ -245,6 +247,14 @@ describeInBrowser('the overview', (open) => {
         'overview',
       ].map((path) => `GET /v1/${path}`),
     );
+  });
+
+  test('the writer is marked, once the cluster needs one', async () => {
+    await cluster.client().collections.put('leased', { dimension: 1, shards: 1, writes: 'leased' });
+    await cluster.client().cluster.moveWriter({ to: 'n2' });
+    const { page } = await open(urlOf(gateway));
+    await drawing(page, /n2 in z2, writer, is alive/).waitFor();
+    await page.getByText('n2 is the writer').waitFor();
   });
 
   test('a button declares a node lost', async () => {

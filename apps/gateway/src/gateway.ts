@@ -33,7 +33,7 @@ import { RightsGuard } from '#host/gateway/serving/rights.guard.ts';
 import { features as allFeatures } from '#features/index.ts';
 import { loadParts, type Feature } from '#host/feature.ts';
 import { OperationCatalog } from '#api/catalog.ts';
-import { ABANDON, Shutdown } from '#host/gateway/core.module.ts';
+import { ABANDON, Ports, Shutdown } from '#host/gateway/core.module.ts';
 
 export interface Gateway extends Pick<OpenNodes, 'tooOld'> {
   readonly host: string;
@@ -135,14 +135,16 @@ async function listen({
     await app.listen(settings.httpPort, settings.host);
     await app.startAllMicroservices();
     const { port: httpPort } = app.getHttpServer().address() as AddressInfo;
+    const sqlPort = await app.get(SqlPort).listen(
+      () => certificates && tlsOptions(certificates.current),
+      (client, reason) => access.audit.writeFailedLogin({ transport: 'sql', client }, reason),
+    );
+    Object.assign(app.get(Ports), { grpc: grpc.port, sql: sqlPort ?? null });
     return {
       host: settings.host,
       httpPort,
       grpcPort: grpc.port,
-      sqlPort: await app.get(SqlPort).listen(
-        () => certificates && tlsOptions(certificates.current),
-        (client, reason) => access.audit.writeFailedLogin({ transport: 'sql', client }, reason),
-      ),
+      sqlPort,
       routes,
       tooOld: opened.tooOld,
       close: (options) => closeAll(app, opened, options?.graceMs ?? 0).finally(() => access.audit.flush()),

@@ -33,6 +33,10 @@ const overview = z
           .meta({ id: 'OverviewNode' }),
       )
       .describe('With the witnesses.'),
+    ports: z
+      .object({ grpc: z.int(), sql: z.int().nullable().describe('Null if the SQL port is closed.') })
+      .meta({ id: 'GatewayPorts' })
+      .describe('The other ports on which this gateway listens.'),
     sets: replicaSets,
     edges: z.array(
       edge

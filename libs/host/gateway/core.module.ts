@@ -75,6 +75,12 @@ export class Shutdown {
   graceMs = 0;
 }
 
+/** The ports beside that for HTTP. They are set when the gateway listens, because the system may choose them. */
+export class Ports {
+  grpc = 0;
+  sql: number | null = null;
+}
+
 /** Declares a Nest provider. The compiler checks the parameters of the factory against what is injected. */
 export const provide = <T, const Parts extends readonly unknown[]>(
   provided: abstract new (...parts: never) => T,
@@ -173,6 +179,7 @@ export class CoreModule {
       { provide: OperationCatalog, useValue: operations },
       { provide: HEALTH_CHECKS, useValue: checks },
       Shutdown,
+      Ports,
       ...shared,
     ];
     return { module: CoreModule, providers, exports: providers };

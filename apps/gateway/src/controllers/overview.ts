@@ -15,7 +15,7 @@ import {
 } from '#core/health/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode } from '#core/platform/errors/error.ts';
-import { SETTINGS } from '#host/gateway/core.module.ts';
+import { Ports, SETTINGS } from '#host/gateway/core.module.ts';
 import { Serves } from '#host/gateway/serving/decorators.ts';
 import { ControlModule } from './control.ts';
 import { StatusModule, StatusViews } from './status.ts';
@@ -32,6 +32,7 @@ class OverviewController {
     @Inject(StatusBoard) private readonly board: StatusBoard,
     @Inject(StatusViews) private readonly views: StatusViews,
     @Inject(ControlBoard) private readonly control: ControlBoard,
+    @Inject(Ports) private readonly ports: Ports,
   ) {}
 
   @Serves(api.getOverview)
@@ -66,6 +67,7 @@ class OverviewController {
       ...(control === null ? { leader: null, term: 0, since: null } : leaderView(control)),
       collections: control && [...control.topology.collections.values()].filter(({ live }) => live).length,
       nodes: [...nodes, ...witnesses],
+      ports: this.ports,
       sets: control === null ? [] : setViews(control.topology),
       edges: this.#flows.of(status),
     };

@@ -59,7 +59,7 @@ function ListPage({ all }: { readonly all: Load<readonly SizedCollection[]> }) {
   return (
     <Page
       title="Collections"
-      description="Tables of vectors that every node can read and write."
+      description="The tables that are replicated: those that pgquorum has created for vectors, and your own."
       actions={actions}
     >
       <Card flush>

@@ -10,6 +10,7 @@ import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
 import { Facts } from '../../parts/layout.tsx';
 import { toast } from '../../parts/toast.tsx';
 import { useLoad } from '../../state/load.ts';
+import { href } from '../../state/route.ts';
 import { client, may } from '../../state/session.ts';
 import { likeHref } from './matches.tsx';
 import {
@@ -28,7 +29,7 @@ interface Props {
 }
 
 async function readRow(collection: string, id: string, options?: CallOptions): Promise<StoredVector | null> {
-  const [found] = await client.vectors.getAll(collection, [id], options);
+  const [found] = await client.vectors.getAll(collection, [id], { ...options, include: 'columns' });
   if (!('error' in found!)) return found!;
   if (found.error.code === 'vector_not_found') return null;
   throw new Error(found.error.detail);
@@ -78,11 +79,28 @@ export function RowDialog({ collection, id, onClose }: Props & { readonly id: st
       <Loaded of={loaded} lines={5}>
         {(found) => (found ? <RowFacts row={found} /> : <Empty title="There is no such row" />)}
       </Loaded>
+      {may('listConflicts', name) && <OpenConflicts collection={name} id={id} />}
     </Dialog>
   );
 }
 
-function RowFacts({ row: { metadata, embedding, crdt, version, node } }: { readonly row: StoredVector }) {
+/** A deleted row may have conflicts too. */
+function OpenConflicts({ collection, id: key }: { readonly collection: string; readonly id: string }) {
+  const { data } = useLoad(
+    (options) => client.conflicts.list({ collection, key, state: 'open', limit: 1 }, options),
+    [key],
+  );
+  if (!data?.items.length) return null;
+  return (
+    <Notice tone="warn" title="A write of this row has lost a conflict">
+      <a href={href(['conflicts'], { collection, key })}>Show its open conflicts</a>
+    </Notice>
+  );
+}
+
+function RowFacts({ row }: { readonly row: StoredVector }) {
+  const { columns, metadata, embedding, crdt, version, node } = row;
+  const hasColumns = Object.keys(fieldsOf(columns)).length > 0;
   const text = embeddingText(embedding);
   const vector = (
     <div class="row vector-text">
@@ -92,10 +110,11 @@ function RowFacts({ row: { metadata, embedding, crdt, version, node } }: { reado
   );
   return (
     <>
+      {hasColumns && <Json label="Columns" value={columns} />}
       {metadata !== null && <Json label="Metadata" value={metadata} />}
       <Facts
         of={{
-          Vector: embedding === null ? 'none' : vector,
+          Vector: embedding !== null ? vector : hasColumns ? undefined : 'none',
           'CRDT fields': crdt === undefined ? undefined : <Json label="CRDT fields" value={crdt} />,
           Version: version && (
             <>

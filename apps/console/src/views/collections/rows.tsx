@@ -19,6 +19,7 @@ import { fieldNames, fieldOf, hasMetadata, readFilter, valueText } from './value
 import { FacetsDialog } from './facets.tsx';
 
 const fieldsMax = 5;
+const tableColumnsMax = 8;
 
 type DialogName = 'add' | 'patch' | 'export' | 'count';
 
@@ -39,7 +40,7 @@ export function Rows({ collection }: { readonly collection: Collection }) {
   return (
     <Card flush>
       <div class="bar">
-        {hasMetadata(definition) && <FilterForm text={text} />}
+        <FilterForm text={text} isTable={definition.attached !== undefined} />
         <span class="muted grow nowrap row-count" role="status">
           {chosen && plural(chosen.count, 'row')}
         </span>
@@ -91,7 +92,7 @@ function Actions({ collection: { name, definition }, chosen, onOpen }: ActionsPr
   );
 }
 
-function FilterForm({ text }: { readonly text: string }) {
+function FilterForm({ text, isTable }: { readonly text: string; readonly isTable: boolean }) {
   const [draft, setDraft] = useDraft(text);
   const apply = (event: Event): void => {
     event.preventDefault();
@@ -104,7 +105,7 @@ function FilterForm({ text }: { readonly text: string }) {
         label="Filter"
         hideLabel
         mono
-        placeholder={'{"year": {"$gte": 2020}}'}
+        placeholder={`{"${isTable ? '$columns.' : ''}year": {"$gte": 2020}}`}
         value={draft}
         onChange={setDraft}
       />
@@ -122,7 +123,7 @@ async function fullPage(
   wanted: { limit: number; cursor?: string },
   options: CallOptions,
 ) {
-  const request = { filter: readFilter(text), include: ['metadata', 'embedding'] as const };
+  const request = { filter: readFilter(text), include: ['metadata', 'embedding', 'columns'] as const };
   let page: VectorPage = { items: [], nextCursor: wanted.cursor };
   do {
     const limit = wanted.limit - page.items.length;
@@ -166,19 +167,38 @@ function Pages({ collection, filter }: { readonly collection: Collection; readon
   );
 }
 
+/** A column for each of the most telling fields in this part of the rows. */
+function fieldColumns(
+  rows: readonly ListedVector[],
+  part: 'metadata' | 'columns',
+  max: number,
+): Column<ListedVector>[] {
+  const parts = rows.map((row) => row[part]);
+  // Fields with long texts come first, because they describe a row best. Those without any value come last.
+  const rankOf = (field: string): number => {
+    const value = parts.map((fields) => fieldOf(fields, field)).find((found) => found != null);
+    if (value === undefined) return -1;
+    return typeof value === 'string' ? Math.min(2, Math.ceil(value.length / 16)) : 0;
+  };
+  return fieldNames(parts.map((metadata) => ({ metadata })))
+    .slice(0, 4 * max)
+    .toSorted((a, b) => rankOf(b) - rankOf(a))
+    .slice(0, max)
+    .map((field, at) => ({
+      // Column titles must be unique. Trailing spaces keep a field apart from a column of the same name, such as Id.
+      title: field + (part === 'metadata' ? ' ' : '  '),
+      wide: at > 0,
+      kind: parts.every((fields) => typeof (fieldOf(fields, field) ?? 0) === 'number') ? 'number' : undefined,
+      cell: (row) => (
+        <span class="truncate field-value">{valueText(fieldOf(row[part], field)).slice(0, 200)}</span>
+      ),
+    }));
+}
+
 function columnsOf(
   { name, definition }: Collection,
   rows: readonly ListedVector[],
 ): (Column<ListedVector> | false)[] {
-  // Fields with long texts come first, because they describe a row best.
-  const lengthOf = (field: string): number => {
-    const value = fieldOf(rows.find(({ metadata }) => fieldOf(metadata, field) != null)?.metadata, field);
-    return typeof value === 'string' ? Math.min(2, Math.ceil(value.length / 16)) : 0;
-  };
-  const fields = fieldNames(rows)
-    .slice(0, 4 * fieldsMax)
-    .toSorted((a, b) => lengthOf(b) - lengthOf(a))
-    .slice(0, fieldsMax);
   return [
     {
       title: 'Id',
@@ -188,17 +208,8 @@ function columnsOf(
         </button>
       ),
     },
-    ...fields.map((field, at): Column<ListedVector> => ({
-      // Column titles must be unique. The trailing space keeps a metadata field named Id apart from the column Id.
-      title: `${field} `,
-      wide: at > 0,
-      kind: rows.every(({ metadata }) => typeof (fieldOf(metadata, field) ?? 0) === 'number')
-        ? 'number'
-        : undefined,
-      cell: ({ metadata }) => (
-        <span class="truncate field-value">{valueText(fieldOf(metadata, field)).slice(0, 200)}</span>
-      ),
-    })),
+    ...fieldColumns(rows, 'columns', tableColumnsMax),
+    ...fieldColumns(rows, 'metadata', fieldsMax),
     definition.attached?.embedding !== null && {
       title: 'Vector',
       wide: true,

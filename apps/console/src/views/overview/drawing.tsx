@@ -1,5 +1,5 @@
 /** The nodes in their zones, and what flows between them: as a drawing, or as tables. */
-import { Crown, Database, DatabaseZap, Vote } from 'lucide-preact';
+import { Database, DatabaseZap, Pencil, Vote } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { Overview, OverviewEdge, OverviewNode } from '#client/index.ts';
 import { Segments } from '../../parts/controls.tsx';
@@ -29,7 +29,7 @@ export function ClusterCard({ of, isLive }: { readonly of: Overview; readonly is
   );
 }
 
-type Drawn = Pick<Overview, 'nodes' | 'edges' | 'leader'>;
+type Drawn = Pick<Overview, 'nodes' | 'edges' | 'health'>;
 
 /**
  * Draws each replica set separately. Only the sets of the highest replication factor are drawn. The replication between
@@ -53,7 +53,7 @@ function Sets({ of }: { readonly of: Overview }) {
           return (
             <figure key={title}>
               <figcaption>{title}</figcaption>
-              <Drawing of={{ nodes, edges, leader: of.leader }} all={of.nodes} />
+              <Drawing of={{ nodes, edges, health: of.health }} all={of.nodes} />
             </figure>
           );
         })}
@@ -75,13 +75,13 @@ const nodeTone = ({ status }: OverviewNode): Tone =>
   'warn';
 const edgeTone = ({ state }: OverviewEdge): Tone =>
   state === 'active' ? 'good' : state === 'down' ? 'bad' : 'warn';
-const roleOf = ({ name, role }: OverviewNode, leader: string | null): string =>
-  name === leader ? 'leader' : role;
+const roleOf = ({ name, role }: OverviewNode, { writer }: Overview['health']): string =>
+  name === writer?.node ? 'writer' : role;
 const rateText = (rate: number | null): string => (rate === null ? '' : `${compactText(rate)}/s`);
 
-function description({ nodes, edges, leader }: Drawn): string {
+function description({ nodes, edges, health }: Drawn): string {
   const ofNodes = nodes.map(
-    (node) => `${node.name} in ${node.zone}, ${roleOf(node, leader)}, is ${node.status}.`,
+    (node) => `${node.name} in ${node.zone}, ${roleOf(node, health)}, is ${node.status}.`,
   );
   const troubled = edges.filter(({ state }) => state !== 'active');
   const ofEdges = troubled.map(({ from, to, state }) => `${from} to ${to}: ${state}.`);
@@ -133,7 +133,7 @@ function Drawing({ of, all }: { readonly of: Drawn; readonly all: Overview['node
               <NodeCard
                 node={node}
                 place={all.indexOf(node)}
-                role={roleOf(node, of.leader)}
+                role={roleOf(node, of.health)}
                 at={ring.places.get(node.name)!}
                 size={ring.card}
               />
@@ -209,7 +209,7 @@ function NodeCard(props: { node: OverviewNode; role: string; place: number; at: 
   const writes = isLarge ? `${compactText(node.writesPerSecond)} writes/s` : rateText(node.writesPerSecond);
   const detail = !isAlive ? labelText(node.status) : node.role === 'witness' ? 'Votes' : writes;
   const left = isLarge ? 54 : 9;
-  const tagWidth = isLarge ? 6 * role.length + (role === 'leader' ? 29 : 14) : role === 'leader' ? 20 : 50;
+  const tagWidth = isLarge ? 6 * role.length + (role === 'writer' ? 29 : 14) : role === 'writer' ? 20 : 50;
   return (
     <g
       class={classes('node', nodeTone(node), role)}
@@ -232,9 +232,9 @@ function NodeCard(props: { node: OverviewNode; role: string; place: number; at: 
       {role !== 'voter' && (
         <g class="tag" transform={`translate(${size.width - tagWidth - 7} ${isLarge ? -9 : -12})`}>
           <rect width={tagWidth} height={18} rx={9} />
-          {role === 'leader' && <Crown x={isLarge ? 8 : 4.5} y={3.5} size={11} />}
-          {(isLarge || role !== 'leader') && (
-            <text x={tagWidth / 2 + (role === 'leader' ? 7 : 0)} y={9}>
+          {role === 'writer' && <Pencil x={isLarge ? 8 : 4.5} y={3.5} size={11} />}
+          {(isLarge || role !== 'writer') && (
+            <text x={tagWidth / 2 + (role === 'writer' ? 7 : 0)} y={9}>
               {labelText(role)}
             </text>
           )}
@@ -257,7 +257,7 @@ const edgeColumns: readonly Column<OverviewEdge>[] = [
   { title: 'Changes/s', kind: 'number', cell: (edge) => compactText(edge.changesPerSecond) },
 ];
 
-function Tables({ of: { nodes, edges, leader, sets } }: { readonly of: Overview }) {
+function Tables({ of: { nodes, edges, health, sets } }: { readonly of: Overview }) {
   const nodeColumns: readonly Column<OverviewNode>[] = [
     { title: 'Node', cell: ({ name }) => name },
     { title: 'Zone', wide: true, cell: ({ zone }) => zone },
@@ -269,7 +269,7 @@ function Tables({ of: { nodes, edges, leader, sets } }: { readonly of: Overview 
           },
         ]
       : []),
-    { title: 'Role', cell: (node) => labelText(roleOf(node, leader)) },
+    { title: 'Role', cell: (node) => labelText(roleOf(node, health)) },
     { title: 'Status', cell: (node) => stateBadge(nodeTone(node), node.status) },
     { title: 'Writes/s', kind: 'number', cell: (node) => compactText(node.writesPerSecond) },
   ];

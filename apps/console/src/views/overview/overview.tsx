@@ -1,9 +1,10 @@
 /** The cluster at a glance. It polls one API operation for the current state, and another for the charts. */
 import './overview.css';
 import type { Health, Overview } from '#client/index.ts';
+import { Command } from '../../parts/code.tsx';
 import { Loaded, Notice, toneIcons } from '../../parts/feedback.tsx';
 import { bytesText, compactText, countText, durationText, plural } from '../../parts/format.ts';
-import { Page, Stat, Stats } from '../../parts/layout.tsx';
+import { Card, Facts, Page, Stat, Stats } from '../../parts/layout.tsx';
 import { useLoad } from '../../state/load.ts';
 import { client, may } from '../../state/session.ts';
 import { FirstVisit } from '../tour/first-visit.tsx';
@@ -43,6 +44,7 @@ export function OverviewView() {
                 <TrafficCard nodes={now.nodes.map(({ name }) => name)} />
               </div>
             )}
+            {'ports' in now && <Addresses ports={now.ports} />}
             {now.health.searchMemory && <SearchMemory {...now.health.searchMemory} />}
           </>
         )}
@@ -98,7 +100,37 @@ function Sentence({ health, nodes }: { readonly health: Health; readonly nodes: 
   );
 }
 
-function KeyFigures({ of: { health, leader, nodes, edges, collections } }: { readonly of: Overview }) {
+/** A cluster without the SQL port or a leased collection needs no writer. */
+function writerText({ writer }: Health): string {
+  if (writer === undefined) return '';
+  if (writer.node === null) return ' · no writer';
+  return ` · ${writer.node} ${writer.open ? 'is the writer' : 'opens as the writer'}`;
+}
+
+function Addresses({ ports: { grpc, sql } }: Pick<Overview, 'ports'>) {
+  const { origin, hostname } = location;
+  return (
+    <Card
+      title="Connect"
+      description="The addresses of this gateway. Behind a proxy or in a container, the ports may differ."
+    >
+      <Facts
+        of={{
+          HTTP: <Command plain text={origin} />,
+          gRPC: <Command plain text={`${hostname}:${grpc}`} />,
+          SQL:
+            sql === null ? (
+              'The SQL port is closed. To open it, start the gateway with PGQUORUM_SQL_ROLES.'
+            ) : (
+              <Command plain text={`${hostname}:${sql}`} />
+            ),
+        }}
+      />
+    </Card>
+  );
+}
+
+function KeyFigures({ of: { health, nodes, edges, collections } }: { readonly of: Overview }) {
   const zones = new Set(nodes.map(({ zone }) => zone)).size;
   const running = edges.filter(({ state }) => state !== 'down');
   const lagMs = greatest(running.map(({ ms }) => ms));
@@ -113,7 +145,7 @@ function KeyFigures({ of: { health, leader, nodes, edges, collections } }: { rea
         label="Nodes up"
         value={`${health.healthyNodes} of ${health.totalNodes}`}
         tone={health.healthyNodes < health.totalNodes ? healthTones[health.status] : undefined}
-        hint={`${plural(zones, 'zone')} · ${leader === null ? 'no leader' : `${leader} leads`}`}
+        hint={`${plural(zones, 'zone')}${writerText(health)}`}
       />
       <Stat
         label="Writes"
