@@ -38,5 +38,6 @@ export default {
     '<rootDir>/.pgquorum/',
     '<rootDir>/.cache/',
     '<rootDir>/clients/',
+    '<rootDir>/scripts/site/',
   ],
 };
