@@ -1,4 +1,4 @@
-/** The first ten minutes of three users. Each test types the commands of one page, and expects what the page shows. */
+/** The first ten minutes of four users. Each test types the commands of one page, and expects what the page shows. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
@@ -72,6 +72,11 @@ test('a DBA joins two databases that are in use, and loses no row of either', as
     const { rows } = await withClient(withDatabase(superUrl, 'shop'), (client) => client.query(sums));
     expect(rows).toEqual([{ rows: 1101, price: 1100 * 10 + 20 * 2 + 25 }]);
   }
+});
+
+test('an application on the SQL port gets a missing key, and keeps its rows in a failover', async () => {
+  await using reader = await readerOf('docs/guides/before-the-port.md');
+  expect(await reader.follow()).toContain('pgquorum stopped');
 });
 
 test('an operator at night finds and mends a dead node, a refused change and a wrong delete', async () => {

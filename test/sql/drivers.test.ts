@@ -11,6 +11,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { run } from '#local-cluster/process.ts';
 import { mavenJars } from '#local-cluster/maven.ts';
+import { pgbouncerPath, startPgBouncer } from '#testing/pgbouncer.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { skipped } from '#testing/variables.ts';
@@ -81,6 +82,20 @@ async function linesOf(command: readonly string[], input = ''): Promise<string[]
   if ((await closed)[0] !== 0) throw new Error(`${command[0]} has failed:\n${lines.join('\n')}`);
   return lines;
 }
+
+(pgbouncerPath === undefined ? test.skip : test)(
+  'commits wait behind PgBouncer in transaction mode',
+  async () => {
+    await using bouncer = await startPgBouncer(plainUrl, 'transaction');
+    const script = String.raw`insert into docs (id) values ('pooled');
+    \warn committed pooled
+    begin; set local pgquorum.consistency = 'all'; insert into docs (id) values ('local'); commit;
+    \warn committed local
+  `;
+    const psql = [join(pgBin, 'psql'), '--no-psqlrc', '--quiet', bouncer.url];
+    expect(await linesOf(psql, script)).toEqual(['pooled: 1', 'local: 1']);
+  },
+);
 
 test('psql commits, and copies in both directions', async () => {
   const script = String.raw`call greet();
