@@ -3,12 +3,10 @@
  * The navigation is read from docs/README.md. `npm run docs` serves the site.
  */
 import { readFileSync } from 'node:fs';
-import { createRequire } from 'node:module';
-import { dirname, join, posix, relative } from 'node:path';
+import { join, posix, relative } from 'node:path';
 import { defineConfig } from 'vitepress';
 import { projectRoot } from '../../prepare.mjs';
 
-const here = dirname(import.meta.dirname);
 const textOf = (path) => readFileSync(join(projectRoot, path), 'utf8');
 const isPage = (path) => /^([A-Z]+|bench\/README|docs\/.*)\.md$/.test(path);
 const renamed = (path) => path.replace(/README\.md$/, 'index.md');
@@ -53,6 +51,16 @@ function drawDiagrams({ renderer: { rules } }) {
       : fence(tokens, at, ...rest);
 }
 
+/** Each page becomes a module that imports Vue. The pages lie outside this folder, and so would not find it. */
+const findVue = {
+  name: 'find-vue',
+  enforce: 'pre',
+  resolveId(id, _importer, { ssr }) {
+    if (!/^vue($|\/)/.test(id)) return null;
+    return ssr ? { id, external: true } : this.resolve(id, import.meta.filename);
+  },
+};
+
 export default defineConfig({
   title: 'pgquorum',
   description: 'Multi-master pgvector over stock PostgreSQL',
@@ -79,12 +87,7 @@ export default defineConfig({
     },
   },
   vite: {
-    // The pages lie outside this folder, and so do not find its packages.
-    resolve: {
-      alias: {
-        'vue/server-renderer': createRequire(join(here, 'package.json')).resolve('vue/server-renderer'),
-      },
-    },
+    plugins: [findVue],
     // Mermaid is large, but only pages with a diagram load it.
     build: { chunkSizeWarningLimit: 4000 },
   },
