@@ -12,6 +12,8 @@ const patienceMs = 2000;
 const erase = '\r\u001B[K';
 
 let isBarShown = false;
+/** The waits that this command has reported. */
+const said = new Set<string>();
 
 /** Call this before anything else is printed. The next update draws the bar again. */
 export function eraseBar(): void {
@@ -66,7 +68,6 @@ export class Progress implements Disposable {
 /** Says what a command waits for, once it has waited for two seconds. Says each thing once. */
 export class Wait implements Disposable {
   readonly #say: (what: string) => void;
-  readonly #said = new Set<string>();
   #what = '';
   #timer: Timer | undefined;
 
@@ -80,8 +81,8 @@ export class Wait implements Disposable {
     this.#timer ??= setTimer(() => {
       this.#timer = undefined;
       // A bar already shows that the command goes on.
-      if (isBarShown || this.#said.has(this.#what)) return;
-      this.#said.add(this.#what);
+      if (isBarShown || said.has(this.#what)) return;
+      said.add(this.#what);
       this.#say(this.#what);
     }, patienceMs);
     return this;

@@ -20,6 +20,9 @@ import { FacetsDialog } from './facets.tsx';
 
 const fieldsMax = 5;
 const tableColumnsMax = 8;
+/** A page ends early if its columns are this long, so that large values do not freeze the browser. */
+const pageLengthMax = 4_000_000;
+const secretNames = /password|secret|token|hash/i;
 
 type DialogName = 'add' | 'patch' | 'export' | 'count';
 
@@ -125,11 +128,13 @@ async function fullPage(
 ) {
   const request = { filter: readFilter(text), include: ['metadata', 'embedding', 'columns'] as const };
   let page: VectorPage = { items: [], nextCursor: wanted.cursor };
+  let length = 0;
   do {
     const limit = wanted.limit - page.items.length;
     const next = await client.vectors.list(name, { ...request, limit, cursor: page.nextCursor }, options);
     page = { ...next, items: [...page.items, ...next.items] };
-  } while (page.items.length < wanted.limit && page.nextCursor !== undefined);
+    length += valueText(next.items.map(({ columns }) => columns)).length;
+  } while (page.items.length < wanted.limit && page.nextCursor !== undefined && length < pageLengthMax);
   return { ...page, isFirst: wanted.cursor === undefined };
 }
 
@@ -174,10 +179,10 @@ function fieldColumns(
   max: number,
 ): Column<ListedVector>[] {
   const parts = rows.map((row) => row[part]);
-  // Fields with long texts come first, because they describe a row best. Those without any value come last.
+  // Fields with long texts come first, because they describe a row best. Empty ones and secrets come last.
   const rankOf = (field: string): number => {
     const value = parts.map((fields) => fieldOf(fields, field)).find((found) => found != null);
-    if (value === undefined) return -1;
+    if (value === undefined || secretNames.test(field)) return -1;
     return typeof value === 'string' ? Math.min(2, Math.ceil(value.length / 16)) : 0;
   };
   return fieldNames(parts.map((metadata) => ({ metadata })))

@@ -114,7 +114,7 @@ export async function whileQuiesced<T>(
   try {
     result = await quiesce(run, (permit) => work(Object.assign(permit, { schemaNode: node, closed })));
   } finally {
-    begin(`${closed.join(', ')} to catch up and open`);
+    begin('the other nodes to catch up and open');
     stillClosed = await endQuiesce(run, options);
   }
   const keyless = (await ifUp(cluster, run.origin, keylessOn)) ?? [];
