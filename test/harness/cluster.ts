@@ -196,6 +196,8 @@ export class Cluster implements AsyncDisposable {
   places: readonly number[];
   /** The indexes of the learners that `addLearner` has added. They are not among the `places`. */
   learners: readonly number[] = [];
+  /** Faults choose among `replicators`, so those of the learners are kept apart. */
+  readonly learnerReplicators: Program[] = [];
   /** The initial nodes with their node numbers, in the form that the functions of libs/core expect. */
   numbered: readonly ClusterNode[] = [];
   readonly replicators: Program[] = [];

@@ -2,7 +2,6 @@
 import { expect } from '@jest/globals';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from './cluster.ts';
-import type { Program } from './program.ts';
 import { surely } from './run.ts';
 
 /** Demotes or promotes a node, and waits until each gateway knows its new role. */
@@ -16,8 +15,8 @@ export async function changeRole(cluster: Cluster, place: number, role: 'voter' 
     await eventually('the cluster is stable', () => cluster.client(at).cluster.waitForStable(), longWait);
 }
 
-/** Adds a spare database as a learner, and returns its replicator. Users must not write there, so it gets no place. */
-export async function addLearner(cluster: Cluster, place: number): Promise<Program> {
+/** Adds a spare database as a learner, with a replicator. Users must not write there, so it gets no place. */
+export async function addLearner(cluster: Cluster, place: number): Promise<void> {
   const { name, url, zone } = cluster.address(place);
   const { job } = await surely(`${name} begins to join`, () =>
     cluster.client().cluster.addLearner({ name, url, zone }),
@@ -32,5 +31,5 @@ export async function addLearner(cluster: Cluster, place: number): Promise<Progr
   await replicator.start();
   expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
   cluster.learners = [...cluster.learners, place];
-  return replicator;
+  cluster.learnerReplicators.push(replicator);
 }

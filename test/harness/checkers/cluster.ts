@@ -107,7 +107,7 @@ export const programsStopInOrder: Checker = async (run) => {
       (await cluster.everywhere(`${ownSessionsSql} and wait_event = 'PgSleep'`)).flat().length === 0,
     longWait,
   );
-  for (const programs of [cluster.gateways, cluster.replicators])
+  for (const programs of [cluster.gateways, [...cluster.replicators, ...cluster.learnerReplicators]])
     await Promise.all(programs.map((program) => program.stop()));
   await noRows(cluster, 'no connection is left', ownSessionsSql);
   await logsShowNoBug(run);
@@ -125,7 +125,9 @@ const logsShowNoBug: Checker = ({ cluster }) => {
     /^(?!\{"level":|reached failpoint).|"type":"(Type|Range|Reference)Error"|"msg":"request failed"|^\{"level":60/;
   const crash = /PANIC|terminated by signal (?!9\b)/;
   expect([
-    ...[...cluster.gateways, ...cluster.replicators].flatMap(({ name, log }) => matching(name, log, mistake)),
+    ...[...cluster.gateways, ...cluster.replicators, ...cluster.learnerReplicators].flatMap(({ name, log }) =>
+      matching(name, log, mistake),
+    ),
     ...cluster.servers.flatMap(({ name, logFile }) => matching(name, readFileSync(logFile, 'utf8'), crash)),
     ...[...cluster.servers, ...cluster.ownBrokers].flatMap(({ isRunning }) =>
       isRunning ? [] : 'a server has ended',
