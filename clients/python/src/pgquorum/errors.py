@@ -388,7 +388,7 @@ class LastNode(PgquorumError):
 
 class TooFewNodes(PgquorumError):
     """Too few full nodes would remain for a collection. A learner holds no shard, and counts as no copy. First add
-    or promote another node, or lower these numbers with `pgquorum collections change`.
+    or promote another node, or lower these numbers with `pgquorum collections change <collection>`.
     """
 
     code = "too_few_nodes"

@@ -404,7 +404,7 @@ export const errorCodes = {
     false,
     'Too few full nodes would remain for a collection',
     'A learner holds no shard, and counts as no copy. First add or promote another node, or lower these numbers with ' +
-      '`pgquorum collections change`.',
+      '`pgquorum collections change <collection>`.',
   ),
   rebalance_running: entry(
     409,
