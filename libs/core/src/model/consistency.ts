@@ -48,7 +48,7 @@ export const strongest = (candidates: readonly Consistency[]): Consistency | und
 export const weakest = (reached: readonly Consistency[]): Consistency | undefined =>
   levels.find((level) => reached.includes(level));
 
-/** What a write asks for beside its level: to be on this many replicas, and in this many zones. Default: 1. */
+/** A write waits until it is on this many replicas, in this many zones, and at its level. Both default to 1. */
 export interface Demand {
   readonly copies?: number | undefined;
   readonly zones?: number | undefined;

@@ -9,7 +9,7 @@ import { pause } from '../platform/runtime.ts';
 import { isNodeFailure } from '../postgres/classify.ts';
 import { deadlineIn, isOver, remainingMs, type Deadline } from '../postgres/deadline.ts';
 import { roundTripMs, sessionTimeoutMs } from '../postgres/timeouts.ts';
-import { presentNodes, type NodeTopology } from '../topology/index.ts';
+import { nodeNamed, type NodeTopology } from '../topology/index.ts';
 import type { Freshness } from './freshness.ts';
 
 /** How a request uses a collection. */
@@ -91,8 +91,8 @@ export function inOrderOf<N extends RoutedNode>(
 
 /** The topology decides, so that all processes agree. The settings count only until a node has reported it. */
 export function zonesIn(nodes: RoutedNodes): ZoneOf {
-  const zones = new Map(presentNodes(nodes.topology).map(({ name, zone }) => [name, zone]));
-  return (name) => zones.get(name) ?? nodes.byName(name)?.address.zone;
+  const { topology } = nodes;
+  return (name) => nodeNamed(topology, name)?.zone ?? nodes.byName(name)?.address.zone;
 }
 
 /** The round trip to the node. Prefers the time of the last probe, which is the most recent measurement. */

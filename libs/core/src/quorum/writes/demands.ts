@@ -15,10 +15,11 @@ import {
   type ReplicaLists,
 } from '../../model/consistency.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { everyNode } from '../replica/expected-topology.ts';
 
 export interface DemandContext {
   readonly collection: CollectionRow;
-  /** What the request names. The collection has the defaults. */
+  /** The request sets these numbers. If it leaves one out, the collection's number applies. */
   readonly demand?: Demand | undefined;
 }
 
@@ -53,6 +54,6 @@ export function checkDefinedDemand(name: string, definition: CollectionDefinitio
   const shortfall =
     Math.max(copies, zones) > replicationFactor
       ? `${replicationFactor} of the ${copies > replicationFactor ? `${copies} copies` : `${zones} zones`}`
-      : shortfallOfAll(definition, [nodes.counted.map((node) => node.name)], zonesIn(nodes));
+      : shortfallOfAll(definition, everyNode(nodes), zonesIn(nodes));
   if (shortfall !== null) throw demandImpossible(name, shortfall);
 }

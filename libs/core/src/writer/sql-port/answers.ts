@@ -54,7 +54,7 @@ export class Answers {
   #tail = 0;
   #tailHasResults = false;
   #isBetweenFrames = true;
-  /** What the writes need that no hold covers yet. */
+  /** Triggers have reported this level and demand in the current transaction. Its hold will wait for them. */
   #need = nothing;
   #hasShards = false;
   /** How many ReadyForQuery messages the server owes. The first one ends the login. */

@@ -36,7 +36,7 @@ import { edgesIndexSql } from '../../replication/apply/reached.ts';
 import { beatSql, expediteEveryMs, expediteSql } from '../../replication/index.pg.ts';
 import { ControlConnections, readTopology } from '../../topology/index.pg.ts';
 import type { Nodes } from '../../nodes/index.pg.ts';
-import { countedNodes, presentNodes, replicaSetsOf, type Topology } from '../../topology/index.ts';
+import { countedNodes, nodeNamed, replicaSetsOf, type Topology } from '../../topology/index.ts';
 import { majority, NearPeers, needText, Tickets, type Round } from './tickets.ts';
 
 export interface ReplicaWaitsOptions {
@@ -445,8 +445,7 @@ export class ReplicaWaits implements AsyncDisposable {
     const sets = ignoresShards
       ? [countedNodes(topology).map(({ name }) => name)]
       : replicaSetsOf(topology, node.name);
-    const zones = new Map(presentNodes(topology).map(({ name, zone }) => [name, zone]));
-    this.#tickets.useSets(topology.index, sets, (name) => zones.get(name));
+    this.#tickets.useSets(topology.index, sets, (name) => nodeNamed(topology, name)?.zone);
   }
 
   /** SQL has refused such a demand before the commit, unless the cluster has become smaller since. */
