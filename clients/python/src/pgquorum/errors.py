@@ -381,14 +381,14 @@ class DiscoveryFailed(PgquorumError):
 
 
 class LastNode(PgquorumError):
-    """The last node cannot be removed. No node would take writes. First add another node, or promote a learner."""
+    """The last node cannot be removed. No node would take writes. Add another node first, or promote a learner."""
 
     code = "last_node"
 
 
 class TooFewNodes(PgquorumError):
-    """Too few full nodes would remain for a collection. A learner holds no shard, and counts as no copy. First add
-    or promote another node, or lower these numbers with `pgquorum collections change <collection>`.
+    """Too few full nodes would remain for a collection. A learner holds no shard, and counts as no copy. Add or
+    promote another node first, or lower these numbers with `pgquorum collections change <collection>`.
     """
 
     code = "too_few_nodes"

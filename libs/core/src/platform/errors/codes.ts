@@ -396,14 +396,14 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'The last node cannot be removed',
-    'No node would take writes. First add another node, or promote a learner.',
+    'No node would take writes. Add another node first, or promote a learner.',
   ),
   too_few_nodes: entry(
     409,
     'FAILED_PRECONDITION',
     false,
     'Too few full nodes would remain for a collection',
-    'A learner holds no shard, and counts as no copy. First add or promote another node, or lower these numbers with ' +
+    'A learner holds no shard, and counts as no copy. Add or promote another node first, or lower these numbers with ' +
       '`pgquorum collections change <collection>`.',
   ),
   rebalance_running: entry(
