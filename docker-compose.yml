@@ -1,5 +1,5 @@
 # A whole cluster on one machine: four nodes, Kafka, a replicator for each node, and a gateway with the console and the
-# SQL port. docs/start/compose.md shows how to use it.
+# SQL port. docs/start/installing.md#docker-compose shows how to use it.
 #
 #   docker compose up --wait
 #   docker compose run --rm secrets show

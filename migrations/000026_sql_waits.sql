@@ -1,4 +1,4 @@
--- Waiting for other nodes in SQL: docs/guides/durable-commits.md.
+-- Waiting for other nodes in SQL: docs/guides/sql-port.md#durable-commits.
 --
 -- A session that waits for replicas draws a ticket. The replicator of the node reads the last ticket, and then takes a
 -- barrier in the WAL. When enough replicas have stored the log up to the barrier, it stores the ticket in the sequence

@@ -1,4 +1,4 @@
--- Local tables: docs/guides/local-tables.md.
+-- Local tables: docs/guides/attaching.md#tables-that-are-not-replicated.
 --
 -- Nothing here waits for the lock of a table. A table that is locked is left for the next round of housekeeping.
 

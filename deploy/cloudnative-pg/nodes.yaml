@@ -1,4 +1,4 @@
-# Three nodes, each a Cluster of CloudNativePG with a primary and a standby. See docs/operating/patroni.md.
+# Three nodes, each a Cluster of CloudNativePG with a primary and a standby. See docs/operating/deploying.md.
 #
 # The operator's default image has pgvector. For production, pin an image with `imageName`.
 apiVersion: v1

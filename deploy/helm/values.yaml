@@ -1,4 +1,4 @@
-# docs/operating/kubernetes.md explains these values. None of them holds a secret: they only name Secrets.
+# docs/operating/deploying.md#kubernetes explains these values. None of them holds a secret: they only name Secrets.
 
 image:
   # Required. Build the Dockerfile, and push the image to your registry.
@@ -48,7 +48,7 @@ gateway:
   service:
     type: ClusterIP
     annotations: {}
-  # The SQL port, with a Service of its own. See docs/guides/sql-port.md.
+  # The SQL port, with a Service of its own. See docs/guides/sql-port.md#one-address-for-sql.
   sql:
     # The roles that may log in. Without any, the port is closed. It needs tlsSecret.
     roles: []
@@ -116,7 +116,7 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
 
-# See docs/operating/monitoring.md.
+# See docs/operating/monitoring.md#alerts-and-the-dashboard.
 monitoring:
   # The labels by which your Prometheus selects PodMonitors and rules.
   labels: {}

@@ -1,5 +1,5 @@
 #!/bin/sh
-# A callback for Patroni's on_start and on_role_change. See docs/operating/patroni.md.
+# A callback for Patroni's on_start and on_role_change. See docs/operating/deploying.md#patroni-and-cloudnativepg.
 #
 # A former primary still has the slots of pgquorum. Nobody reads them there, so they keep WAL, and they are in the way
 # of the copies that Postgres synchronizes from the new primary. This script drops them. It does nothing on a primary.

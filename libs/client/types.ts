@@ -2297,7 +2297,7 @@ export interface BackupScheduleRequest {
   readonly verify?: 'off' | 'files' | 'restore';
 }
 
-/** docs/guides/changes.md describes the other fields. */
+/** docs/guides/changes.md#the-stream-of-changes describes the other fields. */
 export interface ChangeData {
   readonly id: string;
   readonly op: 'upsert' | 'delete' | 'conflict';

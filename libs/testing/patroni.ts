@@ -1,5 +1,5 @@
 /**
- * A node whose two servers are managed by the real Patroni, configured as in docs/operating/patroni.md. Patroni's own
+ * A node whose two servers are managed by the real Patroni, configured as in docs/operating/deploying.md. Patroni's own
  * Raft controller takes the place of etcd.
  */
 import { copyFileSync, mkdirSync, mkdtempSync, realpathSync, rmSync, writeFileSync } from 'node:fs';

@@ -1,14 +1,12 @@
 /** Tests the MCP endpoint for AI agents, with the client of the official SDK. */
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/client';
 import { makeTools } from '#api/tools.ts';
 import { digestOf } from '#core/platform/access/api-key.ts';
-import { projectRoot } from '#core/platform/config/project-root.ts';
 import { allOperations } from '#testing/operations.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
+import { manual } from '../documents/manual.ts';
 
 const grants = {
   admin: '*',
@@ -213,7 +211,7 @@ test('a request for notifications ends, so that it does not keep its slot', asyn
 });
 
 test('the guide lists the tools, and their schemas need no references', () => {
-  const guide = readFileSync(join(projectRoot, 'docs/guides/agents.md'), 'utf8');
+  const guide = manual('docs/guides/clients.md#agents');
   const listed = [...guide.matchAll(/^- `(read|write)`.*(\n .*)*/gm)].flatMap(([item, mode]) =>
     [...item.matchAll(/`(\w+)` \(`(\w+)`\)/g)].map(([, name, id]) => `${name} ${id} ${mode}`),
   );

@@ -1,8 +1,5 @@
 /** Custom resolvers on three nodes. The primary of a shard resolves conflicts, and all nodes must agree. */
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
@@ -19,6 +16,7 @@ import {
   startResolving,
 } from './resolving.ts';
 import { primaryOfName } from '../support/primaries.ts';
+import { manual } from '../documents/manual.ts';
 
 const mergeFunction = (
   greeting: string,
@@ -138,7 +136,7 @@ describe('a resolver that does not exist', () => {
 });
 
 test('the resolver of the manual keeps the tags of both rows', async () => {
-  const page = readFileSync(join(projectRoot, 'docs/guides/resolvers.md'), 'utf8');
+  const page = manual('docs/concepts/conflicts.md#custom-resolvers');
   await cluster.everywhere(/```sql([^`]+)```/.exec(page)![1]!);
   await createResolved(cluster, 'documented', 'sql:public.unite_tags');
   await race(cluster, 'documented', 'k', ['a', 'b']);

@@ -1,4 +1,4 @@
-/** Runs docker-compose.yml as docs/start/compose.md describes it, without a variable for any secret. */
+/** Runs docker-compose.yml as docs/start/installing.md describes it, without a variable for any secret. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';

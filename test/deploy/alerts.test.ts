@@ -5,6 +5,7 @@ import { describe, expect, test } from '@jest/globals';
 import { problemCodes } from '#core/health/problems/problem.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { alertsIn, available, deployPath, outputOf, rules, rulesPath } from './tools.ts';
+import { manual } from '../documents/manual.ts';
 
 const alerts = alertsIn(rules);
 const unitTests = join(projectRoot, 'test/deploy/alerts.yaml');
@@ -50,9 +51,10 @@ test('every alert links to a page and a heading that exist', () => {
 });
 
 test('the page lists every alert with its severity and its link', () => {
-  const page = readFileSync(join(projectRoot, 'docs/operating/monitoring.md'), 'utf8');
+  const page = manual('docs/operating/monitoring.md#alerts-and-the-dashboard');
   const listed = [...page.matchAll(/^\| \[(\w+)\]\((.+?)\) \| (\w+) \|/gm)].map(
-    ([, name, link, severity]) => `Pgquorum${name} ${severity} ${join('docs/operating', link!)}`,
+    ([, name, link, severity]) =>
+      `Pgquorum${name} ${severity} ${join('docs/operating', link!.replace(/^#/, 'monitoring.md#'))}`,
   );
   expect(listed.toSorted()).toEqual(
     alerts.map((rule) => `${rule.alert} ${rule.labels.severity} ${rule.annotations.runbook_url}`).toSorted(),

@@ -149,7 +149,7 @@ tests:
             exp_annotations:
               summary: Node n3 of cluster a has the problem node_disk_full (disk_full).
               description: Reported by g.
-              runbook_url: docs/operating/health.md#problems
+              runbook_url: docs/operating/monitoring.md#problems
       - eval_time: 2m
         alertname: PgquorumNodeFailed
         exp_alerts:
@@ -236,7 +236,7 @@ tests:
             exp_annotations:
               summary: 'Requests to cluster a fail. too_few_voters (connection). n2: node_unreachable (connection).'
               description: 'In 8 shards of docs, writes fail. '
-              runbook_url: docs/operating/health.md#what-does-not-work-now
+              runbook_url: docs/operating/monitoring.md#what-does-not-work-now
 
   - name: lost writes alert at once, and once for each table that does not tolerate them
     interval: 1m
@@ -277,7 +277,7 @@ tests:
             exp_annotations:
               summary: Cluster a has rows in tables that are not replicated, which a failover loses.
               description: The command pgquorum status names them, and says how to repair each one.
-              runbook_url: docs/guides/local-tables.md
+              runbook_url: docs/guides/attaching.md#tables-that-are-not-replicated
       - { eval_time: 13m, alertname: PgquorumProblem, exp_alerts: [] }
       - { eval_time: 14m, alertname: PgquorumLocalData, exp_alerts: [] }
 
@@ -444,7 +444,7 @@ tests:
           - exp_labels: { cluster: a, collection: docs, severity: warning }
             exp_annotations:
               summary: Verification found rows of docs that differed between nodes.
-              runbook_url: docs/operating/verify.md#all-the-time
+              runbook_url: docs/operating/repair.md#all-the-time
       - { eval_time: 63m, alertname: PgquorumDifferencesFound, exp_alerts: [] }
       - eval_time: 80m
         alertname: PgquorumDifferencesFound
@@ -452,7 +452,7 @@ tests:
           - exp_labels: { cluster: a, collection: docs, severity: warning }
             exp_annotations:
               summary: Verification found rows of docs that differed between nodes.
-              runbook_url: docs/operating/verify.md#all-the-time
+              runbook_url: docs/operating/repair.md#all-the-time
 
   - name: resolver_failures_total alerts for an hour after its first value, and after it rises
     interval: 1m
@@ -467,7 +467,7 @@ tests:
           - exp_labels: { cluster: a, collection: docs, severity: warning }
             exp_annotations:
               summary: The resolver of docs has failed, and conflicts stay open.
-              runbook_url: docs/guides/resolvers.md#when-it-fails
+              runbook_url: docs/concepts/conflicts.md#when-it-fails
       - { eval_time: 63m, alertname: PgquorumResolverFails, exp_alerts: [] }
       - eval_time: 80m
         alertname: PgquorumResolverFails
@@ -475,4 +475,4 @@ tests:
           - exp_labels: { cluster: a, collection: docs, severity: warning }
             exp_annotations:
               summary: The resolver of docs has failed, and conflicts stay open.
-              runbook_url: docs/guides/resolvers.md#when-it-fails
+              runbook_url: docs/concepts/conflicts.md#when-it-fails

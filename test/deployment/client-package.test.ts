@@ -86,7 +86,7 @@ test('the store for LangChain.js does what its guide says, and works with a mode
     devDependencies: Record<string, string>;
   };
   await install(`@langchain/core@${devDependencies['@langchain/core']}`);
-  const guide = await example('docs/guides/langchain.md', 0);
+  const guide = example('docs/guides/clients.md#langchainjs', 0);
   expect(await printed(guide.code)).toEqual(guide.expected);
   const program = `import { PgquorumClient } from '@pgquorum/client';
     import { embedderOfCollection, PgquorumVectorStore } from '@pgquorum/client/langchain';

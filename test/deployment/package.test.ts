@@ -96,7 +96,7 @@ test('it has the files for deployments, and the documents that its code and its 
   const named = paths
     .filter((path) => /^(dist\/(apps|libs)|deploy|migrations)\//.test(path))
     .flatMap((path) => readFileSync(join(installed, path), 'utf8').match(document) ?? []);
-  expect(named).toContain('docs/operating/health.md');
+  expect(named).toContain('docs/operating/monitoring.md');
   expect([...new Set(named), 'deploy/helm/Chart.yaml'].filter((path) => !paths.includes(path))).toEqual([]);
 });
 

@@ -22,7 +22,7 @@ test.each([
   ['streams and long work', 3, 2],
   ['leases', 4, 2],
 ])('the example of %s prints what its comments say', async (_name, place, atLeast) => {
-  const { code, expected } = await example('docs/guides/typescript.md', place);
+  const { code, expected } = example('docs/guides/clients.md#typescript', place);
   expect(expected.length).toBeGreaterThanOrEqual(atLeast);
   const env = { GATEWAY_URL: cluster.gateways[0]!.url, API_KEY: key };
   expect(await print(code, env)).toEqual(expected);
@@ -32,7 +32,7 @@ test.each([
   ['a document and its chunks', 0],
   ['a transfer', 1],
 ])('the example of %s in a transaction prints what its comments say', async (_name, place) => {
-  const { code, expected } = await example('docs/guides/transactions.md', place);
+  const { code, expected } = example('docs/guides/transactions.md#transactions', place);
   expect(expected).toHaveLength(3);
   const env = { GATEWAY_URL: cluster.gateways[0]!.url, API_KEY: key };
   expect(await print(code, env)).toEqual(expected);

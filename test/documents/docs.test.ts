@@ -24,6 +24,7 @@ import { pythonFiles } from '#api/generate/python.ts';
 import { features } from '#features/index.ts';
 import { counterTriggers, plainTriggers } from './trigger-examples.ts';
 import { isProduct } from '../tidy/rooms.ts';
+import { manual } from './manual.ts';
 
 const protoFolder = 'libs/core/proto/';
 const protos = protoFiles(
@@ -143,6 +144,6 @@ test('the page of the metrics names every metric', () => {
 });
 
 test('the page of health names every problem and every cause', () => {
-  const text = page('docs/operating/health.md');
+  const text = manual('docs/operating/monitoring.md#health');
   expect([...problemCodes, ...causes].filter((code) => !text.includes(`\`${code}\``))).toEqual([]);
 });

@@ -1,8 +1,9 @@
 /** Runs the examples of the documentation. They must print what their comments say. */
 import { execFile } from 'node:child_process';
-import { readFile, rm, writeFile } from 'node:fs/promises';
+import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
+import { manual } from './manual.ts';
 
 const root = join(import.meta.dirname, '../..');
 
@@ -13,8 +14,8 @@ export interface Example {
 }
 
 /** Returns the example with this index on a page. */
-export async function example(page: string, place: number): Promise<Example> {
-  const text = await readFile(join(root, page), 'utf8');
+export function example(page: string, place: number): Example {
+  const text = manual(page);
   const code = [...text.matchAll(/```js\n([\s\S]*?)```/g)][place]![1]!;
   const lines = code.split('\n');
   const expected = lines

@@ -13,10 +13,11 @@ import { wheelBinDir } from '#local-cluster/wheel.ts';
 import { program } from '../cli/run.ts';
 import { startCluster, type ClusterOptions } from '../harness/cluster.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
+import { manual } from './manual.ts';
 
 const page = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
 export const firstSteps = page('docs/start/first-steps.md');
-export const pythonGuide = page('docs/guides/python.md');
+export const pythonGuide = manual('docs/guides/clients.md#python');
 
 const run = promisify(execFile);
 /** Uses the psql of this machine, or else the one that comes with the embedded nodes. */

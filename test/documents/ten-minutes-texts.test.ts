@@ -32,7 +32,7 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
         'npx pgquorum': 'pgquorum',
       });
       // The model needs minutes for the whole manual.
-      for (const part of isLong ? [''] : ['guides/import-export.md', 'guides/aliases.md', 'README.md'])
+      for (const part of isLong ? [''] : ['guides/collections.md', 'concepts/shards.md', 'README.md'])
         cpSync(join(projectRoot, 'docs', part), join(reader.folder, 'docs', part), { recursive: true });
       const others = texts.filter(({ text }) => !/director|folder|tree/i.test(text));
       writeFileSync(

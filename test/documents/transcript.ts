@@ -5,13 +5,14 @@
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
-import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
+import { manual } from './manual.ts';
 
 interface Step {
   readonly command: string;
@@ -63,7 +64,7 @@ export async function readerOf(
 ): Promise<Reader> {
   const page = Object.entries(places).reduce(
     (text, [theirs, ours]) => text.replaceAll(theirs, ours),
-    readFileSync(join(projectRoot, path), 'utf8'),
+    manual(path),
   );
   const steps = stepsOf(page);
   const shell = new Shell((await testInstallation(18)).folder, settings);

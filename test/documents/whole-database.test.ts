@@ -56,7 +56,11 @@ const rowsOn = (server: TestServer) =>
     const hosts = servers.map(({ port }, at) => [`@db${at + 1}/`, `@127.0.0.1:${port}/`] as const);
     // The pg_dump of this machine may be older than the servers.
     const programs = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder };
-    await using reader = await readerOf('docs/guides/whole-database.md', Object.fromEntries(hosts), programs);
+    await using reader = await readerOf(
+      'docs/guides/attaching.md#a-whole-database',
+      Object.fromEntries(hosts),
+      programs,
+    );
     for (const [at, { superUrl }] of servers.entries())
       writeFileSync(join(reader.folder, `db${at + 1}.url`), superUrl);
     await reader.follow('pgquorum init');

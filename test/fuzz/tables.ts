@@ -2,7 +2,7 @@
  * Random tables of an application. Pure.
  *
  * Tables that refer to each other form a family. Constraints across rows cannot be guaranteed if several nodes are
- * written at once (docs/guides/existing-tables.md). So a family with such constraints is written on one node only, and
+ * written at once (docs/guides/attaching.md). So a family with such constraints is written on one node only, and
  * replication must never set one of its rows aside. All other families are written on every node.
  */
 import type { Choice } from '../harness/choice.ts';

@@ -1,4 +1,4 @@
-/** Follows the procedure of docs/operating/own-backups.md for physical backups, while users write on all nodes. */
+/** Follows the procedure of docs/operating/backups.md for physical backups, while users write on all nodes. */
 import { rmSync } from 'node:fs';
 import { join, dirname } from 'node:path';
 import { expect, test } from '@jest/globals';

@@ -1,8 +1,7 @@
 /**
- * Follows docs/operating/managed.md on local servers that imitate the rights of each provider, and compares the page's
- * tables with what happens. No real provider is used.
+ * Follows docs/operating/deploying.md on local servers that imitate the rights of each provider, and compares the
+ * page's tables with what happens. No real provider is used.
  */
-import { readFileSync } from 'node:fs';
 import { expect, test } from '@jest/globals';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { inspectNodes } from '#core/membership/preflight/preflight.pg.ts';
@@ -16,8 +15,9 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { ManagedServer, providerNames, type ProviderName } from './managed/providers.ts';
+import { manual } from '../documents/manual.ts';
 
-const page = readFileSync(new URL('../../docs/operating/managed.md', import.meta.url), 'utf8');
+const page = manual('docs/operating/deploying.md#managed-postgres');
 
 function claimsOf(provider: ProviderName) {
   const [setup, works] = page

@@ -1,9 +1,9 @@
-/** Reads docs/operating/footprint.md, for the tests that compare it with the product. */
+/** Reads docs/reference/footprint.md, for the tests that compare it with the product. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 
-const page = readFileSync(join(projectRoot, 'docs/operating/footprint.md'), 'utf8');
+const page = readFileSync(join(projectRoot, 'docs/reference/footprint.md'), 'utf8');
 
 const section = (heading: string): string => page.split(`\n## ${heading}\n`)[1]!.split('\n## ')[0]!;
 const codeIn = (text: string): string[] => [...text.matchAll(/`([^`]+)`/g)].map(([, code]) => code!);

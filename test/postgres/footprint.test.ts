@@ -1,5 +1,5 @@
 /**
- * Compares docs/operating/footprint.md with the formulas and names in the code. running-footprint.test.ts
+ * Compares docs/reference/footprint.md with the formulas and names in the code. running-footprint.test.ts
  * compares it with a running cluster.
  */
 import { globSync, readFileSync } from 'node:fs';

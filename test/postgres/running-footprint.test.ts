@@ -1,6 +1,6 @@
 /**
  * Runs ordinary work on dedicated servers, from the first start to the last stop. Then checks what their administrator
- * would see: the log, the catalog, the slots and the connections. "The page" is docs/operating/footprint.md.
+ * would see: the log, the catalog, the slots and the connections. "The page" is docs/reference/footprint.md.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,7 +1,5 @@
 /** pgquorum.await_replicas between regions: what it costs, the examples of its guide, and the loss of a node. */
 import { execFile } from 'node:child_process';
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
@@ -15,12 +13,13 @@ import { blocksIn } from '../documents/readme-cluster.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { frameworkPackages } from '../schemas/application.ts';
 import { roundTrips, scale, startRegions, type RegionalCluster } from './distances.ts';
+import { manual } from '../documents/manual.ts';
 
 const python = await pythonWith('migrations', frameworkPackages);
 if (python.kind === 'unavailable') process.stderr.write(`skipped: the waits of Python (${python.reason})\n`);
 const logs = await changeLogs(['kafka']);
 
-const guide = readFileSync(join(projectRoot, 'docs/guides/durable-commits.md'), 'utf8');
+const guide = manual('docs/guides/sql-port.md#durable-commits');
 const insertSql = `insert into docs (id, embedding) values ($1, '[1,2,3]')`;
 const awaitSql = 'call pgquorum.await_replicas($1, 120000)';
 

@@ -115,10 +115,10 @@ export function pageOf(results: readonly Result[], plays: readonly Play[], versi
 
 A statement that an owner may run on Postgres is replicated, refused before it commits, or reported as local. The
 regression suites of Postgres and pgvector judge that rule. Each file is played through
-[the SQL port](../guides/sql-port.md) of three nodes, and on one plain Postgres. \`npm run regress\`
+[the SQL port](../guides/sql-port.md#one-address-for-sql) of three nodes, and on one plain Postgres. \`npm run regress\`
 [writes this page](../internals/testing.md#postgress-own-suite).
 
-pgquorum's role has \`bypassrls\`, as [forced row-level security](../operating/schema-changes.md#row-level-security)
+pgquorum's role has \`bypassrls\`, as [forced row-level security](../guides/schema-changes.md#row-level-security)
 requires.
 
 ## Equal statements

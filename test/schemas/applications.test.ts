@@ -1,6 +1,6 @@
 /**
  * Unchanged applications from their packages run their migrations once, from an empty database, while all nodes take
- * writes. The commands are those of docs/guides/migrations.md.
+ * writes. The commands are those of docs/guides/schema-changes.md#migrations.
  */
 import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';

@@ -1,15 +1,13 @@
 /** Columns are renamed and converted while two regions write: by a replicated schema change, and by hand. */
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.ts';
 import { hasCondition } from '#core/postgres/sqlstate.ts';
 import { eventually } from '#testing/wait.ts';
 import { runCli } from '../cli/run.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attachTable, openConflicts } from '../merging/tables.ts';
 import { asApp, quietly, startApplication } from './application.ts';
+import { manual } from '../documents/manual.ts';
 
 const options = { count: 2, regions: true } as const;
 const columns = 'id int primary key, title text, status text, balance int not null, price numeric(10,2)';
@@ -85,7 +83,7 @@ test('the procedure by hand in the manual loses none either', async () => {
     rows,
     conflicts: { counters: ['balance'], merge: 'columns' },
   });
-  const page = readFileSync(join(projectRoot, 'docs/operating/tables.md'), 'utf8');
+  const page = manual('docs/operating/repair.md#trouble-with-a-table');
   const lines = /```sh\nset -e\n([^]*?)\n```/.exec(page)![1]!.split('\n');
   const env = { PGQUORUM_URL: cluster.gateways[0]!.url };
   await expectNoLossDuring(cluster, async () => {

@@ -163,7 +163,7 @@ test('a dump is restored through the port, although it fills its tables before i
   );
   await untilReported('public.note n1');
 
-  // The recipe of docs/operating/own-backups.md leaves out the trigger that warns.
+  // The recipe of docs/operating/backups.md#your-own-backup-tools leaves out the trigger that warns.
   await session.query('drop table book, author, note');
   await throughPort(
     cluster,

@@ -1,4 +1,4 @@
-/** The pg_dump of an application whose role owns the database, with the commands of docs/operating/own-backups.md. */
+/** The pg_dump of an application whose role owns the database, with the commands of docs/operating/backups.md. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { reconcileDumpRights } from '#core/tables/dump-rights.pg.ts';

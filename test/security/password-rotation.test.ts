@@ -1,4 +1,4 @@
-/** The passwords of the nodes change while the programs run, as docs/operating/secrets.md describes. */
+/** The passwords of the nodes change while the programs run, as docs/operating/security.md describes. */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';

@@ -62,7 +62,7 @@ export async function configure(
   await query({ url: server.superUrl }, 'select pg_reload_conf()');
 }
 
-/** The settings of docs/operating/postgres-upgrades.md. */
+/** The settings of docs/operating/upgrades.md#upgrades-and-failovers-of-postgres. */
 export const onStandby = { hot_standby_feedback: 'on', sync_replication_slots: 'on' };
 export const onPrimary = { synchronous_standby_names: 'standby1', synchronized_standby_slots: 'standby1' };
 

@@ -1,6 +1,7 @@
 /**
- * The libraries of docs/guides/applications.md, on three nodes that are 150 ms apart. Each step runs once on each node,
- * and always on another node than the step before it. Run this with `npm run soak:applications -- -t 'at run time'`.
+ * The libraries of docs/guides/before-the-port.md, on three nodes that are 150 ms apart. Each step runs once on each
+ * node, and always on another node than the step before it. Run this with `npm run soak:applications -- -t 'at run
+ * time'`.
  */
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';

@@ -1,5 +1,5 @@
 /**
- * Real applications on nodes that are 150 ms apart, with the commands of docs/guides/applications.md. This takes an
+ * Real applications on nodes that are 150 ms apart, with the commands of docs/guides/before-the-port.md. This takes an
  * hour, so it runs with `npm run soak:applications`. The statements that once failed here are small cases in
  * test/schemas/foreign-statements.test.ts.
  */

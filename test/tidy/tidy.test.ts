@@ -15,6 +15,7 @@ import { circlesOfFiles, circlesOfFolders, rooms } from './rooms.ts';
 import { rules } from './rules.ts';
 import { importsOf, projectFiles, target, withoutComments } from './tree.ts';
 import { featureOf } from './features.ts';
+import { headingsOf } from '../documents/manual.ts';
 
 const files = projectFiles(projectRoot);
 const textOf = (path: string): string => files.find((file) => file.path === path)!.text;
@@ -264,14 +265,19 @@ describe('documents', () => {
     expect(wrong).toEqual([]);
   });
 
-  /** The anchors that GitHub creates for headings. */
-  const anchorsOf = (text: string): string[] =>
-    [...text.replaceAll(/```[\s\S]*?```/g, '').matchAll(/^#+ (.*)$/gm)].map(([, heading]) =>
-      heading!
-        .toLowerCase()
-        .replaceAll(/[^\p{L}\p{N}_ -]/gu, '')
-        .replaceAll(' ', '-'),
-    );
+  const anchorsOf = (path: string): string[] =>
+    headingsOf(pages.find((page) => page.path === path)?.text ?? '').map(({ anchor }) => anchor);
+
+  test('no chapter has a heading twice, because a link would lead to the first', () => {
+    const repeated = pages
+      .filter(({ path }) => /^docs\/(start|concepts|guides|operating)\//.test(path))
+      .flatMap(({ path }) =>
+        anchorsOf(path)
+          .filter((anchor, at, all) => all.indexOf(anchor) < at)
+          .map((anchor) => `${path}#${anchor}`),
+      );
+    expect(repeated).toEqual([]);
+  });
 
   test('links lead to files and headings that exist', () => {
     const broken = pages.flatMap(({ path, text }) =>
@@ -280,7 +286,7 @@ describe('documents', () => {
         .filter(([, to, anchor]) => {
           const file = to === '' ? path : join(dirname(path), to!);
           if (anchor === undefined) return !existsSync(join(projectRoot, file));
-          return !anchorsOf(pages.find((page) => page.path === file)?.text ?? '').includes(anchor);
+          return !anchorsOf(file).includes(anchor);
         })
         .map(([link]) => `${path}: ${link}`),
     );
@@ -331,12 +337,14 @@ describe('documents', () => {
     expect(lacking).toEqual([]);
   });
 
-  test('documents that the code names exist', () => {
+  test('documents and headings that the code names exist', () => {
     const missing = files
       .filter(({ path }) => !path.endsWith('.md'))
       .flatMap(({ path, text }) =>
-        [...text.matchAll(/\bdocs\/[\w/-]+\.md\b/g)]
-          .filter(([page]) => !existsSync(join(projectRoot, page)))
+        [...text.matchAll(/\b(docs\/[\w/-]+\.md)\b(?:#([\w-]+))?/g)]
+          .filter(([, page, anchor]) =>
+            anchor === undefined ? !existsSync(join(projectRoot, page!)) : !anchorsOf(page!).includes(anchor),
+          )
           .map(([page]) => `${path}: ${page}`),
       );
     expect(missing).toEqual([]);

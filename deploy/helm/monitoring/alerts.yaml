@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. See docs/operating/monitoring.md.
+# Alert rules for Prometheus. See docs/operating/monitoring.md#alerts-and-the-dashboard.
 #
 # One cause raises one alert, however many processes report it and however many effects it has. The labels of an alert
 # say what has the trouble. What may change while the trouble lasts is in the annotations, so that it begins no new
@@ -63,7 +63,7 @@ groups:
             {{ range printf `max by (collection, requests) (pgquorum_unavailable_shards{cluster=%q})`
             $labels.cluster | query | sortByLabel "collection" -}}
             In {{ .Value }} shards of {{ .Labels.collection }}, {{ .Labels.requests }} fail. {{ end }}
-          runbook_url: docs/operating/health.md#what-does-not-work-now
+          runbook_url: docs/operating/monitoring.md#what-does-not-work-now
 
       # At once after a failover, and otherwise after two minutes. The offsets take the place of `for`, so that a node
       # which is down and then fails over has one alert.
@@ -89,7 +89,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.node }} of cluster {{ $labels.cluster }} has caused a resync ({{ $labels.cause }}).
-          runbook_url: docs/operating/resync.md#resync
+          runbook_url: docs/operating/repair.md#resync
 
       - alert: PgquorumUrgentProblem
         expr: |
@@ -111,7 +111,7 @@ groups:
             {{- range printf `group by (instance) (pgquorum_problem_info{cluster=%q, node=%q, code=%q})`
             $labels.cluster $labels.node $labels.code | query | sortByLabel "instance" }}
             {{ .Labels.instance }}{{ end }}.
-          runbook_url: docs/operating/health.md#problems
+          runbook_url: docs/operating/monitoring.md#problems
 
       # New connections fail, so requests will soon. A changed password concerns all nodes, and is one cause.
       - alert: PgquorumLoginFails
@@ -124,7 +124,7 @@ groups:
             {{- range printf `instance_node:pgquorum_login_failing:group{cluster=%q}` $labels.cluster
             | query | sortByLabel "node" }}
             {{ .Labels.instance }} to node {{ .Labels.node }}.{{ end }}
-          runbook_url: docs/operating/secrets.md
+          runbook_url: docs/operating/security.md#changing-secrets
 
       - alert: PgquorumCertificateExpires
         expr: min by (cluster, certificate) (pgquorum_certificate_expiry_timestamp_seconds{soon="true"})
@@ -138,7 +138,7 @@ groups:
             {{- range printf `pgquorum_certificate_expiry_timestamp_seconds{cluster=%q, certificate=%q, soon="true"}`
             $labels.cluster $labels.certificate | query | sortByLabel "node" }}
             {{ .Labels.instance }}{{ with .Labels.node }} for node {{ . }}{{ end }}.{{ end }}
-          runbook_url: docs/operating/health.md#certificates
+          runbook_url: docs/operating/monitoring.md#certificates
 
       # The rate is an average over 5 minutes already, so a short burst must not be waited out.
       - alert: PgquorumWritesLost
@@ -162,7 +162,7 @@ groups:
             replicated, which a failover loses{{ else }}materialized views that its new writer has not
             refreshed{{ end }}.
           description: The command pgquorum status names them, and says how to repair each one.
-          runbook_url: docs/guides/local-tables.md
+          runbook_url: docs/guides/attaching.md#tables-that-are-not-replicated
 
       # The problems that are effects of a failed node, of a resync, of an outage or of failed logins.
       - record: cluster_problem:pgquorum_effect:group
@@ -222,7 +222,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Verification found rows of {{ $labels.collection }} that differed between nodes.
-          runbook_url: docs/operating/verify.md#all-the-time
+          runbook_url: docs/operating/repair.md#all-the-time
 
       - alert: PgquorumResolverFails
         expr: |
@@ -233,7 +233,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The resolver of {{ $labels.collection }} has failed, and conflicts stay open.
-          runbook_url: docs/guides/resolvers.md#when-it-fails
+          runbook_url: docs/concepts/conflicts.md#when-it-fails
 
       - alert: PgquorumNoMetrics
         expr: |
@@ -309,7 +309,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Requests in cluster {{ $labels.cluster }} wait for a connection to node {{ $labels.node }}.
-          runbook_url: docs/operating/running.md#connections
+          runbook_url: docs/operating/deploying.md#connections
 
       - alert: PgquorumUpgradeUnfinished
         expr: max by (cluster) (pgquorum_upgrade_unfinished) == 1

@@ -201,7 +201,7 @@ spec:
 {{- end }}
 {{- end -}}
 
-{{/* What each database needs, by the formulas of docs/operating/footprint.md. */}}
+{{/* What each database needs, by the formulas of docs/reference/footprint.md. */}}
 {{- define "pgquorum.needs" -}}
 {{- $nodes := 0 -}}
 {{- range .Values.nodes }}{{ if not .witness }}{{ $nodes = add1 $nodes }}{{ end }}{{ end -}}

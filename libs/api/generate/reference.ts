@@ -39,7 +39,7 @@ function sectionOf(operation: Operation): string {
     gRPC: rpc && code(rpc),
     Client: method && code(`${method}()`),
     Needs: needsOf(operation),
-    Tenants: operation.tenants && '[may call it](../guides/tenants.md)',
+    Tenants: operation.tenants && '[may call it](../guides/collections.md#tenants)',
     Headers: fieldsOf(headers),
     Query: fieldsOf(query),
     Body: fieldsOf(body),

@@ -23,7 +23,7 @@ const from = filters.collection
     'Changes nothing unless the name stands for this collection now. A name that is no alias stands for itself.',
   );
 const changesMax = 100;
-const guide = 'guides/aliases.md';
+const guide = 'guides/collections.md#aliases';
 // The collections are not named in the path, so the gateway method itself checks the caller's rights on them.
 const administers = { needs: ['collections:admin'], anywhere: true, repeatable: true, guide } as const;
 

@@ -59,7 +59,7 @@ const needs = ['cluster:admin'] as const;
 export const clashOperations = operations('clashes', {
   listClashes: {
     summary: 'Pairs of rows with one unique value, oldest first. At most 1,000 from each node.',
-    guide: 'operating/clashes.md',
+    guide: 'guides/several-writers.md#clashes-of-unique-values-and-rows-without-a-parent',
     http: 'GET /v1/clashes',
     rpc: 'Replication/ListClashes',
     client: 'clashes.list',
@@ -78,7 +78,7 @@ export const clashOperations = operations('clashes', {
   },
   resolveClash: {
     summary: 'Keeps one row. The other one is deleted on all nodes, and kept as an open conflict.',
-    guide: 'operating/clashes.md#deciding',
+    guide: 'guides/several-writers.md#deciding',
     http: 'POST /v1/clashes/{id}/resolve',
     rpc: 'Replication/ResolveClash',
     client: 'clashes.resolve',

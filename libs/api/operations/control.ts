@@ -124,7 +124,7 @@ const byName = z.object({ name: nodeName });
 export const controlOperations = operations('cluster', {
   getLeader: {
     summary: 'The node that leads the decisions of the cluster.',
-    guide: 'operating/voting.md#the-leader',
+    guide: 'operating/regions.md#the-leader',
     http: 'GET /v1/cluster/leader',
     rpc: 'Cluster/GetLeader',
     client: 'cluster.leader',
@@ -160,7 +160,7 @@ export const controlOperations = operations('cluster', {
   },
   getTopology: {
     summary: 'What the cluster has decided about nodes, collections and shards, with the lag of each node.',
-    guide: 'operating/voting.md#the-topology',
+    guide: 'operating/regions.md#the-topology',
     http: 'GET /v1/cluster/topology',
     rpc: 'Cluster/GetTopology',
     client: { byHand: 'cluster.topology' },
@@ -182,7 +182,7 @@ export const controlOperations = operations('cluster', {
   },
   listDecisions: {
     summary: 'The last 1,000 decisions of the cluster, and who asked for them.',
-    guide: 'operating/voting.md#who-decided-what',
+    guide: 'operating/regions.md#who-decided-what',
     http: 'GET /v1/cluster/history',
     rpc: 'Cluster/ListDecisions',
     client: { byHand: 'cluster.history' },
@@ -193,7 +193,7 @@ export const controlOperations = operations('cluster', {
   },
   waitForStable: {
     summary: 'Waits until the cluster has a leader and no change is under way. If not, 504 with the reasons.',
-    guide: 'operating/voting.md#waiting-until-the-cluster-is-stable',
+    guide: 'operating/regions.md#waiting-until-the-cluster-is-stable',
     http: 'GET /v1/cluster/stable',
     rpc: 'Cluster/WaitForStable',
     client: { byHand: 'cluster.waitForStable' },
@@ -207,7 +207,7 @@ export const controlOperations = operations('cluster', {
   },
   addLearner: {
     summary: 'Makes a node a learner, which only serves reads. With a url, adds a new node as a learner.',
-    guide: 'operating/learners.md',
+    guide: 'operating/nodes.md#learners-nodes-that-only-serve-reads',
     http: 'POST /v1/cluster/learners',
     rpc: 'Cluster/AddLearner',
     client: 'cluster.addLearner',
@@ -218,7 +218,7 @@ export const controlOperations = operations('cluster', {
   },
   removeLearner: {
     summary: 'Promotes a learner to a full node, when it has caught up.',
-    guide: 'operating/learners.md#changing-the-role',
+    guide: 'operating/nodes.md#changing-the-role',
     http: 'DELETE /v1/cluster/learners/{name}',
     rpc: 'Cluster/RemoveLearner',
     client: 'cluster.removeLearner',
@@ -229,7 +229,7 @@ export const controlOperations = operations('cluster', {
   },
   addWitness: {
     summary: 'Adds a database that votes and holds no rows.',
-    guide: 'operating/voting.md#two-nodes-and-a-witness',
+    guide: 'operating/regions.md#two-nodes-and-a-witness',
     http: 'POST /v1/cluster/witness',
     rpc: 'Cluster/AddWitness',
     client: 'cluster.addWitness',

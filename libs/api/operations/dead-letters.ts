@@ -54,7 +54,7 @@ const byId = z.object({ id: z.string().regex(/^[a-z][a-z0-9_-]{0,31}\.[1-9]\d{0,
 export const deadLetterOperations = operations('dead letters', {
   listDeadLetters: {
     summary: 'Changes that could not be applied, newest first.',
-    guide: 'operating/tables.md#dead-letters',
+    guide: 'operating/repair.md#dead-letters',
     http: 'GET /v1/dead-letters',
     rpc: 'Replication/ListDeadLetters',
     client: 'deadLetters.list',

@@ -20,7 +20,7 @@ export const lastEventId = z.object({
 export const eventOperations = operations('streams', {
   streamEvents: {
     summary: 'Events of the cluster.',
-    guide: 'operating/health.md#events',
+    guide: 'operating/monitoring.md#events',
     http: 'GET /v1/events',
     rpc: 'Replication/Events',
     ownMessages: {

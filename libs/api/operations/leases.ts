@@ -290,7 +290,7 @@ export const leaseOperations = operations('leases', {
   },
   getWriter: {
     summary: 'The node that is the writer.',
-    guide: 'concepts/leased-collections.md#the-writer',
+    guide: 'concepts/shards.md#the-writer',
     http: 'GET /v1/cluster/writer',
     rpc: 'Cluster/GetWriter',
     client: 'cluster.writer',

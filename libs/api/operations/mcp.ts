@@ -13,7 +13,7 @@ export const mcpBytesMax = 4 * 1024 * 1024;
 export const mcpOperations = operations('operating', {
   callMcp: {
     summary: 'A message of the Model Context Protocol, if PGQUORUM_MCP allows it.',
-    guide: 'guides/agents.md',
+    guide: 'guides/clients.md#agents',
     http: 'POST /mcp',
     client: null,
     // Any API key may call this endpoint. Each tool call then needs the rights of the operation behind the tool.
@@ -32,7 +32,7 @@ export const mcpOperations = operations('operating', {
   },
   listenToMcp: {
     summary: 'Tells clients of the Model Context Protocol that the gateway sends no messages by itself.',
-    guide: 'guides/agents.md',
+    guide: 'guides/clients.md#agents',
     http: 'GET /mcp',
     client: null,
     needs: 'any key',

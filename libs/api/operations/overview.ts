@@ -85,7 +85,7 @@ const traffic = shows<Traffic>()(
 export const overviewOperations = operations('cluster', {
   getOverview: {
     summary: 'Health, the leader, the nodes and what flows between them, in one answer.',
-    guide: 'operating/health.md#throughput-and-lag',
+    guide: 'operating/monitoring.md#throughput-and-lag',
     http: 'GET /v1/overview',
     client: 'cluster.overview',
     needs: seesCluster,
@@ -94,7 +94,7 @@ export const overviewOperations = operations('cluster', {
   },
   getTraffic: {
     summary: 'Writes per second and lag over the last hours.',
-    guide: 'operating/health.md#throughput-and-lag',
+    guide: 'operating/monitoring.md#throughput-and-lag',
     http: 'GET /v1/cluster/traffic',
     rpc: 'Cluster/GetTraffic',
     client: 'cluster.traffic',

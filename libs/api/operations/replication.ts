@@ -110,7 +110,7 @@ const byNode = z.object({ node: nodeName });
 export const replicationOperations = operations('replication', {
   getLag: {
     summary: 'How far each edge is behind.',
-    guide: 'operating/health.md#is-it-well',
+    guide: 'operating/monitoring.md#is-it-well',
     http: 'GET /v1/replication/lag',
     rpc: 'Replication/Lag',
     client: 'replication.lag',
@@ -130,7 +130,7 @@ export const replicationOperations = operations('replication', {
   },
   getThrottle: {
     summary: 'The bandwidth limits of edges.',
-    guide: 'operating/resync.md#how-fast-edges-read',
+    guide: 'operating/repair.md#how-fast-edges-read',
     http: 'GET /v1/replication/throttle',
     rpc: 'Replication/GetThrottle',
     client: 'replication.throttle',
@@ -208,7 +208,7 @@ export const replicationOperations = operations('replication', {
   },
   syncReplica: {
     summary: 'Copies the states of all keys from all other nodes to a node.',
-    guide: 'operating/resync.md#resync',
+    guide: 'operating/repair.md#resync',
     http: 'POST /v1/replication/replicas/{node}/sync',
     rpc: 'Replication/SyncReplica',
     client: 'replication.syncReplica',
@@ -221,7 +221,7 @@ export const replicationOperations = operations('replication', {
   },
   verify: {
     summary: 'Compares the nodes, and repairs differences if asked to.',
-    guide: 'operating/verify.md',
+    guide: 'operating/repair.md#verify-and-repair',
     http: 'POST /v1/verify',
     rpc: 'Replication/Verify',
     client: 'replication.verify',
@@ -233,7 +233,7 @@ export const replicationOperations = operations('replication', {
   },
   preflight: {
     summary: 'Checks whether the databases have what replication needs.',
-    guide: 'operating/running.md#preflight',
+    guide: 'operating/deploying.md#preflight',
     http: 'POST /v1/preflight',
     rpc: 'Cluster/Preflight',
     client: 'replication.preflight',

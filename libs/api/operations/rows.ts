@@ -62,7 +62,7 @@ const facet = shows<Facet>()(
     .meta({ id: 'Facet' }),
 );
 
-const guide = 'guides/rows-by-filter.md';
+const guide = 'guides/collections.md#rows-by-filter';
 
 export const rowOperations = operations('vectors', {
   listVectors: {
@@ -115,7 +115,7 @@ export const rowOperations = operations('vectors', {
   },
   countFacets: {
     summary: 'Counts the vectors that pass a filter by the values of their fields.',
-    guide: 'guides/rows-by-filter.md#facets',
+    guide: 'guides/collections.md#facets',
     http: 'POST /v1/collections/{collection}/vectors/facets',
     rpc: 'Vectors/CountFacets',
     client: { byHand: 'vectors.facets' },

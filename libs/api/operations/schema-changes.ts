@@ -25,7 +25,7 @@ const schemaChanges = shows<SchemaChangesView>()(
     .meta({ id: 'SchemaChanges' }),
 );
 
-const guide = 'operating/schema-changes.md';
+const guide = 'guides/schema-changes.md#replicating-schema-changes';
 
 export const schemaChangeOperations = operations('replication', {
   getSchemaChanges: {

@@ -119,7 +119,7 @@ wire(hotShard, {
 export const shardOperations = operations('cluster', {
   listShards: {
     summary: 'The shards of a collection, their replicas, and the number of rows.',
-    guide: 'concepts/shards.md',
+    guide: 'concepts/shards.md#shards-that-not-every-node-holds',
     http: 'GET /v1/cluster/shards/{collection}',
     rpc: 'Cluster/ListShards',
     client: { itemsOf: 'cluster.shards' },
@@ -154,7 +154,7 @@ export const shardOperations = operations('cluster', {
   },
   rebalance: {
     summary: 'Spreads the shards evenly over the nodes, or shows how it would do that.',
-    guide: 'operating/rebalance.md',
+    guide: 'operating/scaling.md#rebalancing',
     http: 'POST /v1/cluster/rebalance',
     rpc: 'Cluster/Rebalance',
     client: { byHand: 'cluster.rebalance' },
@@ -192,7 +192,7 @@ export const shardOperations = operations('cluster', {
   },
   listHotShards: {
     summary: 'The shards that get far more requests than the others of their collection.',
-    guide: 'operating/rebalance.md#hot-shards',
+    guide: 'operating/scaling.md#hot-shards',
     http: 'GET /v1/cluster/hot-shards',
     rpc: 'Cluster/ListHotShards',
     client: { itemsOf: 'cluster.hotShards' },

@@ -259,7 +259,7 @@ export const gatewayOperations = operations('operating', {
   },
   getReadiness: {
     summary: 'Whether this gateway can serve. If not, 503 with the reasons.',
-    guide: 'operating/health.md#is-it-well',
+    guide: 'operating/monitoring.md#is-it-well',
     http: 'GET /readyz',
     client: { byHand: 'ready' },
     repeatable: false,

@@ -241,7 +241,7 @@ export const vectorOperations = operations('vectors', {
   },
   deleteVectors: {
     summary: 'Deletes vectors by their ids, or all that pass a filter.',
-    guide: 'guides/rows-by-filter.md',
+    guide: 'guides/collections.md#rows-by-filter',
     http: 'POST /v1/collections/{collection}/vectors/delete',
     rpc: 'Vectors/Delete',
     ownMessages: { request: 'DeleteRequest', response: 'WriteResponse' },
@@ -300,7 +300,7 @@ export const vectorOperations = operations('vectors', {
   },
   patchVector: {
     summary: 'Merges new metadata into a vector, replaces its embedding, or changes its CRDT fields.',
-    guide: 'concepts/crdt.md#patches',
+    guide: 'concepts/conflicts.md#patches',
     http: 'PATCH /v1/collections/{collection}/vectors/{id}',
     rpc: 'Vectors/Patch',
     ownMessages: {

@@ -28,7 +28,7 @@ const versions = shows<VersionsView>()(
 export const versionOperations = operations('cluster', {
   getVersions: {
     summary: 'The cluster version, and the release of each running gateway and replicator.',
-    guide: 'operating/upgrades.md',
+    guide: 'operating/upgrades.md#upgrading-pgquorum',
     http: 'GET /v1/cluster/versions',
     rpc: 'Cluster/GetVersions',
     client: 'cluster.versions',
@@ -38,7 +38,7 @@ export const versionOperations = operations('cluster', {
   },
   raiseVersion: {
     summary: 'Ends an upgrade: raises the cluster version, if all processes know the new one.',
-    guide: 'operating/upgrades.md',
+    guide: 'operating/upgrades.md#upgrading-pgquorum',
     http: 'POST /v1/cluster/versions/raise',
     rpc: 'Cluster/RaiseVersion',
     client: 'cluster.raiseVersion',
@@ -51,7 +51,7 @@ export const versionOperations = operations('cluster', {
   moveToKafka: {
     summary:
       'Decides to move from the WAL to Kafka. Replicators that are then restarted with brokers do the move.',
-    guide: 'guides/kafka.md',
+    guide: 'guides/changes.md#kafka',
     http: 'POST /v1/cluster/move-to-kafka',
     rpc: 'Cluster/MoveToKafka',
     client: 'cluster.moveToKafka',

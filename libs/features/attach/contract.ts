@@ -51,7 +51,7 @@ const plan = shows<SchemaPlan>()(
 // Needs `cluster:admin`, because attaching creates functions and grants on the nodes, and the plan shows the names of
 // database roles.
 const shared = {
-  guide: 'guides/whole-database.md',
+  guide: 'guides/attaching.md#a-whole-database',
   needs: ['cluster:admin'],
   body: schemaRequest.meta({ id: 'SchemaRequest' }),
 } as const;
@@ -79,7 +79,7 @@ const schemaOperations = operations('collections', {
   declareLocal: {
     summary:
       'Declares that each node may have its own rows in these tables, so that health does not report them.',
-    guide: 'guides/local-tables.md',
+    guide: 'guides/attaching.md#tables-that-are-not-replicated',
     http: 'POST /v1/local-tables',
     rpc: 'Collections/DeclareLocal',
     client: 'collections.declareLocal',
@@ -137,7 +137,7 @@ wire(detachRequest.shape.losers, { read: unlessEmpty });
 const tableOperations = operations('collections', {
   attachTable: {
     summary: 'Makes an existing table a collection. A job copies its rows to all nodes.',
-    guide: 'guides/existing-tables.md',
+    guide: 'guides/attaching.md#existing-tables',
     http: 'POST /v1/collections/{name}/attach',
     rpc: 'Collections/Attach',
     client: { byHand: 'collections.attach' },

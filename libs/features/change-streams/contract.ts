@@ -44,12 +44,15 @@ export const changeData = z
       .optional()
       .describe('Columns that this change did not write, and that have the values of a later change.'),
   })
-  .meta({ id: 'ChangeData', description: 'docs/guides/changes.md describes the other fields.' });
+  .meta({
+    id: 'ChangeData',
+    description: 'docs/guides/changes.md#the-stream-of-changes describes the other fields.',
+  });
 
 const streamOperations = operations('streams', {
   streamChanges: {
     summary: 'Every committed change of a collection.',
-    guide: 'guides/changes.md',
+    guide: 'guides/changes.md#the-stream-of-changes',
     http: 'GET /v1/changes/{collection}',
     rpc: 'Replication/Changes',
     ownMessages: {
@@ -88,7 +91,7 @@ const streamOperations = operations('streams', {
   },
 });
 
-const guide = 'guides/table-topics.md';
+const guide = 'guides/changes.md#table-topics';
 
 const topicOperations = operations('streams', {
   listTableTopics: {

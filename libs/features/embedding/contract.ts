@@ -54,7 +54,7 @@ const listedDocument = shows<ListedDocument>()(
 );
 
 const ofCollection = {
-  guide: 'guides/documents.md',
+  guide: 'guides/embedding.md#documents',
   repeatable: true,
   on: 'collection',
   tenants: true,
@@ -134,7 +134,7 @@ const embedderOperations = operations('collections', {
   reembedCollection: {
     summary:
       'Moves a collection to another model. A job embeds all rows into a new column, and then switches to it.',
-    guide: 'guides/new-model.md',
+    guide: 'guides/embedding.md#moving-to-a-new-embedding-model',
     http: 'POST /v1/collections/{name}/reembed',
     rpc: 'Collections/Reembed',
     client: 'collections.reembed',
@@ -157,7 +157,7 @@ const embedderOperations = operations('collections', {
   },
   listEmbedders: {
     summary: 'The endpoints that the embedder of a collection can name.',
-    guide: 'guides/embedding.md',
+    guide: 'guides/embedding.md#embedding-texts',
     http: 'GET /v1/embedders',
     rpc: 'Collections/ListEmbedders',
     client: { itemsOf: 'collections.embedders' },

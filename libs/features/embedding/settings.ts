@@ -6,7 +6,7 @@ export const settings = ({ setting, endpointList, embedderEndpoint }: SettingKit
     endpointList(embedderEndpoint),
     undefined,
     'The endpoints that embed texts, as JSON: [{"name","url","key","model","maxTokens","batchSize","concurrency"}]. ' +
-      'Gateways and replicators need the same names (docs/guides/embedding.md).',
+      'Gateways and replicators need the same names (docs/guides/embedding.md#embedding-texts).',
     { secret: true, isJson: true, isUsual: true },
   ),
 });

@@ -82,7 +82,7 @@ export const api = operations('streams', {
     summary:
       'Writes one vector per line. There is no limit on the number of lines. Accepts `content-encoding: gzip`. ' +
       'Reports its progress while it runs.',
-    guide: 'guides/import-export.md#import',
+    guide: 'guides/collections.md#import',
     http: 'POST /v1/collections/{collection}/import',
     rpc: 'Vectors/Import',
     ownMessages: {
@@ -113,7 +113,7 @@ export const api = operations('streams', {
   },
   exportVectors: {
     summary: 'All vectors, or those that pass a filter, one per line, in the format that an import accepts.',
-    guide: 'guides/import-export.md#export',
+    guide: 'guides/collections.md#export',
     http: 'GET /v1/collections/{collection}/export',
     rpc: 'Vectors/Export',
     ownMessages: {

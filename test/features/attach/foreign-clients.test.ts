@@ -3,16 +3,15 @@
  * their tables are attached. They write on one node and migrate their schema there. The other nodes must follow and
  * return the same data.
  */
-import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attaching.ts';
 import { runVerify } from '../../verify/run-verify.ts';
 import { pythonClientsProblem, runClients, type Step } from './foreign-clients/python-clients.ts';
+import { manual } from '../../documents/manual.ts';
 
 const problem = await pythonClientsProblem();
 if (problem !== undefined) process.stderr.write(`skipped: clients in Python (${problem})\n`);
@@ -187,7 +186,7 @@ const url = (place: number): string => cluster.nodes[place]!.url;
 
 /** The commands of the guide under this heading: those before the wait, and those after it. */
 function guideSteps(heading: string, tool: string): Step[][] {
-  const guide = readFileSync(join(projectRoot, 'docs/guides/migrations.md'), 'utf8');
+  const guide = manual('docs/guides/schema-changes.md#migrations');
   const lines = /```sh\n([^]*?)```/.exec(guide.split(`### ${heading}`)[1]!)![1]!;
   const loop = /^for node in (.*); do DATABASE_URL=\$node (?:alembic|python manage\.py) (.*); done$/;
   const stepsOf = (line: string): Step[] => {

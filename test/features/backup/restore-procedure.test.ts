@@ -1,4 +1,4 @@
-/** Runs the commands of docs/operating/restore.md against clusters with replicators, which are destroyed and killed. */
+/** Runs the commands of docs/operating/backups.md against clusters with replicators, which are destroyed and killed. */
 import { execFile } from 'node:child_process';
 import { mkdtempSync, readFileSync, realpathSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -15,8 +15,9 @@ import { failpointsOf } from '../../guarantees/failpoints/places.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
 import { crdtRules, withFields } from './restoring.ts';
 import { pgBin } from './taking.ts';
+import { manual } from '../../documents/manual.ts';
 
-const page = readFileSync(join(projectRoot, 'docs/operating/restore.md'), 'utf8');
+const page = manual('docs/operating/backups.md#restoring');
 const folder = realpathSync(mkdtempSync(join(tmpdir(), 'pgquorum-restore-')));
 const env = { PGQUORUM_BACKUP_TARGET: folder, PGQUORUM_PG_BIN: pgBin, PGQUORUM_ARCHIVE_INTERVAL_MS: '500' };
 let cluster: Cluster;
@@ -26,8 +27,8 @@ let lost: { rows: string[][]; highest: number; timeMs: number };
 const commandsUnder = (heading: string): string[] =>
   [
     ...page
-      .split(`\n## ${heading}\n`)[1]!
-      .split('\n## ')[0]!
+      .split(`\n### ${heading}\n`)[1]!
+      .split('\n### ')[0]!
       .matchAll(/^ *\$ (.+)$/gm),
   ].map(([, line]) => line!);
 

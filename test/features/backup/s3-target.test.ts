@@ -1,7 +1,7 @@
 /** Backup targets in a real S3 server, which the SDK finds by its usual variables and files. */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { randomBytes, randomUUID } from 'node:crypto';
-import { copyFileSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { copyFileSync, mkdirSync, renameSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
 import { GetObjectCommand, ListMultipartUploadsCommand, ListPartsCommand } from '@aws-sdk/client-s3';
@@ -11,7 +11,6 @@ import { readManifest } from '#features/backup/format/backups.ts';
 import { BucketStorage, connectS3 } from '#features/backup/targets/bucket.s3.ts';
 import { holdBackup } from '#features/backup/targets/hold.ts';
 import { openTarget } from '#features/backup/targets/open.ts';
-import { projectRoot } from '#core/platform/config/project-root.ts';
 import { FaultProxy } from '#local-cluster/fault-proxy.ts';
 import { s3Available, S3Server } from '#testing/server.s3.ts';
 import { isLong } from '#testing/variables.ts';
@@ -29,6 +28,7 @@ import {
   targetContract,
   temporaryFolder,
 } from './target-contract.ts';
+import { manual } from '../../documents/manual.ts';
 
 const availableS3 = s3Available();
 let s3: S3Server;
@@ -258,7 +258,7 @@ function cutsEvery(bytes: number, times: number) {
       const names = await namesIn(target, `${id}/dumps`);
       for (const name of names) writeFileSync(join(home.path, 'dump', basename(name)), await stored(name));
       renameSync(key.file, join(home.path, 'backup.key'));
-      const page = readFileSync(join(projectRoot, 'docs/operating/backup-targets.md'), 'utf8');
+      const page = manual('docs/operating/backups.md#where-backups-go');
       const script = `dump=dump\n${/^mkdir plain\n.*/m.exec(page)![0]}\n"$0" --file=- plain`;
       const restored = execFileSync('sh', ['-ec', script, join(pgBin, 'pg_restore')], { cwd: home.path });
       expect(String(restored)).toContain('a secret\t[1,2,3]');

@@ -1,4 +1,4 @@
-/** Runs the programs in docs/guides/kafka.md, each as a process. Only the broker's address and the cluster differ. */
+/** Runs the programs in docs/guides/changes.md, each as a process. Only the broker's address and the cluster differ. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { randomBytes } from 'node:crypto';
 import { spawn } from 'node:child_process';
@@ -19,6 +19,7 @@ import { topicName } from '#core/model/names.ts';
 import { BatchSource } from '../../changelog/log-batches.ts';
 import { Origin } from '../../kafka/origin.ts';
 import { describeWithKafka } from '../../support/with-kafka.ts';
+import { manual } from '../../documents/manual.ts';
 
 const kafka = await kafkaAvailable();
 const python =
@@ -28,7 +29,7 @@ else if (python.kind === 'unavailable')
   process.stderr.write(`skipped: the recipe for consumers in Python (${python.reason})\n`);
 const testWithPython = python.kind === 'available' ? test : test.skip;
 
-const text = readFileSync(join(projectRoot, 'docs/guides/kafka.md'), 'utf8');
+const text = manual('docs/guides/changes.md#kafka');
 /** Returns the code of an example and its expected output. */
 function recipe(language: string, heading = '## Recipes'): { code: string; expected: string[] } {
   const found = new RegExp(

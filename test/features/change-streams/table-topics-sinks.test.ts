@@ -1,10 +1,9 @@
-/** The sinks of docs/guides/table-topics.md, which others wrote, end equal to the table after faults. */
+/** The sinks of docs/guides/changes.md#table-topics, which others wrote, end equal to the table after faults. */
 import { spawn } from 'node:child_process';
-import { mkdirSync, readFileSync } from 'node:fs';
+import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
 import { expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.ts';
 import { withClient } from '#local-cluster/database.pg.ts';
 import { startConnect } from '#testing/connect.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
@@ -12,6 +11,7 @@ import { connectAvailable, kafkaAvailable } from '#testing/kafka-jars.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { fillSql, Published, putSql, startWithTopics } from './table-topics.ts';
+import { manual } from '../../documents/manual.ts';
 
 const kafka = await kafkaAvailable();
 const connect = kafka.kind === 'available' ? await connectAvailable() : kafka;
@@ -22,7 +22,7 @@ if (missing) process.stderr.write(`skipped: the sinks of table topics (${missing
 
 const testWithSinks = missing === undefined ? test : test.skip;
 
-const guide = readFileSync(join(projectRoot, 'docs/guides/table-topics.md'), 'utf8');
+const guide = manual('docs/guides/changes.md#table-topics');
 const recipe = (language: string): string => new RegExp(`\`\`\`${language}\\n([^]*?)\`\`\``).exec(guide)![1]!;
 const rowsOf = async (url: string, sql: string): Promise<Record<string, unknown>[]> =>
   (await withClient(url, (client) => client.query(sql))).rows;

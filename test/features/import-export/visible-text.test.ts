@@ -1,7 +1,7 @@
 /**
  * The law of the readers and the splitter: the passages have each visible character of a document, in order.
  * Other programs judge what is visible: parse5 reads HTML as browsers do, and commonmark.js reads Markdown.
- * docs/guides/documents.md lists the parts that are left out on purpose.
+ * docs/guides/embedding.md#documents lists the parts that are left out on purpose.
  */
 import { expect, test } from '@jest/globals';
 import { HtmlRenderer, Parser } from 'commonmark';

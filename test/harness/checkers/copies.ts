@@ -10,7 +10,7 @@ import type { Run, Workload } from '../run.ts';
 
 type Taken = Pick<Change, 'op' | 'key' | 'order'> & { readonly row?: object | null };
 
-/** The copy of one collection, kept as docs/guides/changes.md says. */
+/** The copy of one collection, kept as docs/guides/changes.md#the-stream-of-changes says. */
 export class Copy {
   /** How often it was begun. */
   clears = 0;

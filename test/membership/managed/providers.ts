@@ -1,6 +1,6 @@
 /**
- * Stock Postgres with the roles and rights of a managed service, as docs/operating/managed.md and its sources describe
- * them. A right that no source confirms is left out.
+ * Stock Postgres with the roles and rights of a managed service, as docs/operating/deploying.md and its sources
+ * describe them. A right that no source confirms is left out.
  *
  * Providers let their administrator run some statements of a superuser, by a hook in the server. Here a function does
  * that, and `asAdministrator` puts it around those statements. The server checks all others as usual.

@@ -152,7 +152,7 @@ class RestoreIncomplete(PgquorumError):
 
 class RestoreRefused(PgquorumError):
     """The backup cannot be restored into this cluster as it was asked. Restore under another name, with `as`: that
-    changes no existing row. Or remove the cause and repeat the restore. See docs/operating/restore.md.
+    changes no existing row. Or remove the cause and repeat the restore. See docs/operating/backups.md#restoring.
     """
 
     code = "restore_refused"
@@ -224,7 +224,7 @@ class DetachRefused(PgquorumError):
 class SchemaChangeRefused(PgquorumError):
     """The nodes are not ready for replicated schema changes, or for this migration. Check the schema node with
     `pgquorum schema-changes`, and that all nodes are up with `pgquorum nodes`. Then repeat the command. See
-    docs/operating/schema-changes.md.
+    docs/guides/schema-changes.md#replicating-schema-changes.
     """
 
     code = "schema_change_refused"
@@ -232,7 +232,8 @@ class SchemaChangeRefused(PgquorumError):
 
 class PgUpgradeRefused(PgquorumError):
     """The node cannot be prepared for pg_upgrade now. Upgrade one node at a time, while the replicators run and
-    have caught up: `pgquorum status` shows that. Then repeat the command. See docs/operating/postgres-upgrades.md.
+    have caught up: `pgquorum status` shows that. Then repeat the command. See
+    docs/operating/upgrades.md#upgrades-and-failovers-of-postgres.
     """
 
     code = "pg_upgrade_refused"
@@ -240,7 +241,7 @@ class PgUpgradeRefused(PgquorumError):
 
 class UninstallRefused(PgquorumError):
     """Uninstalling is not possible now. Stop the applications that write, and wait until all nodes are up and all
-    jobs have ended. Then repeat the command. See docs/operating/leaving.md.
+    jobs have ended. Then repeat the command. See docs/operating/nodes.md#going-on-without-pgquorum.
     """
 
     code = "uninstall_refused"
@@ -366,7 +367,7 @@ class NodeAnswers(PgquorumError):
 
 class NodeRemoved(PgquorumError):
     """The node was removed from the cluster. Remove the node from PGQUORUM_NODES or from DNS. If the database was
-    declared lost and is back, see docs/operating/nodes.md.
+    declared lost and is back, see docs/operating/nodes.md#adding-removing-and-restoring-nodes.
     """
 
     code = "node_removed"
@@ -521,7 +522,7 @@ class CrdtWrongOperation(PgquorumError):
 
 class CrdtBadValue(PgquorumError):
     """The value cannot be used in this operation. For a counter, send a whole number from 1. For other fields, keep
-    to the limits in docs/concepts/crdt.md.
+    to the limits in docs/concepts/conflicts.md#crdt-fields-and-patches.
     """
 
     code = "crdt_bad_value"

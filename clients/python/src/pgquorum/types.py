@@ -2625,7 +2625,7 @@ class TransactionPlace(TypedDict):
 
 
 class ChangeData(TypedDict):
-    """docs/guides/changes.md describes the other fields."""
+    """docs/guides/changes.md#the-stream-of-changes describes the other fields."""
 
     id: str
     op: Literal["upsert", "delete", "conflict"]

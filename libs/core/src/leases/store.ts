@@ -3,7 +3,7 @@
  *
  * Calls return their outcome as a value: granted, held, lost, fenced. Only refusals and an unavailable cluster are
  * errors. The store opens its session when it needs one, and a new one after the last one was lost.
- * docs/guides/leases.md describes leases for users.
+ * docs/guides/transactions.md#leases describes leases for users.
  */
 import { hasCode, PgquorumError } from '../platform/errors/error.ts';
 import { invalid } from '../platform/requests/fields.ts';

@@ -174,7 +174,7 @@ async function changesPlan(places: readonly Place[], present: SchemaChanges | nu
   if (staysOff || scripts.includes(false))
     return {
       schemaNode: null,
-      note: 'Schema changes will not be replicated: see docs/operating/schema-changes.md.',
+      note: 'Schema changes will not be replicated: see docs/guides/schema-changes.md#replicating-schema-changes.',
     };
   const schemaNode = present?.node ?? present?.from ?? places[0]!.node.name;
   return { schemaNode, note: 'Schema changes will be replicated. Run your migrations on any node.' };

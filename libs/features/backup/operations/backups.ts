@@ -46,7 +46,7 @@ export const backup = shows<BackupView>()(
 export const backupOperations = operations('backups', {
   createBackup: {
     summary: 'Makes a backup, while everybody goes on writing.',
-    guide: 'operating/backups.md',
+    guide: 'operating/backups.md#backups',
     http: 'POST /v1/backups',
     rpc: 'Backups/CreateBackup',
     client: 'backups.create',
@@ -99,7 +99,7 @@ export const backupOperations = operations('backups', {
   },
   restoreBackup: {
     summary: 'Restores a backup, to its newest state or to a moment.',
-    guide: 'operating/restore.md',
+    guide: 'operating/backups.md#restoring',
     http: 'POST /v1/restores',
     rpc: 'Backups/RestoreBackup',
     client: 'backups.restore',

@@ -6,7 +6,7 @@ import { answer, nothing, seesCluster, time } from '#api/schemas.ts';
 import { backupTarget } from './backups.ts';
 
 const dayMs = 86_400_000;
-const guide = 'operating/backup-schedule.md';
+const guide = 'operating/backups.md#backups-on-a-schedule';
 
 const everyMs = z
   .int()

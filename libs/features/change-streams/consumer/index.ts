@@ -1,6 +1,6 @@
 /**
  * For consumers of a cluster's topics: `import { consumeChanges } from 'pgquorum/kafka'`. This module needs only the
- * brokers, and loads nothing of the gateway or the replicator. docs/guides/kafka.md describes it.
+ * brokers, and loads nothing of the gateway or the replicator. docs/guides/changes.md#kafka describes it.
  */
 export { consumeChanges, GapError, type ConsumeOptions } from './consumer.kafka.ts';
 export { ChangeDeserializer } from './deserializer.ts';

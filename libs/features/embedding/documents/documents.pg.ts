@@ -1,5 +1,5 @@
 /**
- * Makes the passages of a source equal to those of a text (docs/guides/documents.md).
+ * Makes the passages of a source equal to those of a text (docs/guides/embedding.md#documents).
  *
  * The puts and deletes of one document take turns: each request holds the document's lease, and its writes are fenced
  * by that lease. They read and write at QUORUM or ALL, so each finds all acknowledged writes of those before it.

@@ -1,4 +1,4 @@
-/** The definition of the job `reembed`, which moves a collection to another model (docs/guides/new-model.md). Pure. */
+/** The definition of the job `reembed`, which moves a collection to another model (docs/guides/embedding.md). Pure. */
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { embeddingColumn } from '#core/tables/definition.ts';
 import {

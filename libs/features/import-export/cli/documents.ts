@@ -149,7 +149,7 @@ async function created(args: DocumentArguments, { files }: Selection, cli: Cli):
   if (args.language === undefined && language === 'simple')
     cli.note('The language of the texts is not clear. --language sets it, also in a later import.');
   if (made.definition.embedder!.endpoint === 'local' && !['english', 'simple'].includes(language))
-    cli.warn('the local models know only English; see docs/guides/embedding.md for others');
+    cli.warn('the local models know only English; see docs/guides/embedding.md#embedding-texts for others');
   return made;
 }
 

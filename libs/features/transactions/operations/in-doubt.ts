@@ -33,7 +33,7 @@ const open = z
 export const inDoubtOperations = operations('transactions', {
   listTransactions: {
     summary: 'The transactions that are in doubt in the cluster, and those that are open in this gateway.',
-    guide: 'operating/transactions.md',
+    guide: 'guides/transactions.md#transactions-in-doubt',
     http: 'GET /v1/transactions',
     rpc: 'Transactions/ListTransactions',
     client: 'transactions.list',
@@ -52,7 +52,7 @@ export const inDoubtOperations = operations('transactions', {
   },
   resolveTransaction: {
     summary: 'Finishes a transaction in doubt as the cluster has decided. Without a decision, it is aborted.',
-    guide: 'operating/transactions.md#resolving-one-by-hand',
+    guide: 'guides/transactions.md#resolving-one-by-hand',
     http: 'POST /v1/transactions/{transaction}/resolve',
     rpc: 'Transactions/ResolveTransaction',
     client: 'transactions.resolve',

@@ -120,7 +120,7 @@ const audit = {
 
 /** The gateway checks the rights for each operation of a transaction after it has parsed the operations. */
 const common = {
-  guide: 'guides/transactions.md',
+  guide: 'guides/transactions.md#transactions',
   needs: ['vectors:read', 'vectors:write'],
   tenants: true,
   anywhere: true,

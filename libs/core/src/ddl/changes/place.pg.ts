@@ -58,7 +58,7 @@ export async function whyNoSchemaChanges(client: pg.Client, node: string): Promi
   return new PgquorumError(
     'schema_change_refused',
     `the role of pgquorum may not set session_replication_role on node ${node}, which schema changes need: ` +
-      'grant set on parameter session_replication_role to it, or on a managed server see docs/operating/managed.md',
+      'grant set on parameter session_replication_role to it, or on a managed server see docs/operating/deploying.md',
   );
 }
 

@@ -39,7 +39,7 @@ const migrationRecords = (table: string): string[] =>
   recordsMigrations(table)
     ? [
         `${table} records migrations, and should not be attached: schema changes are not replicated, so other ` +
-          'nodes would skip migrations that they have not run (docs/guides/migrations.md)',
+          'nodes would skip migrations that they have not run (docs/guides/schema-changes.md#migrations)',
       ]
     : [];
 

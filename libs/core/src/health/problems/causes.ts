@@ -115,8 +115,8 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
     (node, [, number]) =>
       otherwise(
         `node ${node} cannot repeat schema change ${number}, and all later changes wait behind it`,
-        `remove the obstacle on node ${node}, and the change is run within seconds; docs/guides/migrations.md says ` +
-          'how, and how to run another statement in its place',
+        `remove the obstacle on node ${node}, and the change is run within seconds; ` +
+          'docs/guides/schema-changes.md#migrations says how, and how to run another statement in its place',
       ),
   ],
   [

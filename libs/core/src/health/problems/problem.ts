@@ -10,7 +10,7 @@ import type { InDoubtSummary } from '../status/in-doubt.ts';
 import type { LocalTable } from '../../ddl/existing/local-tables.ts';
 import type { Upgrade } from '../../nodes/versions/versions.ts';
 
-/** Each code names a kind of problem. The codes are stable, and docs/operating/health.md explains each one. */
+/** Each code names a kind of problem. The codes are stable, and docs/operating/monitoring.md explains each one. */
 export const problemCodes = [
   'no_writable_node',
   'node_unreachable',

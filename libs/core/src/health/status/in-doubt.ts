@@ -1,4 +1,4 @@
-/** Merges what the nodes report about transactions in doubt (docs/operating/transactions.md). Pure. */
+/** Merges what the nodes report about transactions in doubt (docs/guides/transactions.md). Pure. */
 
 /** The states of a transaction in doubt. If nodes report different states, the one that is last in this list counts. */
 export const doubtStates = ['undecided', 'aborting', 'committing', 'redoing'] as const;

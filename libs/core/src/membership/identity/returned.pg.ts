@@ -52,7 +52,7 @@ export async function watchReturned(options: ReturnedOptions, schedule: Schedule
         logger.error(
           { node: place.name },
           'a node that was removed is running: it is not part of the cluster and now refuses writes ' +
-            '(docs/operating/nodes.md)',
+            '(docs/operating/nodes.md#adding-removing-and-restoring-nodes)',
         );
       }
     // Forget the addresses of lost nodes only. The removal of a leaving node still needs the address.

@@ -9,7 +9,7 @@ const advice = (check: string, seen: string, remedy: string): Found => ({
   check,
   severity: 'advice',
   seen,
-  why: `${needsResync}. ${remedy} (docs/operating/postgres-upgrades.md)`,
+  why: `${needsResync}. ${remedy} (docs/operating/upgrades.md#upgrades-and-failovers-of-postgres)`,
   // No SQL is offered: the settings name standbys or are set on them, so whoever manages the standbys has to change
   // them.
   fix: null,

@@ -107,7 +107,7 @@ export const managerFindings = ({ manager, database }: ServerFacts): Omit<Findin
           why:
             'it drops the logical slots that it does not know, and the node must then be resynced. Make sure that ' +
             `patronictl show-config has ignore_slots for database ${database}: pgquorum cannot see that. ` +
-            'With standbys, also install the callback drop-old-slots.sh (docs/operating/patroni.md)',
+            'With standbys, also install the callback drop-old-slots.sh (docs/operating/deploying.md)',
           fix: null,
         },
       ]

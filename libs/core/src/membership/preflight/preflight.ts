@@ -905,7 +905,7 @@ const server: Rule = (inspection) => {
  */
 const otherOrigins = 2 + briefOriginsMax;
 
-/** The slots, origins and connections that each node needs. A test compares docs/operating/footprint.md with this. */
+/** The slots, origins and connections that each node needs. A test compares docs/reference/footprint.md with this. */
 export const nodeNeeds = (peers: number, needs: PreflightNeeds) => ({
   slots: readersOf(peers, needs) + ofArchives,
   origins: peers * (needs.applyLanes ?? 2) + otherOrigins,

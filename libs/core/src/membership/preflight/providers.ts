@@ -136,7 +136,7 @@ export function atProvider(id: ProviderId | null, finding: Finding): Finding {
     };
   }
   const otherwise = optionalRights.has(check)
-    ? `. ${name} may refuse the grant, and keep this right for role ${adminRole}: see docs/operating/managed.md`
+    ? `. ${name} may refuse the grant, and keep this right for role ${adminRole}: see docs/operating/deploying.md`
     : '';
   return { ...finding, why: why + otherwise, fix: { ...fix, as: 'administrator' } };
 }

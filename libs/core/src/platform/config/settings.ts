@@ -192,7 +192,7 @@ export const accessSettings = {
     text(),
     undefined,
     'Claim that binds the caller to a tenant, such as `org_id`. If set, JWTs without it are refused ' +
-      '(docs/guides/tenants.md).',
+      '(docs/guides/collections.md#tenants).',
   ),
   tlsCertFile: setting(
     'PGQUORUM_TLS_CERT_FILE',
@@ -524,7 +524,7 @@ export const settingsTable = {
     text(),
     undefined,
     'Folder in which a file with the name of a setting has its value, and `<node>.password` has the password or the ' +
-      'URL with the password of a listed node. These files win over the environment (docs/operating/secrets.md).',
+      'URL with the password of a listed node. These files win over the environment (docs/operating/security.md).',
   ),
   passwordCommand: setting(
     'PGQUORUM_PASSWORD_COMMAND',

@@ -174,7 +174,7 @@ export const errorCodes = {
     false,
     'The backup cannot be restored into this cluster as it was asked',
     'Restore under another name, with `as`: that changes no existing row. Or remove the cause and repeat the ' +
-      'restore. See docs/operating/restore.md.',
+      'restore. See docs/operating/backups.md#restoring.',
   ),
   collection_attached: entry(
     409,
@@ -241,7 +241,7 @@ export const errorCodes = {
     false,
     'The nodes are not ready for replicated schema changes, or for this migration',
     'Check the schema node with `pgquorum schema-changes`, and that all nodes are up with `pgquorum nodes`. Then ' +
-      'repeat the command. See docs/operating/schema-changes.md.',
+      'repeat the command. See docs/guides/schema-changes.md#replicating-schema-changes.',
   ),
   pg_upgrade_refused: entry(
     409,
@@ -249,7 +249,7 @@ export const errorCodes = {
     false,
     'The node cannot be prepared for pg_upgrade now',
     'Upgrade one node at a time, while the replicators run and have caught up: `pgquorum status` shows that. Then ' +
-      'repeat the command. See docs/operating/postgres-upgrades.md.',
+      'repeat the command. See docs/operating/upgrades.md#upgrades-and-failovers-of-postgres.',
   ),
   uninstall_refused: entry(
     409,
@@ -257,7 +257,7 @@ export const errorCodes = {
     false,
     'Uninstalling is not possible now',
     'Stop the applications that write, and wait until all nodes are up and all jobs have ended. Then repeat the ' +
-      'command. See docs/operating/leaving.md.',
+      'command. See docs/operating/nodes.md#going-on-without-pgquorum.',
   ),
   uninstalled: entry(
     409,
@@ -381,7 +381,7 @@ export const errorCodes = {
     false,
     'The node was removed from the cluster',
     'Remove the node from PGQUORUM_NODES or from DNS. If the database was declared lost and is back, see ' +
-      'docs/operating/nodes.md.',
+      'docs/operating/nodes.md#adding-removing-and-restoring-nodes.',
   ),
   discovery_failed: entry(
     503,
@@ -535,7 +535,7 @@ export const errorCodes = {
     false,
     'The value cannot be used in this operation',
     'For a counter, send a whole number from 1. For other fields, keep to the limits in ' +
-      'docs/concepts/crdt.md.',
+      'docs/concepts/conflicts.md#crdt-fields-and-patches.',
   ),
   crdt_overflow: entry(
     409,

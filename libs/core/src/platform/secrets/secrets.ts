@@ -1,5 +1,5 @@
 /**
- * The secrets of a process as they are now. They are read again when their files change (docs/operating/secrets.md).
+ * The secrets of a process as they are now. They are read again when their files change (docs/operating/security.md).
  *
  * Invariant: a value is replaced only by a whole and valid one. Otherwise the old one stays, and health reports it.
  *

@@ -81,8 +81,9 @@ const pollBackoff = { firstMs: 10, maxMs: 200, growth: 1.3 };
 const expediteEvery = 8;
 
 /**
- * In a table with merged columns (docs/guides/merging.md), a node may react to an incoming change with a write of its
- * own, and another node may react to that write. So such tables need this many drains until no write is on its way.
+ * In a table with merged columns (docs/guides/several-writers.md), a node may react to an incoming change with a write
+ * of its own, and another node may react to that write. So such tables need this many drains until no write is on its
+ * way.
  */
 export const drainsOfMerges = 4;
 

@@ -1,5 +1,5 @@
 /**
- * The SQL port of a gateway (docs/guides/sql-port.md). Each connection takes these steps:
+ * The SQL port of a gateway (docs/guides/sql-port.md#one-address-for-sql). Each connection takes these steps:
  *
  *     greeting.ts -> routes.pg.ts -> login.pg.ts -> session.ts
  *
