@@ -1,18 +1,22 @@
 /** Runs the documented commands for backups and for leaving pgquorum, and finds what pgquorum has left behind. */
 import { execFile } from 'node:child_process';
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { projectRoot } from '#core/platform/config/project-root.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
+import { manual } from '../../../documents/manual.ts';
 
-/** The one block of code on the page that contains this text. */
-export function blockWith(page: 'own-backups' | 'leaving', text: string): string {
-  const source = readFileSync(join(projectRoot, `docs/operating/${page}.md`), 'utf8');
-  const blocks = [...source.matchAll(/```\w*\n([\s\S]*?)```/g)].map(([, code]) => code!);
+const sections = {
+  'own-backups': 'docs/operating/backups.md#your-own-backup-tools',
+  leaving: 'docs/operating/nodes.md#going-on-without-pgquorum',
+};
+
+/** The one block of code in the section that contains this text. */
+export function blockWith(page: keyof typeof sections, text: string): string {
+  const blocks = [...manual(sections[page]).matchAll(/```\w*\n([\s\S]*?)```/g)].map(([, code]) => code!);
   const [found, ...more] = blocks.filter((code) => code.includes(text));
   if (found === undefined || more.length > 0) throw new Error(`${page} must have one block with ${text}`);
   return found;
