@@ -67,7 +67,7 @@ const partChanges = 1000;
 
 export class PgquorumClient extends Groups {
   override readonly collections: Collections;
-  readonly vectors: Vectors;
+  override readonly vectors: Vectors;
   override readonly documents: Documents;
   override readonly transactions: Transactions;
   override readonly conflicts: Conflicts;

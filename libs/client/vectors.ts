@@ -1,10 +1,9 @@
 /** Methods for collections, vectors and search. */
-import { CollectionsCalls, routes } from './calls.ts';
+import { CollectionsCalls, routes, VectorsCalls } from './calls.ts';
 import { givenEmbedding, withEmbedding } from './embedding.ts';
 import { invalidRequest } from './error.ts';
 import { exportRows, importItems, type ExportRequest } from './lines.ts';
 import {
-  Calls,
   jsonText,
   randomKey,
   requestTo,
@@ -168,7 +167,7 @@ export function checkSentUnchanged(field: 'filter' | 'metadata', content: unknow
   }
 }
 
-export class Vectors extends Calls {
+export class Vectors extends VectorsCalls {
   readonly #float32: boolean;
 
   constructor(transport: Transport, float32: boolean) {

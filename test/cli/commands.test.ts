@@ -115,6 +115,7 @@ test('rows are written, changed, read, found and deleted, and tail prints each c
     stdout: expect.stringMatching(/^id +a\nembedding +\[1, 0, 0\]\n/),
     stderr: 'warning: vector "b" does not exist\n',
   });
+  expect(await text('get docs a --replicas')).toMatch(/^NODE +STATE +VERSION +WRITTEN ON\nn1 +present +\d/);
   const { code, stdout } = await tail.ended;
   const changes = stdout
     .trimEnd()

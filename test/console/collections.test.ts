@@ -531,6 +531,8 @@ describeInBrowser('the collections', (open) => {
     await page.getByRole('button', { name: '2', exact: true }).click();
     const row = page.getByRole('dialog', { name: '2' });
     await row.getByText('"Weather in Lima"').waitFor();
+    const replicas = row.getByRole('table', { name: 'The row on each node' });
+    await replicas.getByRole('row', { name: /^n2 present \d+\.\d+ n[12]$/ }).waitFor();
     await checkAppearance('collection-table-row');
     await row.getByRole('link', { name: 'Show its open conflicts' }).click();
     await page.getByRole('heading', { name: 'Conflicts', exact: true }).waitFor();

@@ -56,6 +56,18 @@ const held = (id: string, collection = 'notes') =>
     }),
   );
 
+test('the list of the replicas of a row shows where they differ, and repairs nothing', async () => {
+  const replicasOf = async (id: string, collection = 'notes') =>
+    ((await get(id, '/replicas', collection)).body as { items: { node: string }[] }).items;
+  const { version } = await put('listed', 1, '?consistency=one');
+  const absent = ['n2', 'n3'].map((node) => ({ node, state: 'absent', version: null }));
+  expect(await replicasOf('listed')).toMatchObject([{ node: 'n1', state: 'present', version }, ...absent]);
+  await cluster.query(0, `delete from notes where id = 'listed'`);
+  expect(await replicasOf('listed')).toMatchObject([{ node: 'n1', state: 'deleted' }, ...absent]);
+  expect(await held('listed')).toEqual(['deleted', null, null]);
+  expect(await replicasOf('listed', 'spread')).toHaveLength(2);
+});
+
 test('what one node has is found at QUORUM, and on a majority afterwards', async () => {
   const { coordinator, version } = await put('a', 1, '?consistency=one');
   expect((await held('a')).filter((metadata) => metadata !== null)).toEqual([{ n: 1 }]);

@@ -2,7 +2,7 @@
 import { z } from 'zod';
 import { fieldsMax } from '#core/rows/index.ts';
 import { replicasMax } from '#core/model/consistency.ts';
-import { keyBytesMax, type ItemResult, type StoredVector } from '#core/quorum/index.ts';
+import { keyBytesMax, type ItemResult, type RowReplica, type StoredVector } from '#core/quorum/index.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { choice } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';
@@ -210,6 +210,19 @@ export const changedRows = z
   .object({ count: z.int().describe('The number of rows that were deleted or patched.'), ...writtenWith })
   .meta({ id: 'ChangedRows' });
 
+const rowReplica = shows<RowReplica>()(
+  z
+    .object({
+      node: z.string(),
+      state: z
+        .enum(['present', 'deleted', 'absent', 'unknown'])
+        .describe('`absent` means that the node has neither the row nor a record of its delete.'),
+      version: version.nullable(),
+      problem: z.string().optional().describe('Why the state is `unknown`.'),
+    })
+    .meta({ id: 'RowReplica' }),
+);
+
 const one = inCollection.extend({ id: key });
 
 export const vectorOperations = operations('vectors', {
@@ -297,6 +310,16 @@ export const vectorOperations = operations('vectors', {
     query: readQuery,
     params: one,
     answers: answer('The vector.', storedVector),
+  },
+  listRowReplicas: {
+    summary: 'What each node that should have a row has of it. Nodes that disagree are not repaired.',
+    http: 'GET /v1/collections/{collection}/vectors/{id}/replicas',
+    client: { itemsOf: 'vectors.replicas' },
+    needs: ['vectors:read'],
+    on: 'collection',
+    topology: true,
+    params: one,
+    answers: answer('The nodes.', z.object({ items: z.array(rowReplica) }).meta({ id: 'RowReplicaPage' })),
   },
   patchVector: {
     summary: 'Merges new metadata into a vector, replaces its embedding, or changes its CRDT fields.',

@@ -99,13 +99,39 @@ const rowText = (row: StoredVector): string =>
     ),
   });
 
+async function printReplicas(cli: Cli, collection: string, id: string): Promise<void> {
+  cli.list(
+    { items: await cli.client.vectors.replicas(collection, id) },
+    {
+      NODE: ({ node }) => node,
+      STATE: ({ state, problem }) => (problem === undefined ? state : `${state}: ${problem}`),
+      VERSION: ({ version }) => version?.text,
+      'WRITTEN ON': ({ version }) => version?.origin,
+    },
+    'no node holds the shard of this row',
+  );
+}
+
 export const get = command({
   use: 'get <collection> <ids...>',
   about: 'Read rows by their ids',
   details: 'The exit code is 1 if a row does not exist. Only --json shows a long vector in full.',
-  options: { consistency, siblings: flag('Also show the losing rows of open conflicts') },
-  examples: ['pgquorum get docs a b', 'pgquorum get docs a --consistency quorum --json'],
-  run: async ({ collection, ids, siblings, consistency: level }, cli) => {
+  options: {
+    consistency,
+    siblings: flag('Also show the losing rows of open conflicts'),
+    replicas: flag('Instead of the row, show which version of it each node has'),
+  },
+  examples: [
+    'pgquorum get docs a b',
+    'pgquorum get docs a --consistency quorum --json',
+    'pgquorum get docs a --replicas',
+  ],
+  run: async ({ collection, ids, siblings, replicas, consistency: level }, cli) => {
+    if (replicas) {
+      if (ids.length > 1 || siblings || level !== undefined)
+        throw usageError('--replicas takes one id, and neither --siblings nor --consistency');
+      return printReplicas(cli, collection, ids[0]!);
+    }
     const include = siblings ? 'siblings' : undefined;
     const items = await cli.client.vectors.getAll(collection, ids, { consistency: level, include });
     cli.warnIfStale(...items.map((item) => ('error' in item ? item.error : item)));

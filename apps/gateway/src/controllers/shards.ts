@@ -9,7 +9,8 @@ import { Nodes } from '#core/nodes/index.pg.ts';
 import type { CollectionRow } from '#core/tables/catalog.pg.ts';
 import { CollectionDirectory } from '#core/ddl/index.pg.ts';
 import { JobBoard } from '#core/health/index.pg.ts';
-import { checkKey, defaultTimeoutMs, storedIds } from '#core/quorum/index.ts';
+import { ReplicaRouter } from '#core/quorum/index.pg.ts';
+import { checkKey, defaultTimeoutMs, readRowReplicas, storedIds } from '#core/quorum/index.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -38,6 +39,7 @@ export class ShardsController {
     @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,
     @Inject(JobBoard) private readonly jobs: JobBoard,
     @Inject(ReadRates) private readonly reads: ReadRates,
+    @Inject(ReplicaRouter) private readonly router: ReplicaRouter,
   ) {}
 
   @Serves(api.listShards)
@@ -91,6 +93,15 @@ export class ShardsController {
     storedIds(collection, null)(key);
     const { id: shard, primary, replicas } = this.#view(collection, shardOf(key, collection.table));
     return { shard, primary, replicas };
+  }
+
+  @Serves(api.listRowReplicas)
+  async ofRow({ collection: name, id: key }: Input<'listRowReplicas'>): Promise<Result<'listRowReplicas'>> {
+    const deadline = deadlineIn(defaultTimeoutMs);
+    const collection = await this.directory.get(name, deadline);
+    const id = storedIds(collection, null)(checkKey(key));
+    const item = { id, shard: shardOf(id, collection.definition) };
+    return { items: await readRowReplicas(this.router, collection, { item, deadline }) };
   }
 
   /** Bypasses the cache: reads the shard map from all nodes that can be reached. */

@@ -2,6 +2,7 @@
 export { LevelReader } from './reads/level-reader.ts';
 export { Reader } from './reads/reader.ts';
 export type { Sibling } from './reads/siblings.ts';
+export { readRowReplicas, type RowReplica } from './reads/row-replicas.ts';
 export { resultOf, staleMsOf, type ReadResult, type StoredVector } from './reads/stored-vector.ts';
 
 export {

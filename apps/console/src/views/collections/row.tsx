@@ -7,7 +7,8 @@ import { CopyButton, Json } from '../../parts/code.tsx';
 import { Button, Field } from '../../parts/controls.tsx';
 import { confirm, Dialog } from '../../parts/dialog.tsx';
 import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
-import { Facts } from '../../parts/layout.tsx';
+import { Badge, Facts } from '../../parts/layout.tsx';
+import { Table } from '../../parts/table.tsx';
 import { toast } from '../../parts/toast.tsx';
 import { useLoad } from '../../state/load.ts';
 import { href } from '../../state/route.ts';
@@ -79,8 +80,39 @@ export function RowDialog({ collection, id, onClose }: Props & { readonly id: st
       <Loaded of={loaded} lines={5}>
         {(found) => (found ? <RowFacts row={found} /> : <Empty title="There is no such row" />)}
       </Loaded>
+      {may('listRowReplicas', name) && <Replicas collection={name} id={id} />}
       {may('listConflicts', name) && <OpenConflicts collection={name} id={id} />}
     </Dialog>
+  );
+}
+
+const stateTones = { present: 'good', deleted: 'neutral', absent: 'neutral', unknown: 'warn' } as const;
+
+function Replicas({ collection, id }: { readonly collection: string; readonly id: string }) {
+  const loaded = useLoad((options) => client.vectors.replicas(collection, id, options), [id]);
+  return (
+    <Loaded of={loaded} lines={3}>
+      {(replicas) => (
+        <Table
+          label="The row on each node"
+          rows={replicas}
+          keyOf={({ node }) => node}
+          columns={[
+            { title: 'Node', cell: ({ node }) => node },
+            {
+              title: 'Row',
+              cell: ({ state, problem }) => (
+                <>
+                  <Badge tone={stateTones[state]}>{state}</Badge> {problem}
+                </>
+              ),
+            },
+            { title: 'Version', cell: ({ version }) => version && <code>{version.text}</code> },
+            { title: 'Written on', cell: ({ version }) => version?.origin },
+          ]}
+        />
+      )}
+    </Loaded>
   );
 }
 

@@ -47,19 +47,23 @@ export function resultOf(row: StoredRow, from: ReadFrom): ReadResult {
   return row.present ? storedVector(row, from) : notThere(row.id, from.staleMs);
 }
 
+/** Null for a row that has no version yet, as while its table is being attached. */
+export const versionOf = (
+  { hlc, origin, counter, clock }: StoredRow,
+  nameOf: NameOfNode,
+): VersionView | null =>
+  hlc != null && origin != null && counter != null && clock != null
+    ? versionView({ hlc, origin, counter, clock }, nameOf)
+    : null;
+
 function storedVector(row: StoredRow, { node, nameOf, staleMs }: ReadFrom): StoredVector {
-  const { hlc, origin, counter, clock } = row;
-  const version =
-    hlc != null && origin != null && counter != null && clock != null
-      ? versionView({ hlc, origin, counter, clock }, nameOf)
-      : null;
   return {
     id: row.id,
     embedding: row.embedding === null ? null : jsonOfEmbedding(row.embedding),
     metadata: row.metadata === null ? null : new JsonText(row.metadata),
     ...(row.crdt === undefined ? {} : { crdt: row.crdt }),
     ...(row.columns === undefined ? {} : { columns: new JsonText(row.columns) }),
-    version,
+    version: versionOf(row, nameOf),
     node,
     ...staleField(staleMs),
     ...(row.siblings === undefined
