@@ -17,6 +17,11 @@ export const routes = {
   deleteVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/delete', repeatable: false },
   getVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/get', repeatable: true },
   getVector: { method: 'GET', path: '/v1/collections/{collection}/vectors/{id}', repeatable: true },
+  listRowReplicas: {
+    method: 'GET',
+    path: '/v1/collections/{collection}/vectors/{id}/replicas',
+    repeatable: true,
+  },
   patchVector: { method: 'PATCH', path: '/v1/collections/{collection}/vectors/{id}', repeatable: false },
   deleteVector: { method: 'DELETE', path: '/v1/collections/{collection}/vectors/{id}', repeatable: false },
   listVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/list', repeatable: true },
@@ -98,6 +103,7 @@ export const routes = {
   startEmbeddedNode: { method: 'POST', path: '/v1/embedded/nodes/{node}/start', repeatable: true },
   listEmbeddedLinks: { method: 'GET', path: '/v1/embedded/links', repeatable: true },
   changeEmbeddedLinks: { method: 'POST', path: '/v1/embedded/links', repeatable: true },
+  catchUpEmbeddedNodes: { method: 'POST', path: '/v1/embedded/catch-up', repeatable: true },
   makeConflict: { method: 'POST', path: '/v1/embedded/conflict', repeatable: false },
   getProcess: { method: 'GET', path: '/healthz', repeatable: true },
   getReadiness: { method: 'GET', path: '/readyz', repeatable: false },
@@ -230,6 +236,22 @@ export class AliasesCalls extends Calls {
   /** Creates, points and removes several aliases in one decision: all or none. */
   change(body: Api.AliasChanges, options?: CallOptions): Promise<Api.ChangedAliases> {
     return this.transport.json(requestTo(routes.changeAliases, {}, { body }), options);
+  }
+}
+
+export class VectorsCalls extends Calls {
+  /** What each node that should have a row has of it. Nodes that disagree are not repaired. */
+  async replicas(
+    collection: string,
+    id: string,
+    options?: CallOptions,
+  ): Promise<Api.RowReplicaPage['items']> {
+    return (
+      await this.transport.json<Api.RowReplicaPage>(
+        requestTo(routes.listRowReplicas, { collection, id }),
+        options,
+      )
+    ).items;
   }
 }
 
@@ -559,6 +581,11 @@ export class EmbeddedCalls extends Calls {
     return this.transport.json(requestTo(routes.changeEmbeddedLinks, {}, { body }), options);
   }
 
+  /** Waits until each embedded node has applied all earlier writes and schema changes of the others. */
+  catchUp(options?: CallOptions): Promise<Api.EmbeddedCatchUp> {
+    return this.transport.json(requestTo(routes.catchUpEmbeddedNodes), options);
+  }
+
   /** Makes a conflict: two embedded nodes change the metadata of a row, and neither has seen the other. */
   makeConflict(body: Api.ConflictingWrites, options?: CallOptions): Promise<Api.ConflictingNodes> {
     return this.transport.json(requestTo(routes.makeConflict, {}, { body }), options);
@@ -648,6 +675,7 @@ export class TransactionsCalls extends Calls {
 export class Groups {
   readonly collections: CollectionsCalls;
   readonly aliases: AliasesCalls;
+  readonly vectors: VectorsCalls;
   readonly conflicts: ConflictsCalls;
   readonly clashes: ClashesCalls;
   readonly deadLetters: DeadLettersCalls;
@@ -665,6 +693,7 @@ export class Groups {
   constructor(transport: Transport) {
     this.collections = new CollectionsCalls(transport);
     this.aliases = new AliasesCalls(transport);
+    this.vectors = new VectorsCalls(transport);
     this.conflicts = new ConflictsCalls(transport);
     this.clashes = new ClashesCalls(transport);
     this.deadLetters = new DeadLettersCalls(transport);

@@ -486,6 +486,19 @@ export interface Sibling {
   readonly deleted?: true;
 }
 
+export interface RowReplicaPage {
+  readonly items: readonly RowReplica[];
+}
+
+export interface RowReplica {
+  readonly node: string;
+  /** `absent` means that the node has neither the row nor a record of its delete. */
+  readonly state: 'present' | 'deleted' | 'absent' | 'unknown';
+  readonly version: Version | null;
+  /** Why the state is `unknown`. */
+  readonly problem?: string;
+}
+
 export interface VectorPatch {
   /** A JSON merge patch. */
   readonly metadata?: Metadata;
@@ -1980,6 +1993,11 @@ export interface EmbeddedLinkChange {
   /** A link that is cut drops all data, and reports no error. */
   readonly cut?: boolean;
   readonly roundTripMs?: number;
+}
+
+export interface EmbeddedCatchUp {
+  /** What each node that has not caught up waits for. */
+  readonly behind: readonly string[];
 }
 
 export interface ConflictingWrites {

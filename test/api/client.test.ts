@@ -266,6 +266,7 @@ test('a cluster on other databases has no embedded nodes to stop, to start, or t
     () => client.embedded.stop('n1'),
     () => client.embedded.start('n1'),
     () => client.embedded.changeLinks({ cut: true }),
+    () => client.embedded.catchUp(),
     () => client.embedded.makeConflict({ collection: 'docs', id: 'told', first: {}, second: {} }),
   ])
     await expect(call()).rejects.toMatchObject({ code: 'not_embedded', status: 409 });
@@ -361,6 +362,7 @@ test('there is a method for every route', async () => {
     () => client.cluster.addWitness({ name: 'n1', url: 'postgres://nowhere' }),
     () => client.cluster.removeWitness('nobody'),
     () => client.cluster.shards('docs'),
+    () => client.vectors.replicas('docs', 'a b/c'),
     () => client.cluster.shardOf('docs', 'a b/c'),
     () => client.cluster.moveShard('docs', 0, { from: 'n1', to: 'n2' }),
     () => client.cluster.planRebalance({ by: 'bytes' }),
@@ -400,6 +402,7 @@ test('there is a method for every route', async () => {
     () => client.embedded.stop('n1'),
     () => client.embedded.start('n1'),
     () => client.embedded.changeLinks({ cut: true }),
+    () => client.embedded.catchUp(),
     () => client.embedded.makeConflict({ collection: 'docs', id: 'a', first: {}, second: {} }),
     () => client.jobs.list(),
     () => client.jobs.get(id),

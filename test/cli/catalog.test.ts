@@ -35,6 +35,7 @@ const withoutCommand: Readonly<Record<string, string>> = {
   getDocument: 'for generators of clients',
   getAccess: 'for the console, which offers only what a key may do',
   getTraffic: 'for the charts of the console',
+  catchUpEmbeddedNodes: 'for the fixtures of tests',
   makeConflict: 'for the tour of the console',
   listEmbeddedNodes: 'for the console; `nodes` shows which nodes are down',
   getOverview: 'for the console; `status`, `nodes` and `replicas` show the same',

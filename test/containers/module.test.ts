@@ -1,9 +1,13 @@
-/** `pgquorum/testcontainers`, in TypeScript and in Python, and the guide's examples as they are printed. */
-import { beforeAll, describe, expect, test } from '@jest/globals';
+/** `@pgquorum/testcontainers`, in TypeScript and in Python, and the guide's examples as they are printed. */
+import { existsSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { Kafka, logLevel } from 'kafkajs';
 import { dockerProblem, projectImage, testImage } from '#testing/docker-images.ts';
 import { skipped } from '#testing/variables.ts';
 import { PgquorumContainer } from '../../libs/fixtures/testcontainers.ts';
+import { UserProject } from '../deployment/user-project.ts';
+import { example } from '../documents/examples.ts';
 import {
   blocksOfGuide,
   expectPythonToPass,
@@ -50,8 +54,47 @@ describeWithDocker('in containers', () => {
     await expect(starting).rejects.toThrow('milliseconds from 0 to 500');
   });
 
-  test('the guide tests the failure of a region', () =>
-    expectToPass(blocksOfGuide('js')[0]!.replace(`Container('pgquorum'`, `Container('${image}'`)));
+  describe('the package, from its tarball in an empty project', () => {
+    let project: UserProject;
+    const withImage = (code: string): string => code.replace(`Container('pgquorum'`, `Container('${image}'`);
+    beforeAll(async () => {
+      project = new UserProject();
+      const client = await project.pack('client', 'typescript');
+      await project.install(client, await project.pack('testcontainers', 'testcontainers'));
+    }, 900_000);
+    afterAll(() => project[Symbol.dispose]());
+
+    test('it needs only the client and testcontainers, until a test runs SQL', async () => {
+      const has = (name: string): boolean => existsSync(join(project.folder, 'node_modules', name));
+      expect(['testcontainers', 'pg', 'pgquorum'].filter(has)).toEqual(['testcontainers']);
+      const { code, expected } = example('clients/testcontainers/README.md', 0);
+      const errors = `import { PgquorumError } from '@pgquorum/client';
+        console.log(await cluster.client.collections.get('none').catch((error) => error instanceof PgquorumError));
+        await cluster.query('n1', 'select').catch(({ message }) => console.log(message));
+        await cluster.stop();`;
+      expect(await project.print(withImage(code).replace('await cluster.stop();', errors))).toEqual([
+        ...expected,
+        'true',
+        expect.stringContaining('need the package pg'),
+      ]);
+    });
+
+    test('its types need no other package', async () => {
+      writeFileSync(
+        join(project.folder, 'app.mts'),
+        `import { PgquorumContainer } from '@pgquorum/testcontainers';
+        const cluster = await new PgquorumContainer('pgquorum').start();
+        // @ts-${'expect-error'} there is no such level
+        await cluster.client.vectors.upsert('docs', [], { consistency: 'most' });`,
+      );
+      await project.checkTypes('app.mts', '--types', 'node');
+    });
+
+    test('the guide tests the failure of a region', async () => {
+      await project.install('pg@8');
+      await expectToPass(withImage(blocksOfGuide('js')[0]!), project.folder);
+    });
+  });
 
   testWithPython('the Python module has the same methods, also with Kafka', () =>
     expectPythonToPass(

@@ -1,42 +1,28 @@
 /** The package of the client as a user gets it: packed, and installed into an empty folder. */
-import { mkdtempSync, readdirSync, readFileSync, realpathSync, rmSync, writeFileSync } from 'node:fs';
+import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { packageVersion, projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#local-cluster/process.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
 import { example } from '../documents/examples.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { UserProject } from './user-project.ts';
 
 const source = join(projectRoot, 'clients/typescript');
-const folder = realpathSync(mkdtempSync(join(tmpdir(), 'pgquorum-client-')));
 const held = new AsyncDisposableStack();
+const project = held.use(new UserProject());
+const { folder } = project;
 let cluster: Cluster;
 
-async function must(file: string, args: readonly string[], cwd = folder): Promise<string> {
-  const env = { ...process.env, GATEWAY_URL: cluster?.gateways[0]!.url };
-  const { code, stdout, stderr } = await run(file, args, { cwd, env });
-  if (code !== 0) throw new Error(`${file} ${args.join(' ')} ended with ${code}:\n${stdout}${stderr}`);
-  return stdout;
-}
-const install = (what: string) =>
-  must('npm', ['install', '--prefix', folder, '--ignore-scripts', '--prefer-offline', '--no-audit', what]);
-const printed = async (program: string): Promise<string[]> =>
-  (await must(process.execPath, ['--input-type=module', '--eval', program])).trimEnd().split('\n');
-
 beforeAll(async () => {
-  await must('npm', ['pack', '--pack-destination', folder], source);
-  await install(`./pgquorum-client-${packageVersion()}.tgz`);
+  await project.install(await project.pack('client', 'typescript'));
   const endpoint = held.use(await EmbeddingEndpoint.start());
   cluster = held.use(await startCluster({ env: endpoint.env() }));
+  project.env['GATEWAY_URL'] = cluster.gateways[0]!.url;
   await cluster.ready();
 });
-afterAll(async () => {
-  await held.disposeAsync();
-  rmSync(folder, { recursive: true });
-});
+afterAll(() => held.disposeAsync());
 
 test('it installs no other package, and its types need neither Node nor the server', async () => {
   const paths = readdirSync(join(folder, 'node_modules'), { recursive: true, encoding: 'utf8' });
@@ -47,8 +33,7 @@ test('it installs no other package, and its types need neither Node nor the serv
     // @ts-${'expect-error'} there is no such level
     export const write = () => new PgquorumClient({ url: '' }).vectors.upsert('docs', [], { consistency: 'most' });`,
   );
-  const options = ['--strict', '--noEmit', '--module', 'nodenext', '--target', 'es2022'];
-  await must(process.execPath, [join(projectRoot, 'node_modules/typescript/bin/tsc'), ...options, 'app.mts']);
+  await project.checkTypes('app.mts');
 });
 
 test('in an edge runtime it imports, searches, exports and follows changes', async () => {
@@ -71,23 +56,23 @@ test('in an edge runtime it imports, searches, exports and follows changes', asy
     };`,
   );
   const bundle = ['edge.js', '--bundle', '--platform=neutral', '--format=iife', '--outfile=bundle.js'];
-  await must(join(projectRoot, 'node_modules/.bin/esbuild'), bundle);
+  await project.run(join(projectRoot, 'node_modules/.bin/esbuild'), bundle);
   const runtime = createRequire(join(source, 'package.json')).resolve('@edge-runtime/vm');
   const program = `import { readFileSync } from 'node:fs';
     const edge = new (await import('${runtime}')).EdgeVM();
     edge.evaluate(readFileSync('bundle.js', 'utf8'));
     // The timers of deadlines would keep this runtime alive.
     process.stdout.write(await edge.context.work(process.env.GATEWAY_URL), process.exit);`;
-  expect(await printed(program)).toEqual(['undefined undefined a a,b a,b']);
+  expect(await project.print(program)).toEqual(['undefined undefined a a,b a,b']);
 });
 
 test('the store for LangChain.js does what its guide says, and works with a model of the application', async () => {
   const { devDependencies } = JSON.parse(readFileSync(join(source, 'package.json'), 'utf8')) as {
     devDependencies: Record<string, string>;
   };
-  await install(`@langchain/core@${devDependencies['@langchain/core']}`);
+  await project.install(`@langchain/core@${devDependencies['@langchain/core']}`);
   const guide = example('docs/guides/clients.md#langchainjs', 0);
-  expect(await printed(guide.code)).toEqual(guide.expected);
+  expect(await project.print(guide.code)).toEqual(guide.expected);
   const program = `import { PgquorumClient } from '@pgquorum/client';
     import { embedderOfCollection, PgquorumVectorStore } from '@pgquorum/client/langchain';
     const client = new PgquorumClient({ url: process.env.GATEWAY_URL, apiKey: 'a-secret-key' });
@@ -115,7 +100,7 @@ test('the store for LangChain.js does what its guide says, and works with a mode
     const filled = new PgquorumVectorStore(embedderOfCollection, { client, collection: 'filled' });
     show((await filled.similaritySearch('apples'))[0].pageContent);
     show(JSON.stringify([store, store.lc_kwargs]).includes('secret'));`;
-  expect((await printed(program)).map((line): unknown => JSON.parse(line))).toEqual([
+  expect((await project.print(program)).map((line): unknown => JSON.parse(line))).toEqual([
     [[], 600],
     ['300 degrees', { n: 300 }, '1.000'],
     ['d401'],

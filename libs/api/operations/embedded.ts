@@ -95,6 +95,23 @@ export const embeddedOperations = operations('embedded nodes', {
       .meta({ id: 'EmbeddedLinkChange' }),
     answers: allLinks,
   },
+  catchUpEmbeddedNodes: {
+    summary:
+      'Waits until each embedded node has applied all earlier writes and schema changes of the others.',
+    guide: 'guides/testing.md',
+    http: 'POST /v1/embedded/catch-up',
+    client: 'embedded.catchUp',
+    repeatable: true,
+    needs: ['cluster:admin'],
+    body: emptyBody,
+    bodyOptional: true,
+    answers: answer(
+      'The answer comes when all nodes have caught up, or after a few seconds.',
+      z
+        .object({ behind: z.array(z.string()).describe('What each node that has not caught up waits for.') })
+        .meta({ id: 'EmbeddedCatchUp' }),
+    ),
+  },
   makeConflict: {
     summary:
       'Makes a conflict: two embedded nodes change the metadata of a row, and neither has seen the other.',

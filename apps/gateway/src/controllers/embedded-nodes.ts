@@ -1,7 +1,7 @@
 /** Serves the operations on the embedded nodes. `pgquorum up` stops and starts them, when this gateway asks it to. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/nodes/index.pg.ts';
+import { catchUp, Nodes } from '#core/nodes/index.pg.ts';
 import { CollectionDirectory } from '#core/ddl/index.pg.ts';
 import { provokeConflict } from '#core/conflicts/index.pg.ts';
 import { ReplicaRouter } from '#core/quorum/index.pg.ts';
@@ -69,6 +69,12 @@ export class EmbeddedNodesController {
   @Serves(api.changeEmbeddedLinks)
   async changeLinks(change: Input<'changeEmbeddedLinks'>): Promise<Result<'changeEmbeddedLinks'>> {
     return { items: (await this.#required()({ kind: 'links', change })).links };
+  }
+
+  @Serves(api.catchUpEmbeddedNodes)
+  async catchUp(): Promise<Result<'catchUpEmbeddedNodes'>> {
+    this.#required();
+    return { behind: await catchUp(this.nodes.all) };
   }
 
   @Serves(api.makeConflict)

@@ -126,7 +126,7 @@ class Cluster:
         while True:
             try:
                 why = self._disagreement(lambda: max(1000, round((end - time.monotonic()) * 1000)))
-            except (PgquorumError, psycopg.DatabaseError) as error:
+            except PgquorumError as error:
                 # A node that has just returned refuses connections, or is still being resynced.
                 why = str(error)
             if why is None:
@@ -137,13 +137,8 @@ class Cluster:
 
     def _disagreement(self, left_ms: Callable[[], int]) -> str | None:
         # The comparison alone would miss a table that the node on which it runs does not have yet.
-        names = [node["name"] for node in self.client.embedded.nodes()]
-        for origin in names:
-            token = self.query(origin, "select pgquorum.write_token() as token")[0]["token"]
-            for target in names:
-                if target != origin:
-                    wait = "call pgquorum.await_token(%s, timeout_ms => %s)"
-                    self.query(target, wait, [token, min(10_000, left_ms())])
+        if waiting := self.client.embedded.catch_up()["behind"]:
+            return "; ".join(waiting)
         job = self.client.jobs.wait(self.client.replication.verify(deep=True), wait_ms=left_ms())
         report = cast(dict[str, Any], job["result"])
         if report["unreachable"]:

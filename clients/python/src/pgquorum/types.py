@@ -659,6 +659,21 @@ class StoredVectors(TypedDict):
 
 
 @final
+class RowReplica(TypedDict):
+    node: str
+    state: Literal["present", "deleted", "absent", "unknown"]
+    """`absent` means that the node has neither the row nor a record of its delete."""
+    version: Version | None
+    problem: NotRequired[str]
+    """Why the state is `unknown`."""
+
+
+@final
+class RowReplicaPage(TypedDict):
+    items: Sequence[RowReplica]
+
+
+@final
 class CrdtOperation2(TypedDict):
     increment: int
 
@@ -2259,6 +2274,12 @@ class EmbeddedLinkChange(TypedDict):
     cut: NotRequired[bool]
     """A link that is cut drops all data, and reports no error."""
     roundTripMs: NotRequired[int]
+
+
+@final
+class EmbeddedCatchUp(TypedDict):
+    behind: Sequence[str]
+    """What each node that has not caught up waits for."""
 
 
 @final

@@ -1,4 +1,5 @@
 /** Other folders import nodes/ through this file. These parts talk to servers. */
+export { catchUp } from './catch-up.pg.ts';
 export { watchClocks } from './clock-drift.pg.ts';
 export { endOversleptSessions, resetFutureTimes } from './future-times.pg.ts';
 export { askEach, Node, onFirst } from './node.pg.ts';

@@ -613,6 +613,16 @@ class VectorsCalls(Calls):
         )
         return cast(api.StoredVector, self._transport.json(request))
 
+    def replicas(self, collection: str, id: api.Id) -> Sequence[api.RowReplica]:
+        """What each node that should have a row has of it. Nodes that disagree are not repaired."""
+        request = Request(
+            "GET",
+            "/v1/collections/{collection}/vectors/{id}/replicas",
+            params={"collection": collection, "id": id},
+            repeat="always",
+        )
+        return cast(Sequence[api.RowReplica], (self._transport.json(request))["items"])
+
     def patch(
         self,
         collection: str,
@@ -2273,6 +2283,15 @@ class EmbeddedCalls(Calls):
             repeat="always",
         )
         return cast(api.EmbeddedLinkPage, self._transport.json(request))
+
+    def catch_up(self) -> api.EmbeddedCatchUp:
+        """Waits until each embedded node has applied all earlier writes and schema changes of the others."""
+        request = Request(
+            "POST",
+            "/v1/embedded/catch-up",
+            repeat="always",
+        )
+        return cast(api.EmbeddedCatchUp, self._transport.json(request))
 
     def make_conflict(
         self,
