@@ -80,13 +80,13 @@ test('a gateway or a database that does not answer ends a command with 3', async
 test('a command that waits says for what', async () => {
   using hanging = await deadServer('hangs');
   using request = startCli(['nodes'], { env: hanging.gateway, columns: 80 });
-  using migration = startCli(['migrate', '--', 'true'], { env: hanging.databases });
-  await eventually(
-    'both say so',
-    () =>
-      request.printed.stdout.includes('waiting for the gateway: GET /v1/') &&
-      migration.printed.stderr.includes('waiting for the databases'),
-  );
+  await eventually('it says so', () => request.printed.stdout.includes('waiting for the gateway: GET /v1/'));
+  for (const line of ['migrate -- true', 'prepare-pg-upgrade n1', 'leases', 'lease run r -- true']) {
+    using direct = startCli(line.split(' '), { env: hanging.databases, columns: 80 });
+    await eventually(`${line} says so`, () => direct.printed.stdout.includes('waiting for the databases'));
+  }
+  using logged = startCli(['migrate', '--', 'true'], { env: hanging.databases });
+  await eventually('a log has it too', () => logged.printed.stderr.includes('waiting for the databases'));
 });
 
 test('migrate says that it needs the URLs of the nodes', async () => {

@@ -3,7 +3,6 @@
  * their tables are attached. They write on one node and migrate their schema there. The other nodes must follow and
  * return the same data.
  */
-import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { eventually } from '#testing/wait.ts';

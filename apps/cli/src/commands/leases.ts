@@ -14,7 +14,7 @@ export const leases = command({
   examples: ['pgquorum leases', 'pgquorum leases --prefix reports/'],
   run: async ({ prefix }, cli) => {
     const items: LeaseInfo[] = cli.hasDatabases
-      ? await (await import('../direct/leases.ts')).listLeases(prefix)
+      ? await (await import('../direct/leases.ts')).listLeases(prefix, cli)
       : [];
     if (!cli.hasDatabases)
       for await (const leaseInfo of cli.client.leases.all({ prefix })) items.push(leaseInfo);

@@ -17,7 +17,8 @@ import { readSettings } from '../settings.ts';
 
 const limit = 1000;
 
-export async function listLeases(prefix: string | undefined): Promise<LeaseInfo[]> {
+export async function listLeases(prefix: string | undefined, cli: Cli): Promise<LeaseInfo[]> {
+  using _ = cli.waitingInTerminal('the databases');
   await using store = await openLeaseStore();
   const items: LeaseInfo[] = [];
   for (let isFull = true; isFull;) {
@@ -52,8 +53,11 @@ export async function runWithLease(
   }
   const print = (text: string, outcome: object): void =>
     void process.stderr.write(cli.options.json ? jsonLine(outcome) : `pgquorum: ${oneLine(text)}\n`);
+  using wait = cli.waitingInTerminal('the databases');
   await using store = await openLeaseStore(ttlMs);
+  wait?.begin(`the lease of ${resource}`);
   const outcome = await store.acquire(resource, { holder, waitMs });
+  wait?.end();
   if (outcome.kind === 'held') {
     print(`${outcome.by.holder} holds the lease of ${resource} since ${outcome.by.since}`, outcome);
     return 3;

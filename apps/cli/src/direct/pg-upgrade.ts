@@ -11,7 +11,11 @@ interface Given {
 /** Returns the exit code. */
 export async function prepareNode({ node, cancel, waitMs }: Given, cli: Cli): Promise<number> {
   const { settings } = cli;
-  const onStep = (step: string): void => cli.note(step);
+  using wait = cli.waiting(cancel ? `the replicator of ${node} to open it` : 'the databases');
+  const onStep = (step: string): void => {
+    wait.end();
+    cli.note(step);
+  };
   const options = { node, waitMs, onStep, nodes: await writableNodesOf(settings), cluster: settings.cluster };
   if (cancel) {
     const wasPrepared = await cancelPgUpgrade(options);

@@ -88,6 +88,7 @@ export async function prepare(
   options: PrepareOptions,
   cli: Cli,
 ): Promise<Prepared> {
+  using _ = cli.waitingInTerminal('the checks of the databases');
   const runs = new Map<string, Run>();
   let checked = await check(nodes, options, cli);
   let due = checked.filter(({ node }) => options.administrators.has(addressOf(node.url)));

@@ -165,7 +165,7 @@ export class CollectionsController {
       by: principal,
       order: (definition) => this.#everywhere(name, definition),
       ...((change.readOnly === true || change.replicationFactor !== undefined) && {
-        needsAll: 'a node that is left out would go on taking writes',
+        needsAll: 'this change needs all nodes, also learners, so that none goes on taking writes as before',
       }),
     });
     if (change.writes === 'leased') await this.#waitUntilOpen(name);

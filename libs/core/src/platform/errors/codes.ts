@@ -558,8 +558,8 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'The row has no version',
-    'The row was written while the triggers of its table were disabled. Update the row: any update gives it a ' +
-      'version.',
+    'The table is still being attached, or the row was written while the triggers of the table were disabled. Wait ' +
+      'until the table is attached, or update the row: any update gives it a version.',
   ),
   // dead letters
   dead_letter_not_found: entry(
