@@ -60,7 +60,10 @@ export function openReader(
   return reader;
 }
 
-export async function withAdmin<T>({ kafka }: Log, use: (admin: Admin) => Promise<T>): Promise<T> {
+export async function withAdmin<T>(
+  { kafka }: Pick<Log, 'kafka'>,
+  use: (admin: Admin) => Promise<T>,
+): Promise<T> {
   const admin = new Kafka({ brokers: kafka.brokers, logLevel: logLevel.NOTHING }).admin();
   await admin.connect();
   try {

@@ -105,16 +105,17 @@ async function reconcileConfig(
     isOwn: configSource === ConfigSources.DYNAMIC_TOPIC_CONFIG,
   }));
   const { toSet, unsafe } = reviewSettings(found, wanted);
+  const refused = await setConfig(admin, topic, 'cleanup.policy' in unsafe ? {} : toSet);
+  const left = refused === null ? unsafe : { ...toSet, ...unsafe };
   // Refuse a compacted topic. Compaction removes messages without expiring an offset, and a reader that was behind
-  // would have to copy all states. A topic that should be compacted loses rows if it deletes old messages.
-  if ('cleanup.policy' in unsafe)
+  // would have to copy all states. A topic that should be compacted loses rows if it deletes old messages. Both also
+  // hold if the policy is a default of the brokers, and pgquorum may not replace it.
+  if ('cleanup.policy' in left)
     throw new PgquorumError(
       'preflight_failed',
       `the topic ${topic} ${settings.compacted ? 'deletes old messages' : 'is compacted'}, so it loses changes. ` +
-        `Change its configuration with ${configCommand(topic, unsafe)}`,
+        `Change its configuration with ${configCommand(topic, left)}`,
     );
-  const refused = await setConfig(admin, topic, toSet);
-  const left = refused === null ? unsafe : { ...toSet, ...unsafe };
   if (Object.keys(left).length > 0)
     observer.unsafe?.({ topic, reason: refused?.message ?? null, command: configCommand(topic, left) });
 }
