@@ -26,6 +26,8 @@ export function projectFiles(root: string): ProjectFile[] {
       const path = join(folder, entry.name);
       // In a linked worktree, .git is a file.
       if (elsewhere.has(entry.name)) continue;
+      // Tests that run at the same time write the examples of the manual into the project, and remove them again.
+      if (entry.name.startsWith('.example-')) continue;
       if (entry.isDirectory()) walk(path);
       else if (entry.isFile() && texts.test(path))
         files.push({ path: relative(root, path), text: readFileSync(path, 'utf8') });
