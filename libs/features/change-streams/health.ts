@@ -72,7 +72,7 @@ function findingsOf({ collection, topic, state, problem = '', lagMs = 0 }: Table
 
 function remedyOf(problem: string): string {
   if (problem.includes('max.message.bytes'))
-    return 'make the row smaller; or raise that limit, and switch the topic on again, which compares it';
+    return 'make the row smaller; or raise that limit, up to 64 MiB, and switch the topic on again, which compares it';
   if (problem.startsWith('another program')) return 'stop that program, or give each cluster its own name';
   if (problem.includes('kafka-configs')) return 'run that command';
   const anew = 'delete the topic, empty its sinks, and reset their offsets; pgquorum then fills a new topic';

@@ -110,7 +110,7 @@ export class GatewayMetrics {
     });
     const breaker = new Gauge({
       name: 'pgquorum_node_breaker',
-      help: '1 for the state of the circuit breaker of a node: closed, suspect, open or half-open.',
+      help: '1 for the state of the circuit breaker of a node: closed, suspect, stalled, open or half-open.',
       labelNames: ['node', 'state'],
       registers: [this.registry],
     });

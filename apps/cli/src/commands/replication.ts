@@ -70,7 +70,10 @@ export const verify = command({
     if (unreachable.length > 0)
       cli.warn(`these nodes were not reached, and not compared: ${unreachable.join(', ')}`);
     if (behind.length > 0) cli.warn(`changes did not arrive in time: ${behind.join(', ')}`);
-    if (inFlight > 0) cli.warn(`${counted(inFlight, 'key')} kept changing, and could not be compared`);
+    if (inFlight > 0) {
+      const orLate = unreachable.length > 0 ? ', or had writes of a node that was not reached' : '';
+      cli.warn(`${counted(inFlight, 'key')} kept changing${orLate}, and could not be compared`);
+    }
     if (byOutcome.repaired === differences)
       return unreachable.length + behind.length > 0 ? exitCodes.notInTime : exitCodes.done;
     const again = ['pgquorum verify', collection ?? [], deep ? '--deep' : []].flat().join(' ');

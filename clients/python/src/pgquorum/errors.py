@@ -545,8 +545,8 @@ class ShardElsewhere(PgquorumError):
 
 
 class VersionMissing(PgquorumError):
-    """The row has no version. The row was written while the triggers of its table were disabled. Update the row:
-    any update gives it a version.
+    """The row has no version. The table is still being attached, or the row was written while the triggers of the
+    table were disabled. Wait until the table is attached, or update the row: any update gives it a version.
     """
 
     code = "version_missing"

@@ -77,8 +77,8 @@ export const kafkaSecuritySettings = {
     'PGQUORUM_KAFKA_TLS',
     z.enum(['off', 'on']),
     'off',
-    'Whether to use TLS for connections to the brokers. Their certificates must be valid for the names in ' +
-      "PGQUORUM_KAFKA_BROKERS and in the brokers' `advertised.listeners`.",
+    'Whether to use TLS for connections to the brokers. Their certificates must be valid for the names ' +
+      "by which pgquorum reaches them: those in the list of brokers, and in the brokers' `advertised.listeners`.",
   ),
   kafkaTlsCaFile: setting(
     'PGQUORUM_KAFKA_TLS_CA_FILE',
@@ -659,7 +659,7 @@ export const settingsTable = {
     'PGQUORUM_KAFKA_REPLICATION',
     integer(1, 16),
     undefined,
-    'Replication factor of a new change topic. If unset, 3, or the number of brokers if there are fewer.',
+    'Replication factor of a new topic, also of a table topic. If unset, 3, or the number of brokers if there are fewer.',
   ),
   ...kafkaSecuritySettings,
   ...accessSettings,
