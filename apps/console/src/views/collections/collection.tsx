@@ -2,7 +2,6 @@
 import { Compass, Link2, Upload } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { SizedCollection } from '#client/index.ts';
-import { typeText } from '../../../../../libs/files/type-text.ts';
 import { Button, Tabs } from '../../parts/controls.tsx';
 import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
 import { bytesText, countText, plural } from '../../parts/format.ts';
@@ -70,13 +69,13 @@ function Figures({ collection: { definition, size } }: { readonly collection: Si
     <Stats>
       <Stat label="Rows" value={rowsText(size)} hint={size?.estimated ? 'estimated' : 'counted'} />
       <Stat label="Size" value={bytesText(size?.bytes)} hint="of one copy" />
-      <Stat
-        label="Dimensions"
-        value={countText(definition.dimension || null)}
-        hint={
-          definition.dimension > 0 ? `${definition.vectorType}, ${definition.metric}` : typeText(definition)
-        }
-      />
+      {definition.dimension > 0 && (
+        <Stat
+          label="Dimensions"
+          value={countText(definition.dimension)}
+          hint={`${definition.vectorType}, ${definition.metric}`}
+        />
+      )}
       <Stat
         label="Shards"
         value={countText(definition.shards)}

@@ -180,7 +180,8 @@ function Definition({ collection: { definition, createdAt } }: { readonly collec
         Vectors: <code>{typeText(definition)}</code>,
         Distance: definition.dimension > 0 ? definition.metric : undefined,
         Columns:
-          attached && [attached.embedding, attached.metadata, attached.updatedAt].filter(Boolean).join(', '),
+          [attached?.embedding, attached?.metadata, attached?.updatedAt].filter(Boolean).join(', ') ||
+          undefined,
         Tenant:
           tenant && ('field' in tenant ? `In the field ${tenant.field}` : `In the column ${tenant.column}`),
         Partitioning: partitioning

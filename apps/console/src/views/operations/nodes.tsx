@@ -59,11 +59,7 @@ export function NodesView() {
     </>
   );
   return (
-    <OperationsPage
-      title="Nodes"
-      description="Each node is a Postgres database that takes writes."
-      actions={actions}
-    >
+    <OperationsPage title="Nodes" description="Each node is a Postgres database." actions={actions}>
       <Card flush>
         <Loaded of={load}>{({ members }) => <Members members={members} embedded={embedded ?? []} />}</Loaded>
       </Card>
