@@ -226,6 +226,17 @@ test('an unreachable node, a wrong password and a database that is listed twice 
   expect(JSON.stringify(findings)).not.toContain(new URL(first!.url).password);
 });
 
+test('a database with another locale is found', async () => {
+  await using servers = await startServers({ major: [16] });
+  const server = servers.nodes[0]!;
+  await asSuper(server, [`create database plain template template0 encoding 'UTF8' locale 'C'`]);
+  const url = Object.assign(new URL(server.url), { pathname: '/plain' }).href;
+  const { findings } = await look([server, { name: 'plain', url }]);
+  expect(findings.filter(({ check }) => check === 'locale')).toMatchObject([
+    { node: 'plain', severity: 'warning', seen: `the locale is C, but node ${server.name} has C.UTF-8` },
+  ]);
+});
+
 test('a pooler in transaction mode is seen, by what the protocol shows', async () => {
   await using fresh = await freshNodes({ count: 1 });
   for (const refusesOptions of [false, true]) {

@@ -100,6 +100,8 @@ export interface ServerFacts {
   readonly settings: Readonly<Record<string, SettingFact>>;
   readonly inRecovery: boolean;
   readonly encoding: string;
+  /** The default locale of the database, such as `de_DE.UTF-8` or `de-DE of ICU`. */
+  readonly locale: string;
   readonly systemIdentifier: string;
   readonly databaseOid: string;
   readonly database: string;

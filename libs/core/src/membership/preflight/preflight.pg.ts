@@ -141,9 +141,15 @@ const messageOf = (failure: unknown): string =>
     ? `no connection (${(failure as { code?: string }).code ?? 'no answer in time'})`
     : (failure as Error).message;
 
+/** Postgres 17 has renamed the column `daticulocale`. Both it and its successor are null for the provider libc. */
+const localeSql = `coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale',
+    d.datcollate || case when d.datctype <> d.datcollate then ' and ' || d.datctype else '' end)
+  || case d.datlocprovider when 'i' then ' of ICU' else '' end`;
+
 const catalogSql = `
   select current_setting('server_version_num')::integer as version, pg_is_in_recovery() as "inRecovery",
     pg_encoding_to_char(d.encoding) as encoding, d.datname as database, d.oid::text as "databaseOid",
+    ${localeSql} as locale,
     (select c.system_identifier::text from pg_control_system() c) as "systemIdentifier",
     jsonb_build_object('name', r.rolname, 'superuser', r.rolsuper, 'connectionLimit', r.rolconnlimit,
       'waysToSuperuser', array(select distinct pg_get_userbyid(m.roleid) from pg_auth_members m

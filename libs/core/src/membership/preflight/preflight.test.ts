@@ -16,6 +16,7 @@ const facts: ServerFacts = {
   },
   inRecovery: false,
   encoding: 'UTF8',
+  locale: 'en_US.UTF-8',
   systemIdentifier: '1',
   databaseOid: '1',
   database: 'db',
@@ -174,6 +175,11 @@ test('servers that can not be nodes are found: old ones, standbys, other encodin
     'error n1 encoding',
   ]);
   expect(said([node(1, { version: 160004 }), node(2)])).toEqual(['advice n1 versions']);
+});
+
+test('a node with another locale is a warning, and another spelling is not', () => {
+  const nodes = [node(1), node(2, { locale: 'en_US.utf8' }), node(3, { locale: 'tr_TR.UTF-8' })];
+  expect(said(nodes)).toEqual(['warning n3 locale']);
 });
 
 test('with the WAL each other node needs a slot and a sender, with Kafka the feed alone; our own count as free', () => {

@@ -576,7 +576,23 @@ function together(inspections: readonly Reached[], { clockDriftMaxMs }: Prefligh
         ]
       : [],
   );
-  return [...twice, ...versions, ...drifting];
+  return [...twice, ...versions, ...otherLocales(inspections), ...drifting];
+}
+
+/** Compares with the first node, which usually has the data of the application. */
+function otherLocales([first, ...others]: readonly Reached[]): Finding[] {
+  // `en_US.UTF-8` and `en_US.utf8` are the same locale.
+  const plain = ({ facts }: Reached): string => facts.locale.toLowerCase().replaceAll('utf-8', 'utf8');
+  return others
+    .filter((inspection) => plain(inspection) !== plain(first!))
+    .map((inspection) =>
+      finding(inspection, 'locale', 'warning', {
+        seen: `the locale is ${inspection.facts.locale}, but node ${first!.name} has ${first!.facts.locale}`,
+        why:
+          'order by, lower() and unique indexes on it may give other results here, for example after a failover. ' +
+          'The locale cannot be changed: create another database with the same locale',
+      }),
+    );
 }
 
 // The settings and the free resources of one server
