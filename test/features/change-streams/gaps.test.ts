@@ -75,7 +75,9 @@ describeWithKafka('changes that no topic has', () => {
     await insert(cluster, 2, 'after on n3');
     await Promise.all([consumer.has('after on n2'), consumer.has('after on n3')]);
     expect(consumer.keys).not.toContain('direct');
-    expect(consumer.gaps).toMatchObject([{ collection: null, reason: expect.stringContaining('n1') }]);
+    // Like any message, the gap comes at least once: both the step of the job and the feed of a topic may be repeated.
+    const gaps = new Set(consumer.gaps.map(({ collection, reason }) => `${collection ?? '*'}: ${reason}`));
+    expect([...gaps]).toEqual(['*: node n1 was lost, and with it the end of its log']);
   });
 });
 
