@@ -26,6 +26,7 @@ const filters = {
 };
 const selecting = {
   ...filters,
+  origin: text('node', 'Only those whose losing write this node has accepted'),
   state: choice('Only in this state', ['open', 'superseded', 'resolved', 'restored']),
   kind: text('kind', 'Only of this kind, such as update-delete'),
 };

@@ -36,3 +36,9 @@ test.each([
 ])('%s=%s of the topic itself loses nothing', (name, value) => {
   expect(judged(name, value)).toEqual(nothing);
 });
+
+test('a table topic that is not flushed with each batch is told', () => {
+  const found = [{ name: 'flush.messages', value: '1000', isOwn: true }];
+  const compacted = configOf({ compacted: { partitions: 1 } }, 3);
+  expect(reviewSettings(found, compacted)).toEqual({ toSet: {}, unsafe: { 'flush.messages': '1' } });
+});

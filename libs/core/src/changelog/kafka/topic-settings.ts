@@ -78,7 +78,7 @@ export function reviewSettings(found: readonly FoundSetting[], wanted: TopicConf
 
 function isUnsafe({ name, value }: FoundSetting, wanted: string): boolean {
   if (name === 'cleanup.policy') return wanted === 'compact' || value.includes('compact');
-  if (name === 'unclean.leader.election.enable') return true;
+  if (name === 'unclean.leader.election.enable' || name === 'flush.messages') return true;
   if (name === 'max.message.bytes' || name === 'delete.retention.ms') return Number(value) < Number(wanted);
   // -1 means no limit.
   if (name === 'retention.ms' || name === 'retention.bytes')

@@ -244,7 +244,7 @@ function databaseRights({ role, may, database, databaseOwner, publicOwner }: Ser
       severity: 'warning',
       lacks: !may.createTemporary,
       seen: `role ${role.name} may not create temporary tables ${where}`,
-      why: 'pgquorum tries each change of a table on a temporary copy first',
+      why: 'pgquorum tries each change of a table on a temporary copy first, and table topics need them too',
       fix: byOwner(`grant temporary on database ${quoteName(database)} to ${name}`),
     },
   ];
