@@ -5,7 +5,7 @@
  * and are enough for cells. So each kind shows the errors of one mechanism.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { eventually, longWait } from '#testing/wait.ts';
+import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../../harness/cluster.ts';
 import { Prng } from '../../simulation/prng.ts';
 import { buildIndex, searchCodesSql, searchUntilInMemory, untilInCells } from './vector-index.ts';
@@ -192,7 +192,17 @@ describe('with cells', () => {
       collection.inGateway(await collection.questions(count, make), 0.99);
     expect(await ask(100, common)).toEqual({ recall: 1, stoppedEarly: 0 });
     expect((await ask(64, common)).stoppedEarly).toBe(62);
-    await eventually('no search leaves out cells', async () => (await ask(32)).stoppedEarly === 0, longWait);
+    // The cells come from a random sample, so it varies which questions lose matches, and how many do.
+    const losing = await eventually('an early stop loses a match', async () => {
+      for (const question of await collection.questions(10))
+        if ((await collection.inGateway([question], 0.99)).recall < 1) return question;
+      return undefined;
+    });
+    // Every 32nd search is a trial, and the last hundred trials may lose five matches.
+    await collection.inGateway(
+      times(6 * 32, () => losing),
+      0.99,
+    );
     expect(await ask(50)).toEqual({ recall: 1, stoppedEarly: 0 });
   });
 });
