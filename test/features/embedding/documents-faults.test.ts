@@ -110,3 +110,21 @@ test('during a partition, only the majority changes a document', async () => {
   }
   await expectPrice('terms', 30);
 });
+
+test('if the nodes answer too slowly for the lease of a document, a put may be repeated', async () => {
+  // A new gateway measures the round trips before its first lease.
+  await cluster.gateways[1]!.stop();
+  await cluster.gateways[1]!.start();
+  await cluster.client(1).documents.list('docs');
+  cluster.regions.shape({ roundTripMs: 1400 });
+  try {
+    await expect(put(1, 'slow', 10)).rejects.toMatchObject({
+      status: 503,
+      detail: expect.stringContaining('too slowly'),
+    });
+  } finally {
+    cluster.regions.shape({ roundTripMs: 0 });
+  }
+  await put(1, 'slow', 10, { retries: 10 });
+  await expectPrice('slow', 10);
+});

@@ -255,7 +255,10 @@ export class Documents {
       acquiring
         .then((late) => (late.kind === 'granted' ? late.lease.release() : undefined))
         .catch(() => undefined);
-      throw cause;
+      if (!hasCode(cause, 'lease_ttl_too_short')) throw cause;
+      // That error would tell the caller to choose a longer TTL, which is not theirs to choose.
+      const detail = 'a majority of the nodes answers too slowly to hold the lease of the document';
+      throw new PgquorumError('replicas_unavailable', detail, { cause });
     });
     if (outcome.kind === 'granted') return outcome.lease;
     throw new PgquorumError('document_busy', `another request is changing the document ${source}`);
