@@ -103,7 +103,7 @@ export const routes = {
   startEmbeddedNode: { method: 'POST', path: '/v1/embedded/nodes/{node}/start', repeatable: true },
   listEmbeddedLinks: { method: 'GET', path: '/v1/embedded/links', repeatable: true },
   changeEmbeddedLinks: { method: 'POST', path: '/v1/embedded/links', repeatable: true },
-  catchUpEmbeddedNodes: { method: 'POST', path: '/v1/embedded/catch-up', repeatable: true },
+  catchUpEmbeddedNodes: { method: 'GET', path: '/v1/embedded/catch-up', repeatable: true },
   makeConflict: { method: 'POST', path: '/v1/embedded/conflict', repeatable: false },
   getProcess: { method: 'GET', path: '/healthz', repeatable: true },
   getReadiness: { method: 'GET', path: '/readyz', repeatable: false },

@@ -99,12 +99,9 @@ export const embeddedOperations = operations('embedded nodes', {
     summary:
       'Waits until each embedded node has applied all earlier writes and schema changes of the others.',
     guide: 'guides/testing.md',
-    http: 'POST /v1/embedded/catch-up',
+    http: 'GET /v1/embedded/catch-up',
     client: 'embedded.catchUp',
-    repeatable: true,
     needs: ['cluster:admin'],
-    body: emptyBody,
-    bodyOptional: true,
     answers: answer(
       'The answer comes when all nodes have caught up, or after a few seconds.',
       z

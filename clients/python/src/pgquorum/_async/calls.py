@@ -2287,7 +2287,7 @@ class AsyncEmbeddedCalls(AsyncCalls):
     async def catch_up(self) -> api.EmbeddedCatchUp:
         """Waits until each embedded node has applied all earlier writes and schema changes of the others."""
         request = Request(
-            "POST",
+            "GET",
             "/v1/embedded/catch-up",
             repeat="always",
         )
