@@ -659,7 +659,8 @@ export const settingsTable = {
     'PGQUORUM_KAFKA_REPLICATION',
     integer(1, 16),
     undefined,
-    'Replication factor of a new topic, also of a table topic. If unset, 3, or the number of brokers if there are fewer.',
+    'Replication factor of a new topic, also of a table topic. If unset, 3, or the number of brokers if there are ' +
+      'fewer.',
   ),
   ...kafkaSecuritySettings,
   ...accessSettings,
