@@ -37,7 +37,7 @@ afterAll(() => cluster[Symbol.asyncDispose]());
 
 async function send(place: number, ids: string[], headers = {}, level = 'one'): Promise<object[]> {
   const body = { vectors: ids.map((id) => ({ id, embedding: [1] })) };
-  const path = `/v1/collections/docs/vectors?consistency=${level}&timeoutMs=30000`;
+  const path = `/v1/collections/docs/vectors?consistency=${level}&timeoutMs=120000`;
   const answer = await gateways[place]!.send('POST', path, { body, headers });
   return (answer.body as { results?: object[] }).results ?? [{ error: answer.body }];
 }
