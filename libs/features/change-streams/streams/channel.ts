@@ -125,7 +125,7 @@ export class ChangeChannel {
     try {
       reader = await this.source.open({ logId, position });
       for await (const batch of reader.read({ from: position, signal: stop.signal })) {
-        buffer.put(batch);
+        buffer.put(batch, monotonicMs());
         if (batch.position !== null) reader.confirm(batch.position);
         await this.#waitForCapacity(buffer, stop.signal);
       }

@@ -16,11 +16,17 @@ export interface TailBufferOptions {
 const batchBytes = 200;
 const changeBytes = 500;
 
+/**
+ * A batch that all cursors have taken only lets a later follower join. After this time it is released, so that a quiet
+ * stream does not slowly fill the whole buffer.
+ */
+const keptMs = 60_000;
+
 const sizeOf = (batch: LogBatch): number => batchBytes + batch.bytes + batch.changes.length * changeBytes;
 
 export class TailBuffer {
   readonly #bytesMax: number;
-  readonly #entries: LogBatch[] = [];
+  readonly #entries: { readonly batch: LogBatch; readonly atMs: number }[] = [];
   /** The number of the first entry. Entries are numbered in the order in which they arrive. */
   #first = 0;
   #bytes = 0;
@@ -50,10 +56,10 @@ export class TailBuffer {
     return this.#failure !== null;
   }
 
-  put(batch: LogBatch): void {
-    this.#entries.push(batch);
+  put(batch: LogBatch, nowMs: number): void {
+    this.#entries.push({ batch, atMs: nowMs });
     this.#bytes += sizeOf(batch);
-    this.#evict();
+    this.#evict(nowMs - keptMs);
     this.#wake();
   }
 
@@ -71,7 +77,7 @@ export class TailBuffer {
   /** @internal The first position in entry number `at` or a later entry. Null if none has arrived yet. */
   endFrom(at: number): Position | null {
     for (let index = Math.max(at - this.#first, 0); index < this.#entries.length; index += 1) {
-      const batch = this.#entries[index]!;
+      const { batch } = this.#entries[index]!;
       if (batch.position !== null) return batch.position;
     }
     return null;
@@ -104,7 +110,7 @@ export class TailBuffer {
 
   /** @internal Returns the batch with that number, or undefined if it has not arrived yet. */
   entry(at: number): LogBatch | undefined {
-    const batch = this.#entries[at - this.#first];
+    const batch = this.#entries[at - this.#first]?.batch;
     if (batch === undefined && this.#failure !== null) throw this.#failure;
     return batch;
   }
@@ -128,12 +134,14 @@ export class TailBuffer {
     });
   }
 
-  #evict(): void {
+  /** Removes the batches that no cursor needs, while the buffer is full or they have arrived before `oldMs`. */
+  #evict(oldMs = -Infinity): void {
     const before = this.#first;
     const needed = Math.min(...[...this.#cursors].map(({ at }) => at));
     let gone = 0;
-    while (this.#bytes > this.#bytesMax && gone < this.#entries.length && this.#first < needed) {
-      const batch = this.#entries[gone]!;
+    while (gone < this.#entries.length && this.#first < needed) {
+      const { batch, atMs } = this.#entries[gone]!;
+      if (!this.full && atMs >= oldMs) break;
       this.#bytes -= sizeOf(batch);
       this.#start = batch.position;
       this.#first += 1;
