@@ -114,7 +114,7 @@ export const shop: Workload = async (run) => {
       );
       // Write there at once. With many nodes and few writes, the other client would seldom do so in time.
       await write(client, home);
-      for (let looks = 0; looks < 20; looks++, await sleep(200))
+      for (let looks = 0; looks < 20 * (run.options.slowdown ?? 1); looks++, await sleep(200))
         if ((await session.query('select from pgquorum.parked limit 1')).rowCount! > 0)
           return ((await read(place, client))?.parked ?? 0) > 0;
       return false;

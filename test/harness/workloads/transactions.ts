@@ -75,7 +75,9 @@ export class Transactions {
       (): Outcome => 'committed',
       (cause: unknown): Outcome | null => {
         // After a one-phase commit, only its node knows the outcome. If that node is gone, the outcome stays unknown.
-        if (cause instanceof PgquorumError && cause.detail.includes('removed or replaced')) return 'unknown';
+        // So it does if faults have lasted until the nodes forgot it, which only the long form has the time for.
+        if (cause instanceof PgquorumError && /removed or replaced|is forgotten/.test(cause.detail))
+          return 'unknown';
         if (!isExplained(cause)) throw cause;
         return hasCode(cause, 'transaction_aborted') ? 'refused' : null;
       },
