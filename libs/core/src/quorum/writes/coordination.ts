@@ -115,7 +115,8 @@ async function commitItems(states: ItemStates): Promise<void> {
     deadline,
     writes: true,
     waitsForLock: items.some((item) => states.writeKind.waitsForLock?.(item)),
-    order: (item, routing) => orderNodes(router, routing.collection, item, options),
+    order: (item, { collection: current, refusals }) =>
+      orderNodes(router, current, item, refusals === 0 ? options : { ...options, refusals }),
     work: (node, routed, routing) => {
       // The router may have read a newer shard map. The later steps need it too.
       states.attempt = { ...states.attempt, collection: routing.collection };

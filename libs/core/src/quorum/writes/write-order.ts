@@ -2,6 +2,7 @@
 import type { RoutedNode } from '../../nodes/index.ts';
 import type { CollectionRow } from '../../tables/catalog.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
+import { staleMapTries } from '../replica/expected-topology.ts';
 import type { KeyItem } from '../replica/writes.ts';
 import type { Router } from '../routing/router.ts';
 
@@ -9,6 +10,8 @@ export interface WriteOrderOptions {
   readonly coordinator: 'primary' | 'nearest';
   /** For some vectors, by id: the name of a node that has the vector while its primary does not. */
   readonly preferred?: ReadonlyMap<string, string>;
+  /** How often nodes have refused the shard map of this write. */
+  readonly refusals?: number;
 }
 
 /** The nodes that may take a write, the coordinator first. */
@@ -16,13 +19,19 @@ export function writeOrder(
   { nodes, placement }: Router,
   collection: CollectionRow,
   { id, shard }: KeyItem,
-  { coordinator, preferred }: WriteOrderOptions,
+  { coordinator, preferred, refusals = 0 }: WriteOrderOptions,
 ): RoutedNode[] {
   const order = nodes.inOrder(placement.replicasOf(collection, shard), coordinator);
   const name = preferred?.get(id);
   const first = order.filter((node) => node.name === name && node.takesWrites);
   const others = order.filter((node) => !first.includes(node));
-  return [...first, ...others].toSorted((a, b) => rank(a) - rank(b));
+  const sorted = [...first, ...others].toSorted((a, b) => rank(a) - rank(b));
+  if (coordinator === 'primary' || first.length > 0 || refusals < staleMapTries / 2) return sorted;
+  // New maps have not helped. The nearest replica may lack the shard that the map gives it, as after a restore. So the
+  // remaining tries go to each replica in turn.
+  const fit = sorted.filter(isFitToWrite);
+  const chosen = fit[refusals % fit.length];
+  return sorted.toSorted((a, b) => Number(b === chosen) - Number(a === chosen));
 }
 
 export const isFitToWrite = (node: RoutedNode): boolean =>
