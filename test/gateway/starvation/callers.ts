@@ -106,13 +106,17 @@ export class Callers implements Disposable {
     this.#grpc[Symbol.dispose]();
   }
 
-  async #isListening(): Promise<void> {
-    // Errors are ignored: after a freeze, the gateway may close an idle connection just when it is used again. The test
-    // checks elsewhere that the process runs.
-    await fetch(`${this.#url}/healthz`).then(
-      (answer) => answer.text(),
-      () => undefined,
-    );
+  /**
+   * Uses a new connection, as each caller does after one has left. A starved gateway may still answer on its open
+   * connections while new ones wait in its backlog for longer than any caller does.
+   */
+  #isListening(): Promise<void> {
+    return new Promise((resolve) => {
+      httpRequest(`${this.#url}/healthz`, { agent: false }, (response) => response.resume())
+        .on('error', () => undefined) // the test checks elsewhere that the process runs
+        .on('close', resolve)
+        .end();
+    });
   }
 
   #timeoutMs(): number {
