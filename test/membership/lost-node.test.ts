@@ -240,7 +240,9 @@ async function loseWhileVotersChange(): Promise<void> {
       async () =>
         (await cluster.query(leader - 1, `select from pgquorum.raft_entry where ${entry}`)).length > 0,
     );
-  await cluster.call('POST', '/v1/cluster/learners', { name: `n${learner + 1}` });
+  const demote = async () =>
+    (await cluster.call<Asked>('POST', '/v1/cluster/learners', { name: `n${learner + 1}` })).job.id;
+  const { home } = await cluster.job(await demote());
   await untilProposed(`kind = 'membership'`);
   await cluster.servers[lost]!.kill9();
   const removal = await declareLost(cluster, `n${lost + 1}`);
@@ -249,6 +251,9 @@ async function loseWhileVotersChange(): Promise<void> {
   await holders[0]!.query(`select pg_terminate_backend(pid, 5000) from pg_stat_activity
     where pg_backend_pid() = any (pg_blocking_pids(pid)); select pg_advisory_unlock(1)`);
   expect(await cluster.finished(removal, jobWait)).toMatchObject({ state: 'done' });
+  // A job is lost with the node that stores it. The operator then repeats the request.
+  if (home === `n${lost + 1}`)
+    expect(await cluster.finished(await demote(), jobWait)).toMatchObject({ state: 'done' });
   await cluster.call('PUT', '/v1/collections/docs', { dimension: 3 });
 }
 

@@ -164,7 +164,8 @@ function created(
   if (leaving !== undefined)
     throw new PgquorumError(
       'not_ready',
-      `node ${leaving.name} is being removed: create collections afterwards`,
+      `node ${leaving.name} is being removed or demoted: create collections afterwards. If its job was lost with ` +
+        'another node, repeat the command',
     );
   refuseUnfit(topology, replicas.flat());
   const map = firstMap({ ...next, epoch }, replicas);
