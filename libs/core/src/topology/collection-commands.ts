@@ -165,7 +165,7 @@ function created(
     throw new PgquorumError(
       'not_ready',
       `node ${leaving.name} is being removed or demoted: create collections afterwards. If its job was lost with ` +
-        'another node, repeat the command',
+        'another node, repeat the removal or the demotion',
     );
   refuseUnfit(topology, replicas.flat());
   const map = firstMap({ ...next, epoch }, replicas);
